@@ -24,6 +24,7 @@ from types import TracebackType
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
+from conveyor_sdk.allocator import keep_freed_memory
 from conveyor_sdk.channels import make_server
 from conveyor_sdk.database_service import DatabaseService, flush_databases
 from conveyor_sdk.definition import Service, declared_services
@@ -255,6 +256,7 @@ def run(
             format="%(asctime)s %(levelname)s %(name)s: %(message)s",
             handlers=[standard_error_handler()],
         )
+    keep_freed_memory()
     try:
         ports = candidate_ports(os.environ) if port is None else [port]
         server = Server(services or declared_services(), host=host, ports=ports, drain=drain)

@@ -26,6 +26,7 @@ from conveyor_grpc.event_loop import run_process
 from conveyor_grpc.process import configure_logging, stop_signals
 from conveyor_grpc.standard_error import take_standard_error
 from conveyor_grpc.telemetry import configure_telemetry, process_name
+from conveyor_sdk.allocator import keep_freed_memory
 from conveyor_sdk.carrier import native
 from conveyor_sidecar.errors import SidecarError
 from conveyor_sidecar.further_workers import FurtherWorkers
@@ -168,6 +169,7 @@ def run(live: Settings, work: Work | None = None) -> int:
     live.on_change(
         lambda now: configure_logging(level=now.log.level, form=now.log.format, fields=fields)
     )
+    keep_freed_memory()
     try:
         with DataDirectory(settings.data_directory) as directory:
             sidecar_id = directory.sidecar_id(settings.sidecar_id)
