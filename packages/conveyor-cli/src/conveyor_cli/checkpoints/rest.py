@@ -29,7 +29,6 @@ PAUSE_S = 60
 RENEW_S = 20.0
 LOOK_AGAIN_S = 0.05
 SWITCH_TRIES = 5
-CHECKS, CHECK_AGAIN_S = 4, 0.2
 _AT_REST = frozenset({"Stopped", "Completed"})
 
 
@@ -51,9 +50,10 @@ async def document_now(client: RouterAdminClient, place: Place) -> dict[str, Any
     return document
 
 
-def _holder_of(document: Mapping[str, Any]) -> str:
-    """Return for whom a pipeline pauses."""
-    return holder_of(document["metadata"].get("labels", {}))
+def _is_paused_for(document: Mapping[str, Any], holder: str) -> bool:
+    """Tell whether a pipeline pauses for this holder; without one: until somebody resumes it."""
+    paused = not document["spec"].get("enabled", True)
+    return paused and holder_of(document["metadata"].get("labels", {})) == holder
 
 
 class Rest:
@@ -114,17 +114,13 @@ class Rest:
         Raises:
             CommandFailed: Somebody has resumed it.
         """
-        for _ in range(CHECKS):  # a router may answer before it has heard of the pause itself
-            document = await document_now(self._client, self._place)
-            if not document["spec"].get("enabled", True) and _holder_of(document) == self._holder:
-                return
-            await asyncio.sleep(CHECK_AGAIN_S)
-        raise CommandFailed(
-            f"somebody has resumed {self._place} meanwhile, so its state and its positions do"
-            " not belong together",
-            ExitCode.UNAVAILABLE,
-            "repeat the command",
-        )
+        if not _is_paused_for(await document_now(self._client, self._place), self._holder):
+            raise CommandFailed(
+                f"somebody has resumed {self._place} meanwhile, so its state and its positions do"
+                " not belong together",
+                ExitCode.UNAVAILABLE,
+                "repeat the command",
+            )
 
     async def _switch(self, *, enabled: bool, pause: str = "", is_held: bool = False) -> None:
         """Have it run or rest, though others apply something at the same moment."""
@@ -210,9 +206,8 @@ async def _left_alone(
     end_s = time.monotonic() + patience_s
     while True:
         status = await client.pipeline_status(place.name, namespace=place.namespace)
-        if status.summary.enabled:
-            return status
-        if not _holder_of(await document_now(client, place)):
+        # Between the two answers the other pause may end, so the second has to say both.
+        if status.summary.enabled or _is_paused_for(await document_now(client, place), ""):
             return status
         if time.monotonic() > end_s:
             raise CommandFailed(

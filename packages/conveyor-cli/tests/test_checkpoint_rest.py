@@ -1,0 +1,51 @@
+"""A pipeline rests for one checkpoint after the other, and goes on behind the last."""
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+
+from click.testing import Result
+
+from conveyor_cli.checkpoints.rest import Place, resting
+from conveyor_grpc.channel import LeaderChannel
+from conveyor_grpc.clients import RouterAdminClient
+from conveyor_grpc.operations.enabled_pipelines import enable
+from conveyor_grpc.wire import admin_pb2
+from conveyor_registry.model.short_pause import label_text
+
+PLACE = Place("default", "resting")
+
+
+class LateClient(RouterAdminClient):
+    """Hears its first status only when the pipeline has been resumed since."""
+
+    is_first = True
+
+    async def pipeline_status(
+        self, name: str, *, namespace: str = ""
+    ) -> admin_pb2.PipelineStatusResponse:
+        status = await super().pipeline_status(name, namespace=namespace)
+        if self.is_first:
+            self.is_first = False
+            await enable(self, namespace, name, enabled=True)
+        return status
+
+
+def test_a_pause_that_ends_just_then_is_not_taken_for_that_of_an_operator(
+    endpoint: str, run: Callable[..., Result], flights: Path
+) -> None:
+    async def rest_behind_another() -> None:
+        async with LeaderChannel([endpoint]) as channel:
+            other = RouterAdminClient(channel)
+            pause = label_text(60, "another checkpoint")
+            await enable(other, PLACE.namespace, PLACE.name, enabled=False, pause=pause)
+            async with resting(LateClient(channel), PLACE, 10, drained=False) as rest:
+                assert not (await other.pipeline_status(PLACE.name)).summary.enabled
+                await rest.check()
+            assert (await other.pipeline_status(PLACE.name)).summary.enabled
+
+    run("apply", "-f", "-", stdin=flights.read_text().replace("name: flights", "name: resting"))
+    try:
+        asyncio.run(rest_behind_another())
+    finally:
+        run("delete", "pipeline", PLACE.name)
