@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
@@ -15,7 +16,7 @@ from conveyor_raft import KeyValueCommand, KeyValueStateMachine, RaftConfig, Raf
 from conveyor_raft.config import TlsConfig
 from conveyor_raft.testing.certificates import Authority
 from conveyor_raft.testing.cluster import wait_for_leader
-from conveyor_raft.wire import admin_pb2, backup_pb2, raft_pb2
+from conveyor_raft.wire import admin_pb2, backup_pb2, backup_pb2_grpc, raft_pb2
 
 pytestmark = pytest.mark.asyncio
 CALM = {"election_timeout_min_ms": 2_000, "election_timeout_max_ms": 3_000}
@@ -121,3 +122,41 @@ async def test_no_call_of_the_port_is_for_strangers(tmp_path: Path, method: str)
             await call.read()
         assert caught.value.code() is grpc.StatusCode.PERMISSION_DENIED
         assert node.is_leader
+
+
+async def test_a_backup_under_way_ends_when_its_reader_is_refused(tmp_path: Path) -> None:
+    """And one that is refused from the start reads again when it is not named any more."""
+    authority = Authority()
+    config = RaftConfig(
+        node_id=1,
+        listen_address="127.0.0.1:0",
+        data_dir=tmp_path / "data",
+        tls=authority.write(tmp_path, 1),
+        refused_nodes={2},
+    )
+    other = authority.issue_node(2)
+    credentials = grpc.ssl_channel_credentials(authority.pem, other.key, other.certificate)
+    options = [
+        ("grpc.ssl_target_name_override", "node-1.raft.conveyor"),
+        ("grpc.http2.bdp_probe", 0),
+    ]
+    async with (
+        RaftNode(config, KeyValueStateMachine()) as node,
+        grpc.aio.secure_channel(node.address, credentials, options=options) as channel,
+    ):
+        for number in range(16):
+            await node.propose(KeyValueCommand.put(str(number), os.urandom(512 * 1024)))
+        backups = backup_pb2_grpc.BackupServiceStub(channel)
+        with pytest.raises(grpc.aio.AioRpcError, match="certificates of node 2 were revoked"):
+            await backups.CreateSnapshot(backup_pb2.CreateSnapshotRequest())
+        await node.reconfigure(refused_nodes=())
+        made = (await backups.CreateSnapshot(backup_pb2.CreateSnapshotRequest())).snapshot
+        stream = backups.StreamSnapshot(
+            backup_pb2.StreamSnapshotRequest(snapshot_id=made.snapshot_id)
+        )
+        pieces = aiter(stream)
+        await anext(pieces)
+        await node.reconfigure(refused_nodes={2})
+        with pytest.raises(grpc.aio.AioRpcError) as caught:
+            _ = [piece async for piece in pieces]
+        assert caught.value.code() is grpc.StatusCode.UNAUTHENTICATED

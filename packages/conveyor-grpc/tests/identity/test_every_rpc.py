@@ -82,7 +82,7 @@ control.v1.RouterAdmin/Seek oA oA
 control.v1.RouterAdmin/WatchEvents roA roA
 control.v1.Settings/ChangeSettings A oA
 control.v1.Settings/ListSettings A roA
-control.v1.SidecarService/DeregisterSidecar sofA soA
+control.v1.SidecarService/DeregisterSidecar s s
 control.v1.SidecarService/DescribeLinks sb s
 control.v1.SidecarService/DrainSidecar sofA soA
 control.v1.SidecarService/Heartbeat s s

@@ -61,4 +61,6 @@ def credentials_of(config: RaftConfig) -> Credentials | None:
         raise TlsError(
             "RaftConfig.tls needs the package cryptography; install conveyor-raft[tls]"
         ) from error
-    return Credentials(config.tls, NodeId(config.node_id))
+    credentials = Credentials(config.tls, NodeId(config.node_id))
+    credentials.refuse(config.refused_nodes)
+    return credentials

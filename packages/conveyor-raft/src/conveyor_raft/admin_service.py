@@ -2,7 +2,7 @@
 
 Rules kept: looking costs the node nothing but the look; what changes something (who leads, and who
 belongs to the cluster) is the node's own method with its own refusals. Where nodes speak by
-certificate, so do operators: any node's certificate will do.
+certificate, so do operators: any node's certificate will do, unless that node is refused.
 """
 
 from __future__ import annotations

@@ -85,6 +85,7 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
             offset = request.offset if plain else 0
             pieces = compressed(_file_pieces(backup.path, offset), request.compression)
             while (data := await asyncio.to_thread(next, pieces, None)) is not None:
+                await self._admit(context)  # a long stream does not outlive its caller's access
                 yield pb.StreamSnapshotResponse(data=data)
         except RaftError as error:
             await refuse(context, error)
@@ -109,7 +110,7 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
                 raise Busy(f"{_UPLOADS_MAX} uploads are under way here; try again")
             self._uploads += 1
             try:
-                info = await self._take(first.header, requests)
+                info = await self._take(first.header, requests, context)
             finally:
                 self._uploads -= 1
         except RaftError as error:
@@ -169,7 +170,10 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
             await refuse_caller(context, error)
 
     async def _take(
-        self, header: pb.UploadSnapshotHeader, requests: AsyncIterator[pb.UploadSnapshotRequest]
+        self,
+        header: pb.UploadSnapshotHeader,
+        requests: AsyncIterator[pb.UploadSnapshotRequest],
+        context: _Context,
     ) -> pb.SnapshotInfo:
         """Keep what arrives, or nothing."""
         inflating = Inflating(header.compression)
@@ -182,6 +186,7 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
 
         try:
             async for request in requests:
+                await self._admit(context)
                 await asyncio.to_thread(append, request.data)
             backup = await asyncio.to_thread(upload.finish)
         finally:

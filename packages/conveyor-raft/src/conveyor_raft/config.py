@@ -39,6 +39,7 @@ RECONFIGURABLE = frozenset(
         "max_uncommitted_entries",
         "max_uncommitted_bytes",
         "admit_learners",
+        "refused_nodes",
         "catch_up_rounds_max",
         "catch_up_silence_ms",
         "inbox_messages_max",
@@ -124,6 +125,8 @@ class RaftConfig(BaseModel):
     advertise_address: str | None = None
     client_address: str = ""
     tls: TlsConfig | None = None
+    refused_nodes: frozenset[int] = frozenset()
+    """Nodes whose certificates open nothing here, such as those that were removed; needs `tls`."""
 
     snapshot_interval_entries: int = Field(default=10_000, ge=1)
     snapshot_trailing_entries: int = Field(default=1_000, ge=0)

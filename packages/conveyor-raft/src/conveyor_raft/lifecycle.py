@@ -105,6 +105,13 @@ class NodeLifecycle(Generic[C, R, S]):
         if self._own_transport:
             self._transport = transport_of(self.config, self._network)
 
+    def reconfigure(self, config: RaftConfig) -> None:
+        """Go on with other settings; raise as `running`, and `ValueError` if they cannot be."""
+        self.running().reconfigure(config)
+        self.config = config
+        if isinstance(self._transport, GrpcTransport):
+            self._transport.refuse(config.refused_nodes)
+
     async def resign(self) -> None:
         """Hand leadership over if this node leads, as long as somebody can take it."""
         driver = self.driver

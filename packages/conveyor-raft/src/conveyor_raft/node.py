@@ -460,8 +460,8 @@ class RaftNode(Generic[C, R, S]):
             if name not in RECONFIGURABLE:
                 raise ValueError(f"{name} cannot change while the node runs; restart it with it")
         config = RaftConfig(**{**dict(self.config), **fields})
-        self._life.running().reconfigure(config)
-        self.config = self._life.config = config
+        self._life.reconfigure(config)
+        self.config = config
         self._deadlines.seconds = config.propose_timeout_ms / 1000
         return config
 

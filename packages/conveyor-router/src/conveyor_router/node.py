@@ -39,6 +39,7 @@ from conveyor_router.duties.state_backups import StateBackups
 from conveyor_router.identity.joining import end_joining
 from conveyor_router.identity.live_tokens import LiveTokens
 from conveyor_router.identity.own_identity import OwnIdentity, is_secured, own_identity
+from conveyor_router.identity.removed_routers import refuse_removed, revoke_removed
 from conveyor_router.leadership import Duty, Leadership
 from conveyor_router.metrics import has_leader, no_leader, serve_status_pages
 from conveyor_router.operators.status import newest_events
@@ -207,6 +208,8 @@ class RouterProcess:
                         group.create_task(tokens, name="join tokens"),
                         group.create_task(own.keep_new(), name="certificate"),
                         group.create_task(end_joining(plane.node, own), name="joining"),
+                        group.create_task(revoke_removed(plane), name="removed routers"),
+                        group.create_task(refuse_removed(plane, own.tls), name="refused routers"),
                     ]
                 await stopping.wait()
                 await self._server.set_ready(False)

@@ -15,7 +15,7 @@ from conveyor_raft.cli.lazy_group import examples
         "conveyor revoke reader bob --namespace shop",
     ),
 )
-@click.argument("role", type=click.Choice(["sidecar", "operator", "reader"]))
+@click.argument("role", type=click.Choice(["sidecar", "operator", "reader", "router"]))
 @click.argument("name")
 @click.option("-n", "--namespace", help="Whose it is. [default: default for a sidecar, else any]")
 @click.option("--reason", default="", help="For those who look at the log later.")
@@ -28,6 +28,9 @@ def revoke(
     All certificates that he has are worth nothing from now on, and his calls end; sidecars hear of
     it with their next heartbeat. A sidecar is removed, and its work goes to others. After five
     minutes he may come back with a join token. Tokens that he has made stay valid, and are named.
+
+    A router that is removed (`conveyor raft members --remove`) is shut out by that. Here it is for
+    those that were lost with a majority; NAME is its number.
     """
     place = namespace if namespace is not None else "default" if role == "sidecar" else ""
 

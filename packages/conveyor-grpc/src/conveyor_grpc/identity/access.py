@@ -44,7 +44,7 @@ _SERVICES: Mapping[str, Mapping[str, frozenset[Role]]] = {
         "Heartbeat": _SIDECARS,
         "WatchTable": _SIDECARS,
         "DrainSidecar": _SIDECARS | _OPERATORS,
-        "DeregisterSidecar": _SIDECARS | _OPERATORS,
+        "DeregisterSidecar": _SIDECARS,  # operators have Revoke, which ends its access, too
         "QuarantineRecords": _SIDECARS,
         "ReleaseRecords": _SIDECARS | _OPERATORS,
         "RelayRegistrations": _ROUTERS,

@@ -62,7 +62,6 @@ _CHANGES: Mapping[str, tuple[str, Callable[[Any], str]]] = {
     "Delete": ("delete", _named),
     "Seek": ("seek", _named),
     "DrainSidecar": ("drain", lambda one: f"sidecar {one.sidecar_id}"),
-    "DeregisterSidecar": ("remove", lambda one: f"sidecar {one.sidecar_id}"),
     "ReleaseRecords": ("release records of", lambda one: f"{one.pipeline}"),
     "ChangeSettings": ("set", _settings),
     "Drop": ("drop", _letters),

@@ -315,7 +315,7 @@ class RevokeRequest(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     role: _builtins.str
-    """sidecar, operator, reader"""
+    """sidecar, operator, reader; router, if it is no member"""
     name: _builtins.str
     namespace: _builtins.str
     reason: _builtins.str

@@ -194,8 +194,8 @@ class RaftProcess:
             return meta, path, snapshot.size, snapshot.digest
 
     def _reconfigure(self, config: RaftConfig) -> None:
-        self.driver.reconfigure(config)
-        self.node.config = self.node._life.config = config
+        self.node._life.reconfigure(config)
+        self.node.config = config
 
     # ------------------------------------------------------------------ what is told
 

@@ -9,7 +9,7 @@ Rules kept:
   what turns up later and cannot be used is reported and counted, and the node goes on with what it
   has. The three files are replaced one after the other, so a moment of disagreement is normal.
 * New connections use the newest certificate at once. A connection of a peer whose certificate has
-  expired, or whose authority is no longer trusted, is ended by this node.
+  expired, whose authority is no longer trusted, or who is refused, is ended by this node.
 * TLS 1.3 on both sides, and a certificate is demanded of both (see `certificates`).
 
 gRPC can renew what its server presents, and asks for it at each handshake, in a thread of its own;
@@ -64,6 +64,7 @@ class Credentials:
         self._complaint = ""
         self._identity = self._read()
         self._changed = asyncio.Event()
+        self._refused: frozenset[int] = frozenset()
         self.counters: Counter[str] = Counter()
 
     @property
@@ -161,11 +162,31 @@ class Credentials:
         Raises:
             ValueError: nobody of this cluster; the text says why.
         """
-        return self._identity.peer(context, self._wall())
+        certificate = self._identity.peer(context, self._wall())
+        if reason := self.refusal(certificate):
+            raise ValueError(reason)
+        return certificate
+
+    def refuse(self, node_ids: frozenset[int]) -> None:
+        """Believe no certificate of these nodes, instead of those before; their streams end."""
+        if node_ids != self._refused:
+            self._refused = node_ids
+            self.recheck()
+
+    def refusal(self, certificate: NodeCertificate) -> str:
+        """Say why a node is refused though its certificate is good; nothing if it is not."""
+        if certificate.node_id not in self._refused:
+            return ""
+        return (
+            f"the certificates of node {certificate.node_id} were revoked; use those of a member,"
+            " or have this node added again"
+        )
 
     async def until_distrusted(self, certificate: NodeCertificate) -> str:
         """Return, with the reason, as soon as a certificate of before must not be believed."""
         while True:
+            if reason := self.refusal(certificate):
+                return reason
             # What was valid once is not too early later, whatever a clock that is set back says.
             now = max(self._wall(), certificate.valid_from)
             if reason := certificate.distrusted(self._identity.authorities, now):

@@ -225,6 +225,11 @@ class GrpcTransport:
             peer.renew()
         return True
 
+    def refuse(self, node_ids: frozenset[int]) -> None:
+        """Let the certificates of these nodes open nothing, and end the streams that they have."""
+        if self._credentials is not None:
+            self._credentials.refuse(node_ids)
+
     async def close(self) -> None:
         """Stop listening and let go of every peer."""
         if self._watching is not None:

@@ -163,7 +163,7 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
         """Take one whole snapshot."""
         chunks = aiter(request_iterator)
         header = (await self._soon(chunks, pb.SnapshotChunk(), context)).header
-        await self._check(header.greeting, context)
+        certificate = await self._check(header.greeting, context)
         if header.size > _SNAPSHOT_BYTES_MAX:
             await context.abort(
                 grpc.StatusCode.RESOURCE_EXHAUSTED,
@@ -182,6 +182,8 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
                         break
                 if offset != header.size:
                     raise Corrupt(f"the stream ended at byte {offset} of {header.size}")
+                if certificate is not None:  # its sender may have been refused meanwhile
+                    await self._check_certificate(certificate.node_id, context)
                 await self._receiver.receive_snapshot(message, self._incoming.take(name))
             except Corrupt as error:
                 self.counters["refused_corrupt"] += 1

@@ -43,6 +43,7 @@ from conveyor_raft.router.commands import (
 )
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.identity.own_identity import OwnIdentity
+from conveyor_router.identity.removed_routers import readmission, revocation, revoked_routers
 from conveyor_router.identity.token_review import ReviewUnavailable, TokenRefused, review
 
 TOKEN_LIFETIME_S, TOKEN_LIFETIME_MAX_S = 3_600.0, 365 * 86_400.0
@@ -81,6 +82,8 @@ class IdentityServicer(_Servicer):
             principal = _joining(record, request)
             self._check_name(principal, state)
             await self._use(record, key)
+            if principal.role is Role.ROUTER and int(principal.name) in revoked_routers(state):
+                await self._plane.propose(readmission(int(principal.name), "it joins by a token"))
         certified = self._certify(principal, key)
         response = wire.JoinResponse(
             certificate=certified.certificate,
@@ -159,10 +162,8 @@ class IdentityServicer(_Servicer):
         revoker = _required_caller()
         role = _role(request.role)
         if role is Role.ROUTER:
-            raise InvalidRequestError(
-                "a router has the authority, so its certificate is the least of it: remove"
-                " it (conveyor raft members --remove), and give the cluster another authority"
-            )
+            await self._revoke_router(_principal(role, request.name, ""), revoker, request.reason)
+            return wire.RevokeResponse()
         principal = _principal(role, request.name, request.namespace or revoker.namespace)
         if revoker.namespace not in {"", principal.namespace}:
             raise DeniedError(f"{revoker} has no access to {principal}")
@@ -183,6 +184,20 @@ class IdentityServicer(_Servicer):
         await self._plane.propose(RouterCommand.Batch(commands=tuple(commands)))
         return wire.RevokeResponse()
 
+    async def _revoke_router(self, router: Principal, revoker: Principal, reason: str) -> None:
+        """Shut out one that is gone without having been removed, as with a lost majority."""
+        if revoker.namespace:
+            raise DeniedError(f"{revoker} has no access to {router}")
+        self._plane.require_leading()
+        node_id = int(router.name)
+        if any(member.node_id == node_id for member in self._plane.node.members):
+            raise RefusedError(
+                f"{router} is a member: `conveyor raft members --remove {node_id}` removes it, and"
+                " ends its access"
+            )
+        words = f"by {revoker}: {reason}"[:1024]
+        await self._plane.propose(revocation(node_id, self._plane.wall_ms(), words))
+
     def _check_name(self, principal: Principal, state: RouterState) -> None:
         """Refuse a first certificate that nobody would believe, or in the name of a sidecar that
         lives: whoever has a token for sidecars could take its work.
@@ -190,7 +205,8 @@ class IdentityServicer(_Servicer):
         One that has lost its certificate waits for as long as it takes to be missed. A sidecar of
         another namespace is in nobody's way, and is not to be known here.
         """
-        _check_return(principal, state)
+        if principal.role is not Role.ROUTER:
+            _check_return(principal, state)
         record = state.sidecars.get(principal.name)
         if (
             principal.role is not Role.SIDECAR

@@ -18,6 +18,7 @@ from conveyor_grpc.identity.join_tokens import anchor
 from conveyor_grpc.identity.pods import POD_TOKEN, pod_anchor
 from conveyor_raft.router import JoinTokenRecord
 from conveyor_router.control_plane import ControlPlane
+from conveyor_router.identity.removed_routers import revocations
 
 FOLLOW_S = 5.0
 """At most so long a token is believed after it has expired, or was deleted."""
@@ -72,9 +73,8 @@ class LiveTokens:
             seen = level.value
             state = plane.feed.state
             self.update(state.join_tokens)
-            credentials.revoke(
-                {one.identity: one.issued_before_ms / 1000 for one in state.revoked.values()}
-            )
+            revoked = revocations(state, plane.node)
+            credentials.revoke({path: before_ms / 1000 for path, before_ms in revoked.items()})
             await level.wait_above(seen, FOLLOW_S)
 
 

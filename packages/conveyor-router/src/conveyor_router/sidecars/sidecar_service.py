@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, TypeVar
 
@@ -27,6 +27,7 @@ from conveyor_raft.router.commands import SingleCommand
 from conveyor_registry import model, parsed_pipeline
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.identity.reach import require_sidecar
+from conveyor_router.identity.removed_routers import revocations
 from conveyor_router.sidecars.registrations import Registrations
 from conveyor_router.sidecars.relay import Relay
 from conveyor_router.sidecars.table_watch import TableWatchServicer
@@ -159,7 +160,7 @@ class SidecarServicer(TableWatchServicer):
             _log.warning("the ledger does not balance: %s", imbalance)
         response.commands.extend(_commands(record, request, state))
         response.gone.extend(_gone(request, state))
-        response.revoked.extend(_revoked(record, state))
+        response.revoked.extend(_revoked(record, revocations(state, plane.node)))
         changes = _health_changes(request, state)
         if changes:
             await plane.propose(RouterCommand.Batch(commands=tuple(changes)))
@@ -277,15 +278,11 @@ def _answer_in(fields: Any) -> Any:
     return fields.response if fields.HasField("response") else None
 
 
-def _revoked(record: SidecarRecord, state: RouterState) -> Iterator[wire.RevokedIdentity]:
+def _revoked(record: SidecarRecord, revoked: Mapping[str, int]) -> Iterator[wire.RevokedIdentity]:
     """Find whom a sidecar must not believe any more, of those who may call it at all."""
-    for one in state.revoked.values():
-        if not one.identity.startswith("/ns/") or one.identity.startswith(
-            f"/ns/{record.namespace}/"
-        ):
-            yield wire.RevokedIdentity(
-                identity=one.identity, issued_before=timestamp(one.issued_before_ms)
-            )
+    for path, before_ms in revoked.items():
+        if not path.startswith("/ns/") or path.startswith(f"/ns/{record.namespace}/"):
+            yield wire.RevokedIdentity(identity=path, issued_before=timestamp(before_ms))
 
 
 def _stranger(record: SidecarRecord | None, request: wire.SidecarHeartbeatRequest) -> str:
