@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import csv
 import os
+import threading
 from collections.abc import AsyncIterator
 from functools import cache
 from itertools import islice
@@ -23,6 +24,9 @@ MONTH_COLUMN = 1
 ROWS_PER_STEP = 1_000
 
 Flight = dict[str, str | int | None]
+Index = tuple[list[str], dict[str, list[tuple[int, int]]]]
+
+indexing = threading.Lock()
 
 
 def months() -> list[str]:
@@ -31,7 +35,7 @@ def months() -> list[str]:
 
 
 @cache
-def lines_by_month(path: Path) -> tuple[list[str], dict[str, list[tuple[int, int]]]]:
+def lines_by_month(path: Path) -> Index:
     """Return the columns, and for each month where its rows stand in the file: (start, end)."""
     places: dict[str, list[tuple[int, int]]] = {}
     with path.open("rb") as file:
@@ -49,6 +53,12 @@ def lines_by_month(path: Path) -> tuple[list[str], dict[str, list[tuple[int, int
     return columns, places
 
 
+def indexed(path: Path) -> Index:
+    """Return the same; of the months that begin at one moment only one looks through the file."""
+    with indexing:
+        return lines_by_month(path)
+
+
 def parsed(columns: list[str], kinds: list[type[str] | type[int]], values: list[str]) -> Flight:
     """Return one flight: NA is None, text stays text, everything else is an integer."""
     return {
@@ -63,7 +73,7 @@ async def flights(
 ) -> AsyncIterator[tuple[Flight, int]]:
     """Yield the flights of one month from row `resume` on."""
     path = Path(ctx.config.get("data") or os.environ["FLIGHTS_DATA"]) / "flights.csv"
-    columns, places = await asyncio.to_thread(lines_by_month, path)
+    columns, places = await asyncio.to_thread(indexed, path)
     kinds = [str if column in TEXT else int for column in columns]
     offset = 0
     with path.open("rb") as file:
