@@ -12,10 +12,28 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from conveyor_cli.checkup import Severity, examined
 from conveyor_grpc.overview.cluster import ClusterView, Member, ask_all
 from conveyor_grpc.wire import admin_pb2 as wire
-from conveyor_grpc.wire.registry_pb2 import SERVICE_HEALTH_UNHEALTHY
-from conveyor_grpc.wire.sidecar_pb2 import Sidecar
+from conveyor_grpc.wire.registry_pb2 import SERVICE_HEALTH_HEALTHY, SERVICE_HEALTH_UNHEALTHY
+from conveyor_grpc.wire.sidecar_pb2 import Sidecar, Validity, Vitals
 
 NOW = 1_700_000_000
+HOUR, DAY = 3600, 86_400
+LEASE, HEARTBEAT = "registry.sidecar_lease_secs", "heartbeat_interval_secs"
+MESSAGES = "data_plane.max_message_size"
+
+
+def valid(left_s: int, life_s: int) -> Validity:
+    return Validity(begins_s=NOW + left_s - life_s, ends_s=NOW + left_s)
+
+
+def vitals(**said: Any) -> Vitals:
+    well = {
+        "disk_bytes": 100 << 30,
+        "disk_free_bytes": 50 << 30,
+        "certificate": valid(60 * HOUR, 72 * HOUR),
+        "authority": valid(900 * DAY, 3650 * DAY),
+        "settings": {HEARTBEAT: "5", MESSAGES: "16777216"},
+    }
+    return Vitals(**(well | said))
 
 
 def router(number: int, ahead_s: float = 0.0, **said: Any) -> Member:
@@ -27,6 +45,8 @@ def router(number: int, ahead_s: float = 0.0, **said: Any) -> Member:
         "disk_bytes": 100 << 30,
         "disk_free_bytes": 50 << 30,
         "certificate_expires": Timestamp(seconds=NOW + 60 * 3600),
+        "authority": valid(900 * DAY, 3650 * DAY),
+        "settings": {LEASE: "15", "backup.url": "s3://backups"},
     }
     answer = wire.ClusterStatusResponse(**(well | said))
     return Member(f"10.0.0.{number}:50051", number, answer=answer, clock_ahead_s=ahead_s)
@@ -34,9 +54,20 @@ def router(number: int, ahead_s: float = 0.0, **said: Any) -> Member:
 
 def view(*members: Member, sidecar: dict[str, Any] | None = None) -> ClusterView:
     three = [next((one for one in members if one.node_id == n), router(n)) for n in (1, 2, 3)]
-    well = {"sidecar_id": "pod-a", "endpoint": "10.0.0.9:9091", "version": "1.0"}
-    resource = wire.Resource(kind="Sidecar", sidecar=Sidecar(**(well | (sidecar or {}))))
-    return ClusterView(wire.ClusterStatusResponse(), three, [], [resource], "", float(NOW))
+    leader = three[0].answer or wire.ClusterStatusResponse()
+    return ClusterView(leader, three, [], [pod(**(sidecar or {}))], "", float(NOW))
+
+
+def pod(name: str = "pod-a", **said: Any) -> wire.Resource:
+    well = {
+        "sidecar_id": name,
+        "namespace": "shop",
+        "endpoint": f"{name}:9091",
+        "version": "1.0",
+        "health": SERVICE_HEALTH_HEALTHY,
+        "vitals": vitals(),
+    }
+    return wire.Resource(kind="Sidecar", sidecar=Sidecar(**(well | said)))
 
 
 def test_a_healthy_cluster_has_no_findings() -> None:
@@ -44,6 +75,7 @@ def test_a_healthy_cluster_has_no_findings() -> None:
     assert examined(view()) == []
     old = replace(router(2), answer=wire.ClusterStatusResponse(node_id=2, role="follower"))
     assert examined(view(replace(old, clock_ahead_s=None))) == []
+    assert examined(replace(view(), sidecars=[pod(), pod("old", vitals=None, version="")])) == []
 
 
 @pytest.mark.parametrize(
@@ -63,6 +95,10 @@ def test_a_healthy_cluster_has_no_findings() -> None:
             "error",
             "its certificate ends in 1 hours",
         ),
+        (router(3, authority=valid(60 * DAY, 3650 * DAY)), "warning", "authority ends in 60.0 d"),
+        (router(3, settings={LEASE: "30"}), "warning", "is 30 at router 3; 15 at router 1, rou"),
+        (router(3, settings={"backup.url": ""}), "warning", "backup.url is not set at router 3"),
+        (router(3, settings={"cluster.accept_copied_data": "true"}), "warning", "is still set"),
     ],
 )
 def test_what_is_wrong_with_a_router_is_found(member: Member, severity: str, words: str) -> None:
@@ -109,3 +145,76 @@ def test_an_even_number_of_routers_is_no_gain() -> None:
     assert "2 routers survive no more losses than 1" in examined(two)[0].what
     one = replace(whole, members=whole.members[:1])
     assert "there is one router" in examined(one)[0].what
+
+
+@pytest.mark.parametrize(
+    ("said", "severity", "words"),
+    [
+        ({"clock_ahead_s": 7.0}, "warning", "the clock is 7 s ahead of that of router 1"),
+        ({"clock_ahead_s": -900.0}, "error", "the clock is 900 s behind that of router 1"),
+        ({"vitals": vitals(disk_free_bytes=2 << 30)}, "warning", "has 2.0 GiB left, 2%"),
+        ({"vitals": vitals(disk_free_bytes=0)}, "error", "its disk is full"),
+        ({"vitals": vitals(certificate=valid(30 * HOUR, 72 * HOUR))}, "error", "ends in 30 hours"),
+        ({"vitals": vitals(certificate=valid(5 * HOUR, DAY))}, "error", "ends in 5 hours"),
+        ({"vitals": vitals(settings={HEARTBEAT: "10"})}, "warning", "10 s is too seldom for a"),
+        ({"vitals": vitals(settings={HEARTBEAT: "20"})}, "error", "for a lease of 15 s"),
+        ({"version": "1.10.0"}, "warning", "release 1.10.0 is newer than the routers' 1.0"),
+        ({"version": "0.9.3"}, "warning", "release 0.9.3 is older than the routers' 1.0"),
+    ],
+)
+def test_what_a_sidecar_tells_is_judged(said: dict[str, Any], severity: str, words: str) -> None:
+    """Once, with something to do."""
+    (found,) = examined(view(sidecar=said))
+    assert (found.severity, found.about) == (severity, "sidecar pod-a")
+    assert words in found.what
+    assert found.move
+
+
+@pytest.mark.parametrize(
+    "said",
+    [
+        {"clock_ahead_s": 4.0, "clock_error_s": 4.0},
+        {"vitals": vitals(certificate=valid(HOUR // 2, HOUR), authority=valid(4 * HOUR, DAY))},
+        {"vitals": vitals(settings={HEARTBEAT: "often"})},
+        {"vitals": Vitals()},
+        {"version": "1.0.7"},
+        {"worker_of": "pod", "clock_ahead_s": 60.0, "vitals": vitals(disk_free_bytes=0)},
+    ],
+    ids=["slow network", "short lives", "no number", "nothing known", "patch", "further process"],
+)
+def test_what_only_looks_wrong_with_a_sidecar_is_no_finding(said: dict[str, Any]) -> None:
+    """Nobody reads on after a few false alarms."""
+    assert examined(view(sidecar=said)) == []
+
+
+def test_a_wrong_clock_of_the_leader_is_not_blamed_on_sidecars() -> None:
+    """Though it is the one by which theirs are measured."""
+    (found,) = examined(view(router(1, ahead_s=HOUR), sidecar={"clock_ahead_s": -HOUR}))
+    assert found.about == "router 1"
+
+
+def test_an_authority_that_ends_is_one_finding_for_a_thousand_sidecars() -> None:
+    """Their certificates end with it, and no renewal would help."""
+    ending = valid(DAY, 3650 * DAY)
+    told = vitals(authority=ending, certificate=valid(DAY, 72 * HOUR))
+    routers = [router(number, authority=ending) for number in (1, 2, 3)]
+    pods = [pod(f"p{number}", vitals=told) for number in range(1_000)]
+    (found,) = examined(replace(view(*routers), sidecars=pods))
+    assert found.about == "router 1, router 2, router 3, sidecar p0, sidecar p1 and 998 more"
+    assert (found.severity, found.move[:10]) == (Severity.ERROR, "replace it")
+
+
+def test_settings_of_sidecars_are_compared_within_their_namespace() -> None:
+    """No edge leads out of one; and how often each sends heartbeats is its own affair."""
+    other = vitals(settings={HEARTBEAT: "1", MESSAGES: "65536"})
+    pods = [pod("a"), pod("b"), pod("c", vitals=other, namespace="mail")]
+    assert examined(replace(view(), sidecars=pods)) == []
+    (found,) = examined(replace(view(), sidecars=[*pods, pod("d", vitals=other)]))
+    assert found.about == "the sidecars of namespace shop"
+    assert found.what == f"{MESSAGES} is 65536 at sidecar d; 16777216 at sidecar a, sidecar b"
+
+
+def test_two_sidecars_at_one_address_are_found() -> None:
+    """One of them gets no records."""
+    (found,) = examined(replace(view(), sidecars=[pod("a"), pod("b", endpoint="a:9091")]))
+    assert (found.about, found.what[-9:]) == ("sidecar a, sidecar b", "at a:9091")

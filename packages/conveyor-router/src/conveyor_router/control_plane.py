@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -101,6 +101,8 @@ class ControlPlane:
         self.counters = CountersBook()
         self.audit = AuditBook()
         self.told_tables: dict[str, tuple[int, int]] = {}
+        self.told_settings: Mapping[str, str] = {}
+        """Those that all routers should have alike, as they are at the moment."""
         self.backup_s: float | None = None
         """When the state was last saved outside, by `time.monotonic`; None: not by this router."""
         self.documents_s: float | None = None

@@ -43,6 +43,7 @@ from conveyor_router.identity.removed_routers import refuse_removed, revoke_remo
 from conveyor_router.leadership import Duty, Leadership
 from conveyor_router.metrics import has_leader, no_leader, serve_status_pages
 from conveyor_router.operators.status import newest_events
+from conveyor_router.told_settings import told_settings
 from conveyor_router.unheard_leader import seek_heard_leader
 
 if TYPE_CHECKING:
@@ -102,6 +103,7 @@ class RouterProcess:
                 options = replace(options, dashboard_address=shown_at)
                 _log.info("the dashboard is on http://%s", shown_at)
             plane = ControlPlane(node, committer, options)
+            self._live.on_change(partial(_tell_settings, plane))
             add_services(self._server, plane)
             add_settings_service(self._server, self._live)
             if self._identity is not None:
@@ -254,6 +256,10 @@ async def _stop_node(node: RouterNode) -> None:
             await node.shutdown()
     except TimeoutError:
         _log.error("the node did not stop within %s s", STOP_MAX_S)
+
+
+def _tell_settings(plane: ControlPlane, settings: RouterSettings) -> None:
+    plane.told_settings = told_settings(settings)
 
 
 def _newest_events(plane: ControlPlane, namespace: str, count: int) -> Sequence[Event]:

@@ -26,6 +26,7 @@ from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import CheckpointClient, SidecarClient
 from conveyor_grpc.settings_service import SERVICE as SETTINGS_SERVICE
 from conveyor_grpc.settings_service import SettingsServicer
+from conveyor_grpc.vitals import own_vitals, setting_texts
 from conveyor_grpc.wire import sidecar_pb2, table_pb2
 from conveyor_grpc.wire.accounts_pb2_grpc import add_AccountsServicer_to_server
 from conveyor_grpc.wire.settings_pb2_grpc import add_SettingsServicer_to_server
@@ -45,6 +46,7 @@ from conveyor_sidecar.cluster_client import (
 )
 from conveyor_sidecar.cluster_client.registration import engine_options, local_services
 from conveyor_sidecar.cluster_client.session import ClusterSession
+from conveyor_sidecar.cluster_client.vitals import TOLD_SETTINGS
 from conveyor_sidecar.core import effects, events
 from conveyor_sidecar.core.account.statistics import EngineStatistics
 from conveyor_sidecar.core.engine import Engine
@@ -334,7 +336,14 @@ class SidecarNode:
             on_registered=self._on_registered,
             on_revoked=self._on_revoked,
             on_table=self._on_table,
+            vitals=self._vitals,
         )
+
+    def _vitals(self) -> sidecar_pb2.Vitals:
+        """Look at disk, certificate and settings; any thread may."""
+        credentials = None if self._security is None else self._security.credentials
+        settings = setting_texts(self._live.present, TOLD_SETTINGS)
+        return own_vitals(self._directory.path, credentials, settings)
 
     def _on_revoked(self, identities: Iterable[sidecar_pb2.RevokedIdentity]) -> None:
         """Believe no certificate that these had before."""

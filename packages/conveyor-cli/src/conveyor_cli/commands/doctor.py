@@ -21,8 +21,8 @@ from conveyor_raft.cli.lazy_group import examples
 def doctor(context: CommandContext) -> None:
     """Look over the whole cluster, and say what to do about what is wrong.
 
-    It compares releases, clocks, disks, certificates and addresses of all routers and sidecars, and
-    looks for transforms whose instances do not share their state.
+    It compares releases, clocks, disks, certificates, addresses and settings of all routers and
+    sidecars, and looks for transforms whose instances do not share their state.
     `conveyor why PIPELINE` looks at a pipeline. Exits with 1 if something has to be done soon.
     """
 

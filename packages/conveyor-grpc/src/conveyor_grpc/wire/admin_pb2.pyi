@@ -700,6 +700,26 @@ Global___ClusterStatusRequest: _TypeAlias = ClusterStatusRequest  # noqa: Y015
 class ClusterStatusResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class SettingsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NODE_ID_FIELD_NUMBER: _builtins.int
     ROLE_FIELD_NUMBER: _builtins.int
     TERM_FIELD_NUMBER: _builtins.int
@@ -728,6 +748,9 @@ class ClusterStatusResponse(_message.Message):
     NETWORK_TRUSTED_FIELD_NUMBER: _builtins.int
     FLUSH_MS_FIELD_NUMBER: _builtins.int
     DASHBOARD_ADDRESS_FIELD_NUMBER: _builtins.int
+    CERTIFICATE_BEGINS_FIELD_NUMBER: _builtins.int
+    AUTHORITY_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     """who answers"""
     role: _builtins.str
@@ -779,6 +802,16 @@ class ClusterStatusResponse(_message.Message):
     def certificate_expires(self) -> _timestamp_pb2.Timestamp:
         """unset: callers prove nothing to it"""
 
+    @_builtins.property
+    def certificate_begins(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def authority(self) -> _sidecar_pb2.Validity:
+        """of those on which its certificate rests, the one that ends first"""
+
+    @_builtins.property
+    def settings(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """that all routers should have alike, by key; not for callers of one namespace"""
+
     def __init__(
         self,
         *,
@@ -810,10 +843,13 @@ class ClusterStatusResponse(_message.Message):
         network_trusted: _builtins.bool = ...,
         flush_ms: _builtins.int = ...,
         dashboard_address: _builtins.str = ...,
+        certificate_begins: _timestamp_pb2.Timestamp | None = ...,
+        authority: _sidecar_pb2.Validity | None = ...,
+        settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["certificate_expires", b"certificate_expires", "clock", b"clock"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["authority", b"authority", "certificate_begins", b"certificate_begins", "certificate_expires", b"certificate_expires", "clock", b"clock"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "certificate_expires", b"certificate_expires", "clock", b"clock", "cluster_id", b"cluster_id", "command_level", b"command_level", "commit_index", b"commit_index", "dashboard_address", b"dashboard_address", "disk_bytes", b"disk_bytes", "disk_free_bytes", b"disk_free_bytes", "disk_obstacle", b"disk_obstacle", "flush_ms", b"flush_ms", "held_expiries", b"held_expiries", "last_log_index", b"last_log_index", "leader_address", b"leader_address", "leader_id", b"leader_id", "members", b"members", "network_trusted", b"network_trusted", "node_id", b"node_id", "pipelines", b"pipelines", "revision", b"revision", "role", b"role", "services", b"services", "sidecars", b"sidecars", "snapshot_index", b"snapshot_index", "suspicion", b"suspicion", "term", b"term", "told_tables", b"told_tables", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "authority", b"authority", "certificate_begins", b"certificate_begins", "certificate_expires", b"certificate_expires", "clock", b"clock", "cluster_id", b"cluster_id", "command_level", b"command_level", "commit_index", b"commit_index", "dashboard_address", b"dashboard_address", "disk_bytes", b"disk_bytes", "disk_free_bytes", b"disk_free_bytes", "disk_obstacle", b"disk_obstacle", "flush_ms", b"flush_ms", "held_expiries", b"held_expiries", "last_log_index", b"last_log_index", "leader_address", b"leader_address", "leader_id", b"leader_id", "members", b"members", "network_trusted", b"network_trusted", "node_id", b"node_id", "pipelines", b"pipelines", "revision", b"revision", "role", b"role", "services", b"services", "settings", b"settings", "sidecars", b"sidecars", "snapshot_index", b"snapshot_index", "suspicion", b"suspicion", "term", b"term", "told_tables", b"told_tables", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

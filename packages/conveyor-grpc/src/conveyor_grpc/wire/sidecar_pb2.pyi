@@ -413,6 +413,7 @@ class SidecarHeartbeatRequest(_message.Message):
     DEAD_LETTERS_FIELD_NUMBER: _builtins.int
     EDGES_FIELD_NUMBER: _builtins.int
     TABLE_AGE_MS_FIELD_NUMBER: _builtins.int
+    VITALS_FIELD_NUMBER: _builtins.int
     sidecar_id: _builtins.str
     boot_id: _builtins.str
     revision_applied: _builtins.int
@@ -433,6 +434,10 @@ class SidecarHeartbeatRequest(_message.Message):
     def edges(self) -> _containers.RepeatedCompositeFieldContainer[Global___EdgeAccount]:
         """that stages of this sidecar send on, and the stages that receive"""
 
+    @_builtins.property
+    def vitals(self) -> Global___VitalsAnswer:
+        """once after each question"""
+
     def __init__(
         self,
         *,
@@ -445,14 +450,134 @@ class SidecarHeartbeatRequest(_message.Message):
         dead_letters: _abc.Iterable[Global___DeadLetterCount] | None = ...,
         edges: _abc.Iterable[Global___EdgeAccount] | None = ...,
         table_age_ms: _builtins.int = ...,
+        vitals: Global___VitalsAnswer | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["vitals", b"vitals"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id", "dead_letters", b"dead_letters", "edges", b"edges", "load", b"load", "revision_applied", b"revision_applied", "services", b"services", "sidecar_id", b"sidecar_id", "stages", b"stages", "table_age_ms", b"table_age_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id", "dead_letters", b"dead_letters", "edges", b"edges", "load", b"load", "revision_applied", b"revision_applied", "services", b"services", "sidecar_id", b"sidecar_id", "stages", b"stages", "table_age_ms", b"table_age_ms", "vitals", b"vitals"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SidecarHeartbeatRequest: _TypeAlias = SidecarHeartbeatRequest  # noqa: Y015
+
+@_typing.final
+class VitalsAnswer(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    QUESTION_FIELD_NUMBER: _builtins.int
+    ASKED_AFTER_MS_FIELD_NUMBER: _builtins.int
+    ASKED_BEFORE_MS_FIELD_NUMBER: _builtins.int
+    FOUND_FIELD_NUMBER: _builtins.int
+    question: _builtins.int
+    """as the leader has put it"""
+    asked_after_ms: _builtins.int
+    """Unix time by the sidecar's clock: it sent the heartbeat whose answer had the question"""
+    asked_before_ms: _builtins.int
+    """and got that answer"""
+    @_builtins.property
+    def found(self) -> Global___Vitals: ...
+    def __init__(
+        self,
+        *,
+        question: _builtins.int = ...,
+        asked_after_ms: _builtins.int = ...,
+        asked_before_ms: _builtins.int = ...,
+        found: Global___Vitals | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["found", b"found"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["asked_after_ms", b"asked_after_ms", "asked_before_ms", b"asked_before_ms", "found", b"found", "question", b"question"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VitalsAnswer: _TypeAlias = VitalsAnswer  # noqa: Y015
+
+@_typing.final
+class Vitals(_message.Message):
+    """What a process finds out about itself, for `conveyor doctor`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class SettingsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    DISK_FREE_BYTES_FIELD_NUMBER: _builtins.int
+    DISK_BYTES_FIELD_NUMBER: _builtins.int
+    CERTIFICATE_FIELD_NUMBER: _builtins.int
+    AUTHORITY_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    disk_free_bytes: _builtins.int
+    """where its data directory is; with disk_bytes 0: not known"""
+    disk_bytes: _builtins.int
+    @_builtins.property
+    def certificate(self) -> Global___Validity:
+        """unset: it has none"""
+
+    @_builtins.property
+    def authority(self) -> Global___Validity:
+        """of those on which its certificate rests, the one that ends first"""
+
+    @_builtins.property
+    def settings(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """those that have to fit the settings of others, by key"""
+
+    def __init__(
+        self,
+        *,
+        disk_free_bytes: _builtins.int = ...,
+        disk_bytes: _builtins.int = ...,
+        certificate: Global___Validity | None = ...,
+        authority: Global___Validity | None = ...,
+        settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["authority", b"authority", "certificate", b"certificate"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["authority", b"authority", "certificate", b"certificate", "disk_bytes", b"disk_bytes", "disk_free_bytes", b"disk_free_bytes", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Vitals: _TypeAlias = Vitals  # noqa: Y015
+
+@_typing.final
+class Validity(_message.Message):
+    """Of a certificate, in Unix time."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BEGINS_S_FIELD_NUMBER: _builtins.int
+    ENDS_S_FIELD_NUMBER: _builtins.int
+    begins_s: _builtins.int
+    ends_s: _builtins.int
+    def __init__(
+        self,
+        *,
+        begins_s: _builtins.int = ...,
+        ends_s: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begins_s", b"begins_s", "ends_s", b"ends_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Validity: _TypeAlias = Validity  # noqa: Y015
 
 @_typing.final
 class RevokedIdentity(_message.Message):
@@ -491,10 +616,13 @@ class SidecarHeartbeatResponse(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     GONE_FIELD_NUMBER: _builtins.int
     REVOKED_FIELD_NUMBER: _builtins.int
+    VITALS_QUESTION_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """of the leader"""
     cluster_id: _builtins.str
     """another one than at the registration: a restored cluster, or a foreign one"""
+    vitals_question: _builtins.int
+    """not 0: a later heartbeat shall have vitals, with this number"""
     @_builtins.property
     def lease(self) -> _duration_pb2.Duration: ...
     @_builtins.property
@@ -519,10 +647,11 @@ class SidecarHeartbeatResponse(_message.Message):
         cluster_id: _builtins.str = ...,
         gone: _abc.Iterable[Global___FormerPlace] | None = ...,
         revoked: _abc.Iterable[Global___RevokedIdentity] | None = ...,
+        vitals_question: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "commands", b"commands", "gone", b"gone", "lease", b"lease", "member_addresses", b"member_addresses", "revision", b"revision", "revoked", b"revoked"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "commands", b"commands", "gone", b"gone", "lease", b"lease", "member_addresses", b"member_addresses", "revision", b"revision", "revoked", b"revoked", "vitals_question", b"vitals_question"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1251,6 +1380,9 @@ class Sidecar(_message.Message):
     DEAD_LETTERS_FIELD_NUMBER: _builtins.int
     WORKER_OF_FIELD_NUMBER: _builtins.int
     TABLE_CONFIRMED_AT_FIELD_NUMBER: _builtins.int
+    VITALS_FIELD_NUMBER: _builtins.int
+    CLOCK_AHEAD_S_FIELD_NUMBER: _builtins.int
+    CLOCK_ERROR_S_FIELD_NUMBER: _builtins.int
     sidecar_id: _builtins.str
     boot_id: _builtins.str
     endpoint: _builtins.str
@@ -1265,6 +1397,10 @@ class Sidecar(_message.Message):
     load: _builtins.float
     worker_of: _builtins.str
     """as it registered"""
+    clock_ahead_s: _builtins.float
+    """with vitals: of the leader's clock; negative: behind"""
+    clock_error_s: _builtins.float
+    """by so much that may be wrong"""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -1278,6 +1414,10 @@ class Sidecar(_message.Message):
     @_builtins.property
     def table_confirmed_at(self) -> _timestamp_pb2.Timestamp:
         """when a router last confirmed the table it runs on; unset: not known"""
+
+    @_builtins.property
+    def vitals(self) -> Global___Vitals:
+        """of one of its last heartbeats; unset: it has not told this leader"""
 
     def __init__(
         self,
@@ -1300,10 +1440,13 @@ class Sidecar(_message.Message):
         dead_letters: _abc.Iterable[Global___DeadLetterCount] | None = ...,
         worker_of: _builtins.str = ...,
         table_confirmed_at: _timestamp_pb2.Timestamp | None = ...,
+        vitals: Global___Vitals | None = ...,
+        clock_ahead_s: _builtins.float = ...,
+        clock_error_s: _builtins.float = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["last_heartbeat", b"last_heartbeat", "registered_at", b"registered_at", "table_confirmed_at", b"table_confirmed_at"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["last_heartbeat", b"last_heartbeat", "registered_at", b"registered_at", "table_confirmed_at", b"table_confirmed_at", "vitals", b"vitals"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id", "dead_letters", b"dead_letters", "draining", b"draining", "endpoint", b"endpoint", "health", b"health", "health_reason", b"health_reason", "labels", b"labels", "last_heartbeat", b"last_heartbeat", "load", b"load", "namespace", b"namespace", "pod_name", b"pod_name", "registered_at", b"registered_at", "revision_applied", b"revision_applied", "service_ids", b"service_ids", "sidecar_id", b"sidecar_id", "table_confirmed_at", b"table_confirmed_at", "version", b"version", "worker_of", b"worker_of"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id", "clock_ahead_s", b"clock_ahead_s", "clock_error_s", b"clock_error_s", "dead_letters", b"dead_letters", "draining", b"draining", "endpoint", b"endpoint", "health", b"health", "health_reason", b"health_reason", "labels", b"labels", "last_heartbeat", b"last_heartbeat", "load", b"load", "namespace", b"namespace", "pod_name", b"pod_name", "registered_at", b"registered_at", "revision_applied", b"revision_applied", "service_ids", b"service_ids", "sidecar_id", b"sidecar_id", "table_confirmed_at", b"table_confirmed_at", "version", b"version", "vitals", b"vitals", "worker_of", b"worker_of"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

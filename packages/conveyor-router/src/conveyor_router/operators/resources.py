@@ -116,6 +116,7 @@ def _sidecar(record: SidecarRecord, plane: ControlPlane) -> wire.Resource:
         message.revision_applied = report.revision_applied
         message.load = report.load
         message.dead_letters.extend(report.dead_letters)
+        report.vitals.add_to(message, plane.now_ms(), plane.wall_ms())
     return wire.Resource(
         kind="Sidecar", namespace=record.namespace, name=record.sidecar_id, sidecar=message
     )

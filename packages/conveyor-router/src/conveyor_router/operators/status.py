@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import shutil
 from itertools import islice
-from pathlib import Path
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from conveyor_grpc.convert.services import timestamp
 from conveyor_grpc.errors import NotFoundError
+from conveyor_grpc.vitals import own_vitals
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_raft.router import Change, PipelineRecord, RouterState, Table, levels
 from conveyor_registry import model, parsed_pipeline
@@ -36,7 +35,9 @@ def cluster_status(
 ) -> wire.ClusterStatusResponse:
     """Return how this router sees the cluster."""
     node, status = plane.node, plane.node.status()
-    leader = node.leader_member
+    leader, options = node.leader_member, plane.options
+    vitals = own_vitals(options.data_dir, options.credentials, {})
+    own = vitals.certificate if vitals.HasField("certificate") else None
     return wire.ClusterStatusResponse(
         node_id=node.node_id,
         role=status.role.value,
@@ -79,29 +80,15 @@ def cluster_status(
         ],
         command_level=levels.NEWEST,
         clock=timestamp(plane.wall_ms()),
-        certificate_expires=_certificate_expires(plane),
+        certificate_begins=None if own is None else Timestamp(seconds=own.begins_s),
+        certificate_expires=None if own is None else Timestamp(seconds=own.ends_s),
+        authority=vitals.authority if vitals.HasField("authority") else None,
         network_trusted=plane.options.open_links,
         dashboard_address=plane.options.dashboard_address,
-        **_disk(plane.options.data_dir),
+        disk_free_bytes=vitals.disk_free_bytes,
+        disk_bytes=vitals.disk_bytes,
+        settings=plane.told_settings if sees("") else None,
     )
-
-
-def _certificate_expires(plane: ControlPlane) -> Timestamp | None:
-    credentials = plane.options.credentials
-    if credentials is None:
-        return None
-    return timestamp(round(credentials.newest().certificate.expires_at * 1000))
-
-
-def _disk(data_dir: Path | None) -> dict[str, int]:
-    """Return how large the disk of a directory is and what is free there, if that is known."""
-    if data_dir is None:
-        return {}
-    try:
-        usage = shutil.disk_usage(data_dir)
-    except OSError:
-        return {}
-    return {"disk_free_bytes": usage.free, "disk_bytes": usage.total}
 
 
 def _sees(state: RouterState, sidecar_id: str) -> bool:

@@ -22,6 +22,7 @@ from conveyor_grpc.wire.sidecar_pb2 import (
     StageCounters,
     StageWatermark,
 )
+from conveyor_router.sidecars.vitals import HeardVitals
 from conveyor_sdk.wire.frame_pb2 import WATERMARK_STATUS_ACTIVE, WATERMARK_STATUS_IDLE
 
 REPORTS_MAX = 100_000
@@ -74,6 +75,7 @@ class SidecarReport:
     rates: dict[_StageKey, float] = field(default_factory=dict)
     measured_ms: int | None = None
     said_all: bool = False
+    vitals: HeardVitals = field(default_factory=HeardVitals)
     _measured: dict[_StageKey, int] = field(default_factory=dict)
 
     def measure(self, now_ms: int) -> None:
@@ -129,7 +131,9 @@ class CountersBook:
         self._held = 0
         self.since_ms = now_ms
 
-    def take(self, heartbeat: SidecarHeartbeatRequest, now_ms: int, wall_ms: int = 0) -> None:
+    def take(
+        self, heartbeat: SidecarHeartbeatRequest, now_ms: int, wall_ms: int = 0
+    ) -> SidecarReport:
         """Take in a heartbeat that came at `now_ms`, which was `wall_ms` in Unix time."""
         report = self._reports.get(heartbeat.sidecar_id)
         if report is None or report.boot_id != heartbeat.boot_id:
@@ -156,6 +160,7 @@ class CountersBook:
                 self._of_stage[key][heartbeat.sidecar_id] = report
             report.stages[key] = counters
         report.measure(now_ms)
+        return report
 
     def leave(self, sidecar_id: str) -> None:
         """A sidecar takes its leave: its last heartbeat has said all that it will have counted."""

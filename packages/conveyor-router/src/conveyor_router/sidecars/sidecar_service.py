@@ -154,8 +154,11 @@ class SidecarServicer(TableWatchServicer):
             )
             response.commands.append(command)
             return response
-        plane.liveness.beat_sidecar(record.sidecar_id, plane.now_ms())
-        plane.counters.take(request, plane.now_ms(), plane.wall_ms())
+        now_ms = plane.now_ms()
+        plane.liveness.beat_sidecar(record.sidecar_id, now_ms)
+        report = plane.counters.take(request, now_ms, plane.wall_ms())
+        if question := report.vitals.take(request, now_ms):
+            response.vitals_question = question
         for imbalance in plane.audit.take(request, plane.wall_ms(), record.registered_ms):
             _log.warning("the ledger does not balance: %s", imbalance)
         response.commands.extend(_commands(record, request, state))

@@ -27,6 +27,7 @@ from conveyor_sidecar.cluster_client.assignments import (
     SwapTable,
 )
 from conveyor_sidecar.cluster_client.registration import Registrar, SidecarIdentity
+from conveyor_sidecar.cluster_client.vitals import VitalsReporter
 from conveyor_sidecar.discovery import FoundProcess
 from conveyor_sidecar.errors import SetBackError
 
@@ -62,6 +63,7 @@ class ClusterSession:
         on_registered: Callable[[wire.RegisterSidecarResponse], None],
         on_revoked: Callable[[Iterable[wire.RevokedIdentity]], None] = lambda _: None,
         on_table: Callable[[table_pb2.SidecarTable], None],
+        vitals: Callable[[], wire.Vitals] = wire.Vitals,
     ) -> None:
         self._client = client
         self._identity = identity
@@ -73,6 +75,7 @@ class ClusterSession:
         self._on_registered = on_registered
         self._on_table = on_table
         self._on_revoked = on_revoked
+        self._vitals = VitalsReporter(vitals)
         self.gone: frozenset[tuple[str, str]] = frozenset()
         """The (pipeline, stage or edge) that this sidecar counts and the cluster has no more."""
         self._wanted = asyncio.Event()
@@ -222,9 +225,9 @@ class ClusterSession:
             pause_s = self._heartbeat_interval_s * random.uniform(*_HEARTBEAT_SPREAD)
             began_s = loop.time()
             try:
-                response = await self._client.heartbeat(
-                    self._heartbeat(self.assignments.revision_applied)
-                )
+                request = self._heartbeat(self.assignments.revision_applied)
+                self._vitals.add_to(request)
+                response = await self._client.heartbeat(request)
             except NotFoundError as error:
                 self._perform([Register(str(error))])
             except ControlError as error:
@@ -237,6 +240,7 @@ class ClusterSession:
                 if not any(one.HasField("re_register") for one in response.commands):
                     self._on_revoked(response.revoked)
                 now_s = loop.time()
+                self._vitals.asked(response.vitals_question, now_s - began_s)
                 self._perform(self.assignments.on_heartbeat(response, now_s))
                 # A new leader answers late, and wants to hear of everybody soon.
                 pause_s = max(pause_s - (now_s - began_s), pause_s * _PAUSE_MIN)

@@ -1,0 +1,25 @@
+"""The settings that a router tells, so that `conveyor doctor` can compare them with the others'."""
+
+from __future__ import annotations
+
+import re
+
+from conveyor_config import RouterSettings
+from conveyor_grpc.vitals import setting_texts
+
+_WHOLE_SECTIONS = ("cluster", "buffer", "grpc", "registry", "backup")
+_KEYS = ("insecure", "security.kubernetes", "security.kubernetes_operators")
+_CREDENTIALS = re.compile(r"(?<=//)[^/?]*@|\?.*", re.DOTALL)
+"""The parts of a URL in which somebody may have put a password."""
+
+
+def told_settings(settings: RouterSettings) -> dict[str, str]:
+    """Return, by their keys, those that all routers of a cluster should have alike."""
+    keys = [
+        f"{section}.{field}"
+        for section in _WHOLE_SECTIONS
+        for field in type(getattr(settings, section)).model_fields
+    ]
+    told = setting_texts(settings, [*keys, *_KEYS])
+    told["backup.url"] = _CREDENTIALS.sub("", told["backup.url"])
+    return told

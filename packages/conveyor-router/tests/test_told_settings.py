@@ -1,0 +1,17 @@
+"""What a router tells of its settings."""
+
+from conveyor_config import RouterSettings
+from conveyor_router.told_settings import told_settings
+
+
+def test_what_should_be_alike_is_told_and_no_secret() -> None:
+    """Nor what is each router's own."""
+    url = "s3://ann:hunter2@backups/prod?endpoint=http://ann:hunter2@minio:9000"
+    settings = RouterSettings.model_validate(
+        {"node_id": 1, "join": "hunter2", "backup": {"url": url}}
+    )
+    told = told_settings(settings)
+    assert told["backup.url"] == "s3://backups/prod"
+    assert (told["registry.sidecar_lease_secs"], told["insecure"]) == ("15", "false")
+    assert "node_id" not in told
+    assert "hunter2" not in str(told)
