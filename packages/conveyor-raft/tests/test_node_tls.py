@@ -8,12 +8,17 @@ import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
+from typing import Any
 
 import grpc
 import pytest
 
 from conveyor_raft import KeyValueCommand, KeyValueStateMachine, RaftConfig, RaftNode
 from conveyor_raft.config import TlsConfig
+from conveyor_raft.core.types import Member, NodeId
+from conveyor_raft.errors import RaftError
+from conveyor_raft.isolated.node import IsolatedRaftNode
+from conveyor_raft.remote import RemoteNode
 from conveyor_raft.testing.certificates import Authority
 from conveyor_raft.testing.cluster import wait_for_leader
 from conveyor_raft.wire import admin_pb2, backup_pb2, backup_pb2_grpc, raft_pb2
@@ -160,3 +165,50 @@ async def test_a_backup_under_way_ends_when_its_reader_is_refused(tmp_path: Path
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             _ = [piece async for piece in pieces]
         assert caught.value.code() is grpc.StatusCode.UNAUTHENTICATED
+
+
+@pytest.mark.parametrize("kind", [RaftNode, IsolatedRaftNode])
+async def test_what_operators_do_is_in_the_audit_log(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, kind: type[RaftNode]
+) -> None:
+    """With who, from where and how it ended, also from Raft's own process; looking is not."""
+    authority = Authority()
+    tls = authority.write(tmp_path / "1", 1)
+    config = RaftConfig(
+        node_id=1, listen_address="127.0.0.1:0", data_dir=tmp_path / "data", tls=tls
+    )
+
+    def lines() -> list[dict[str, Any]]:
+        return [vars(one) for one in caplog.records if one.name == "conveyor.audit"]
+
+    async with (
+        kind(config, KeyValueStateMachine()) as node,
+        RemoteNode(node.address, tls=authority.write(tmp_path / "7", 7)) as remote,
+    ):
+        await remote.status()
+        made = (await remote.create_backup()).snapshot_id
+        await remote.list_backups()
+        fetched = await remote.fetch_backup(made, tmp_path / "fetched")
+        await remote.delete_backup(made)
+        await remote.upload_backup(fetched.path)
+        await remote.restore_backup(made)
+        await remote.change_membership(add=[Member(NodeId(2), *free_addresses(1))])
+        await remote.change_membership(remove=[2])
+        with pytest.raises(RaftError) as refusal:
+            await remote.transfer_leadership(2)
+        await until(lambda: len(lines()) >= 8)
+    assert [(one["method"], one["outcome"]) for one in lines()] == [
+        *(
+            (f"{verb}Snapshot", "done")
+            for verb in ["Create", "Stream", "Delete", "Upload", "Restore"]
+        ),
+        *2 * [("ChangeMembership", "done")],
+        ("TransferLeadership", type(refusal.value).__name__),
+    ]
+    assert {one["who"] for one in lines()} == {"node 7"}
+    assert all(one["address"].startswith("ipv4:127.0.0.1:") for one in lines())
+    assert [lines()[at]["what"] for at in (1, 6, 7)] == [
+        f"backup {made!r}",
+        "members (remove 2)",
+        "node 2",
+    ]

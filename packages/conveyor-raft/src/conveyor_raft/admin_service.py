@@ -2,7 +2,8 @@
 
 Rules kept: looking costs the node nothing but the look; what changes something (who leads, and who
 belongs to the cluster) is the node's own method with its own refusals. Where nodes speak by
-certificate, so do operators: any node's certificate will do, unless that node is refused.
+certificate, so do operators: any node's certificate will do, unless that node is refused; what they
+change is in the `audit_log`.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
+from conveyor_raft.audit_log import audited
 from conveyor_raft.backup.backups import release
 from conveyor_raft.backup_service import BackupServiceImpl, everybody
 from conveyor_raft.core.change import MembershipChange
@@ -63,9 +65,11 @@ class AdminService(admin_pb2_grpc.RaftAdminServicer):
         self, request: pb.TransferLeadershipRequest, context: _Context
     ) -> pb.TransferLeadershipResponse:
         """Hand leadership over."""
-        await self._admit(context)
+        who = await self._admit(context)
+        heir = f"node {request.to}" if request.to else "any node"
         try:
-            leader_id = await self._node.transfer_leadership(request.to or None)
+            with audited(who, context, "TransferLeadership", "hand leadership to", heir):
+                leader_id = await self._node.transfer_leadership(request.to or None)
         except RaftError as error:
             await refuse(context, error)
         return pb.TransferLeadershipResponse(leader_id=leader_id)
@@ -74,7 +78,7 @@ class AdminService(admin_pb2_grpc.RaftAdminServicer):
         self, request: pb.ChangeMembershipRequest, context: _Context
     ) -> pb.ChangeMembershipResponse:
         """Change who belongs to the cluster."""
-        await self._admit(context)
+        who = await self._admit(context)
         change = MembershipChange(
             add=tuple(map(decode_member, request.add)),
             promote=tuple(map(NodeId, request.promote)),
@@ -82,7 +86,8 @@ class AdminService(admin_pb2_grpc.RaftAdminServicer):
             update=tuple(map(self._updated, request.update)),
         )
         try:
-            await self._node.change_membership(change)
+            with audited(who, context, "ChangeMembership", "change", _in_words(change)):
+                await self._node.change_membership(change)
         except RaftError as error:
             await refuse(context, error)
         return pb.ChangeMembershipResponse()
@@ -93,11 +98,21 @@ class AdminService(admin_pb2_grpc.RaftAdminServicer):
         before = {member.node_id: member.client_address for member in self._node.members}
         return now._replace(client_address=now.client_address or before.get(now.node_id, ""))
 
-    async def _admit(self, context: _Context) -> None:
+    async def _admit(self, context: _Context) -> str | None:
         try:
-            self._check(context)
+            return self._check(context)
         except ValueError as error:
             await refuse_caller(context, error)
+
+
+def _in_words(change: MembershipChange) -> str:
+    parts = [
+        *(f"add {one.node_id} at {one.raft_address!r}" for one in change.add),
+        *(f"promote {node_id}" for node_id in change.promote),
+        *(f"remove {node_id}" for node_id in change.remove),
+        *(f"move {one.node_id} to {one.raft_address!r}" for one in change.update),
+    ]
+    return f"members ({', '.join(parts)})"
 
 
 def encode_status(status: RaftStatus) -> pb.GetStatusResponse:

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
+from conveyor_raft.audit_log import audited
 from conveyor_raft.backup.backups import Backups
 from conveyor_raft.backup.compression import Inflating, compressed
 from conveyor_raft.backup.messages import encode_info, encode_listed, encode_state
@@ -65,9 +66,12 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
         self, request: pb.CreateSnapshotRequest, context: _Context
     ) -> pb.CreateSnapshotResponse:
         """Take a backup of this node, as new as the leader is."""
-        await self._admit(context)
+        who = await self._admit(context)
         try:
-            backup = await self.backups.create(request.description, allow_stale=request.allow_stale)
+            with audited(who, context, "CreateSnapshot", "take", "a backup"):
+                backup = await self.backups.create(
+                    request.description, allow_stale=request.allow_stale
+                )
         except RaftError as error:
             await refuse(context, error)
         return pb.CreateSnapshotResponse(snapshot=encode_info(backup.header, backup.size))
@@ -76,17 +80,18 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
         self, request: pb.StreamSnapshotRequest, context: _Context
     ) -> AsyncIterator[pb.StreamSnapshotResponse]:
         """Send the file of a backup."""
-        await self._admit(context)
+        who = await self._admit(context)
         try:
-            backup = await self.backups.get(request.snapshot_id)
-            info = encode_info(backup.header, backup.size)
-            yield pb.StreamSnapshotResponse(snapshot=info)
-            plain = request.compression <= pb.COMPRESSION_NONE
-            offset = request.offset if plain else 0
-            pieces = compressed(_file_pieces(backup.path, offset), request.compression)
-            while (data := await asyncio.to_thread(next, pieces, None)) is not None:
-                await self._admit(context)  # a long stream does not outlive its caller's access
-                yield pb.StreamSnapshotResponse(data=data)
+            with audited(who, context, "StreamSnapshot", "fetch", _named(request.snapshot_id)):
+                backup = await self.backups.get(request.snapshot_id)
+                info = encode_info(backup.header, backup.size)
+                yield pb.StreamSnapshotResponse(snapshot=info)
+                plain = request.compression <= pb.COMPRESSION_NONE
+                offset = request.offset if plain else 0
+                pieces = compressed(_file_pieces(backup.path, offset), request.compression)
+                while (data := await asyncio.to_thread(next, pieces, None)) is not None:
+                    await self._admit(context)  # a long stream does not outlive its caller's access
+                    yield pb.StreamSnapshotResponse(data=data)
         except RaftError as error:
             await refuse(context, error)
         except OSError as error:
@@ -98,7 +103,7 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
         """Take the file of a backup; it counts when it has arrived whole."""
         requests = aiter(request_iterator)
         try:
-            self._check(context)
+            who = self._check(context)
         except ValueError as error:
             await _hear_out(requests)
             await refuse_caller(context, error)
@@ -110,7 +115,9 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
                 raise Busy(f"{_UPLOADS_MAX} uploads are under way here; try again")
             self._uploads += 1
             try:
-                info = await self._take(first.header, requests, context)
+                what = f"a backup of {first.header.file_size} bytes"
+                with audited(who, context, "UploadSnapshot", "upload", what):
+                    info = await self._take(first.header, requests, context)
             finally:
                 self._uploads -= 1
         except RaftError as error:
@@ -122,11 +129,13 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
         self, request: pb.RestoreSnapshotRequest, context: _Context
     ) -> pb.RestoreSnapshotResponse:
         """Make a backup of this node's directory the state of the cluster."""
-        await self._admit(context)
+        who = await self._admit(context)
+        verb = "validate" if request.validate_only else "restore"
         try:
-            restored = await self.backups.restore(
-                request.snapshot_id, validate_only=request.validate_only
-            )
+            with audited(who, context, "RestoreSnapshot", verb, _named(request.snapshot_id)):
+                restored = await self.backups.restore(
+                    request.snapshot_id, validate_only=request.validate_only
+                )
         except RaftError as error:
             await refuse(context, error)
         return pb.RestoreSnapshotResponse(
@@ -149,9 +158,10 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
         self, request: pb.DeleteSnapshotRequest, context: _Context
     ) -> pb.DeleteSnapshotResponse:
         """Delete a backup of this node."""
-        await self._admit(context)
+        who = await self._admit(context)
         try:
-            await self.backups.delete(request.snapshot_id)
+            with audited(who, context, "DeleteSnapshot", "delete", _named(request.snapshot_id)):
+                await self.backups.delete(request.snapshot_id)
         except RaftError as error:
             await refuse(context, error)
         return pb.DeleteSnapshotResponse()
@@ -163,9 +173,9 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
         await self._admit(context)
         return pb.GetStateMetadataResponse(state=encode_state(self.backups.state()))
 
-    async def _admit(self, context: _Context) -> None:
+    async def _admit(self, context: _Context) -> str | None:
         try:
-            self._check(context)
+            return self._check(context)
         except ValueError as error:
             await refuse_caller(context, error)
 
@@ -205,6 +215,10 @@ async def _hear_out(requests: AsyncIterator[Any]) -> None:
         async with asyncio.timeout(_HEAR_OUT_SECONDS):
             async for _ in requests:
                 pass
+
+
+def _named(snapshot_id: str) -> str:
+    return f"backup {snapshot_id!r}"
 
 
 def _file_pieces(path: Path, offset: int) -> Iterator[bytes]:

@@ -1,33 +1,28 @@
 """The audit log: who changed what, from where, and whether it was done.
 
-One line for each call of a person that changes something, by the logger `conveyor.audit`, with
-fields that programs can read: `who`, `address`, `method`, `what` and `outcome`. What sidecars and
-routers do by themselves stands elsewhere in the log.
+One line for each call of a person that changes something; `conveyor_raft.audit_log` writes them,
+and has those of the Raft port. What sidecars and routers do by themselves stands elsewhere in the
+log.
 """
 
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 from conveyor_grpc.errors import ControlError
 from conveyor_grpc.identity.principals import Principal, Role
+from conveyor_raft import audit_log
 from conveyor_registry.model import DEFAULT_NAMESPACE, DocumentKey
-
-_log = logging.getLogger("conveyor.audit")
-_log.setLevel(logging.INFO)  # also where the process says less: who makes it so stands here, too
-_WHAT_MAX = 1_000
-"""Characters of what is told of one call."""
 
 
 def _documents(request: Any) -> str:
     words = ""
     for document in request.documents:
         words += (", " if words else "") + _document(document)
-        if len(words) > _WHAT_MAX:
+        if len(words) > audit_log.WHAT_MAX:
             break
     return words
 
@@ -95,24 +90,12 @@ def audited(caller: Principal, address: str, method: str, request: Any) -> Itera
         yield
 
 
-@contextmanager
-def recorded(who: str, address: str, method: str, verb: str, what: str) -> Iterator[None]:
+def recorded(
+    who: str, address: str, method: str, verb: str, what: str
+) -> AbstractContextManager[None]:
     """Write a line about what somebody does when it has ended, with how it did."""
-    outcome = "done"
-    try:
-        yield
-    except BaseException as error:
-        outcome = error.code if isinstance(error, ControlError) else type(error).__name__
-        raise
-    finally:
-        what = what[:_WHAT_MAX]
-        fields = {"who": who, "address": address, "method": method, "what": what}
-        _log.info(
-            "%s, at %s: %s %s: %s",
-            who,
-            address,
-            verb,
-            what,
-            outcome,
-            extra={**fields, "outcome": outcome},
-        )
+    return audit_log.recorded(who, address, method, verb, what, outcome_of=_outcome)
+
+
+def _outcome(error: BaseException) -> str:
+    return error.code if isinstance(error, ControlError) else audit_log.kind_of(error)

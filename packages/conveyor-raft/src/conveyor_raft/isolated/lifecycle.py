@@ -150,7 +150,7 @@ class IsolatedLifecycle(NodeLifecycle[C, R, S]):
         for event in report.events:
             self.events.repeat(event)
         for line in report.lines:
-            logging.getLogger(line.logger).log(line.level, "%s", line.message)
+            logging.getLogger(line.logger).log(line.level, "%s", line.message, extra=line.fields)
         for span in report.spans:
             record_span(span)
         for sample in report.samples:

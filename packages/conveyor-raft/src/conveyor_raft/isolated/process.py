@@ -23,7 +23,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn, cast
 
-from conveyor_raft import measures, telemetry
+from conveyor_raft import audit_log, measures, telemetry
 from conveyor_raft.config import RaftConfig
 from conveyor_raft.core.change import MembershipChange
 from conveyor_raft.core.messages import SnapshotMeta
@@ -286,14 +286,17 @@ class _Relay(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         """Keep a line."""
         if not hasattr(record, "raft_event"):
-            self._lines.append(Line(record.name, record.levelno, record.getMessage()))
+            names = audit_log.FIELDS if record.name == audit_log.LOGGER else ()
+            fields = {name: getattr(record, name) for name in names}
+            self._lines.append(Line(record.name, record.levelno, record.getMessage(), fields))
 
 
 def _relay_lines(lines: deque[Line], level: int) -> None:
-    logger = logging.getLogger("conveyor_raft")
-    logger.addHandler(_Relay(lines))
-    logger.setLevel(level)
-    logger.propagate = False
+    logging.getLogger("conveyor_raft").setLevel(level)
+    for name in ("conveyor_raft", audit_log.LOGGER):
+        logger = logging.getLogger(name)
+        logger.addHandler(_Relay(lines))
+        logger.propagate = False
 
 
 def _leave() -> NoReturn:

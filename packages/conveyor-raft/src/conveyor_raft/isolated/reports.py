@@ -101,6 +101,8 @@ class Line(NamedTuple):
     logger: str
     level: int
     message: str
+    fields: Mapping[str, str]
+    """Of a line of the audit log."""
 
 
 class Report(NamedTuple):

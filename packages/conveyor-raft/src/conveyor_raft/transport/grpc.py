@@ -53,8 +53,9 @@ from conveyor_raft.wire import raft_pb2_grpc
 if TYPE_CHECKING:
     from conveyor_raft.transport.credentials import Credentials
 
-Check = Callable[[grpc.aio.ServicerContext[Any, Any]], None]
-"""Looks at who calls; raises `ValueError` with the reason if that is nobody who may."""
+Check = Callable[[grpc.aio.ServicerContext[Any, Any]], str | None]
+"""Looks at who calls; raises `ValueError` with the reason if that is nobody who may. Returns his
+name for the audit log; None: callers prove nothing."""
 
 _MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 _HELLO_SECONDS = 1.0
@@ -300,10 +301,11 @@ class GrpcTransport:
             return open_channel(address, _CLIENT_OPTIONS)
         return self._credentials.channel(address, to, _CLIENT_OPTIONS)
 
-    def _check(self, context: grpc.aio.ServicerContext[Any, Any]) -> None:
+    def _check(self, context: grpc.aio.ServicerContext[Any, Any]) -> str | None:
         """Refuse a caller without a node's certificate, where nodes have certificates."""
-        if self._credentials is not None:
-            self._credentials.peer(context.auth_context())
+        if self._credentials is None:
+            return None
+        return f"node {self._credentials.peer(context.auth_context()).node_id}"
 
     def _greeting(self, to: Member) -> pb.Greeting:
         assert self._identity is not None
