@@ -18,17 +18,24 @@ from conveyor_config import RouterSettings
 from conveyor_grpc.caller_limits import NEWCOMERS_AT_ONCE
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.clients.identity import join_as_pod
+from conveyor_grpc.clients.identity import IdentityClient, join_as_pod
 from conveyor_grpc.errors import DeniedError, UnauthenticatedError
 from conveyor_grpc.identity.authority import Authority, key_pem, new_key, request_for
 from conveyor_grpc.identity.call_security import CallSecurity, Presented
 from conveyor_grpc.identity.pods import pod_security
-from conveyor_grpc.identity.principals import Principal, principal_in, router_name
+from conveyor_grpc.identity.principals import (
+    Principal,
+    Role,
+    principal_in,
+    router_name,
+    sidecar_of_pod,
+)
 from conveyor_grpc.wire.identity_pb2 import JoinRequest
 from conveyor_raft.transport.certificates import PeerCertificate
 from conveyor_router.node import RouterProcess
 
 pytestmark = pytest.mark.asyncio
+LONG = 253 * "p"
 
 
 class Pod:
@@ -38,13 +45,16 @@ class Pod:
         self.router = router
         self.folder = folder
 
-    async def joined(self, token: str) -> tuple[Principal, CallSecurity]:
-        """Return who one becomes by a token, and what calls need as that."""
+    async def joined(self, token: str, name: str = "") -> tuple[Principal, CallSecurity]:
+        """Return who one becomes by a token, and what calls need as that; `name` is what one asks
+        for, by default what is due to `a-pod`.
+        """
+        name = name or sidecar_of_pod(token.partition(":")[0], "a-pod")
         (self.folder / "pod-token").write_text(token)
         key = new_key()
         answer = await join_as_pod(
             [self.router],
-            JoinRequest(request=request_for(key), name="a-sidecar", namespace="conveyor"),
+            JoinRequest(request=request_for(key), name=name, namespace="conveyor"),
             token=self.folder / "pod-token",
             authorities=self.folder / "ca.pem",
             trust_domain="conveyor",
@@ -76,6 +86,8 @@ async def pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[
         monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(api.port))
         for account in ("conveyor:controller", "conveyor:default", "shop:controller"):
             api.know(account, account)
+        api.know("conveyor:second", "conveyor:default", "a-pod-2")
+        api.know("conveyor:long", "conveyor:default", LONG)
         stopping = asyncio.Event()
         router = asyncio.create_task(RouterProcess(settings, version="test").run(stopping))
         yield Pod(addresses["listen_addr"], tmp_path)
@@ -91,7 +103,7 @@ async def test_a_service_account_that_is_named_is_an_operator(pod: Pod) -> None:
         assert not (await RouterAdminClient(channel).list("Pipeline")).resources
     for account, namespace in (("conveyor:default", "conveyor"), ("shop:controller", "shop")):
         who, security = await pod.joined(account)
-        assert str(who) == f"sidecar a-sidecar of namespace {namespace}"
+        assert who == Principal(Role.SIDECAR, sidecar_of_pod(namespace, "a-pod"), namespace)
         async with LeaderChannel([pod.router], security=security) as channel:
             with pytest.raises(DeniedError):
                 await RouterAdminClient(channel).list("Pipeline")
@@ -102,6 +114,28 @@ async def test_a_service_account_that_is_named_is_an_operator(pod: Pod) -> None:
 async def test_strangers_keep_no_pod_from_joining(pod: Pod) -> None:
     """What pods connect with is known to everybody; a machine is answered by itself."""
     stranger = pod_security((pod.folder / "ca.pem").read_bytes(), "conveyor", time.time())
-    assert str((await pod.joined("conveyor:default"))[0]).startswith("sidecar a-sidecar")
+    assert str((await pod.joined("conveyor:default"))[0]).startswith("sidecar a-pod-")
     async with half_sent_joins(pod.router, stranger, NEWCOMERS_AT_ONCE + 10):
-        assert str((await pod.joined("conveyor:default"))[0]).startswith("sidecar a-sidecar")
+        assert str((await pod.joined("conveyor:default"))[0]).startswith("sidecar a-pod-")
+
+
+async def test_a_pod_gets_no_name_but_its_own(pod: Pod) -> None:
+    """Not that of a sidecar that is silent or yet to come, nor of one of its further processes,
+    though both pods have one service account.
+    """
+    first, second = (sidecar_of_pod("conveyor", name) for name in ("a-pod", "a-pod-2"))
+    for name in (first, f"{first}-2", "a-pod-2", sidecar_of_pod("shop", "a-pod-2")):
+        with pytest.raises(DeniedError, match=f"pod conveyor/a-pod-2, whose sidecar is {second}"):
+            await pod.joined("conveyor:second", name)
+    assert (await pod.joined("conveyor:second", second))[0].name == second
+
+
+async def test_the_longest_name_of_a_pod_leaves_room_for_further_processes(pod: Pod) -> None:
+    """And is not that of another pod that begins alike."""
+    name = sidecar_of_pod("conveyor", LONG)
+    assert name != sidecar_of_pod("conveyor", LONG[:-1])
+    _, security = await pod.joined("conveyor:long", name)
+    async with LeaderChannel([pod.router], security=security) as channel:
+        answer = await IdentityClient(channel).renew(request_for(new_key()), worker=64)
+    chain = x509.load_pem_x509_certificates(answer.certificate)
+    assert principal_in(PeerCertificate.read(chain).uris, "conveyor").name == f"{name}-64"

@@ -18,7 +18,7 @@ import sys
 from collections.abc import Collection, Mapping
 
 from conveyor_config import LiveSettings, SidecarSettings
-from conveyor_sidecar.identity import DataDirectory
+from conveyor_sidecar.identity import DataDirectory, configured_id
 from conveyor_sidecar.worker import Worker, worker_id
 
 JOIN_VARIABLE = "CONVEYOR_JOIN"
@@ -79,7 +79,7 @@ class FurtherWorkers:
         self._live = live
         self._settings = live.present
         self._directory = directory
-        self._sidecar_id = directory.sidecar_id(self._settings.sidecar_id)
+        self._sidecar_id = directory.sidecar_id(configured_id(self._settings))
         self._links: dict[int, _Link] = {}
         live.on_change(lambda _: self._tell_settings(self._links.values()))
 

@@ -19,6 +19,8 @@ import uuid
 from pathlib import Path
 from typing import IO, Self
 
+from conveyor_config import SidecarSettings
+from conveyor_grpc.identity.principals import sidecar_of_pod
 from conveyor_sidecar.errors import DataDirectoryError
 
 _ID_GRAMMAR = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
@@ -137,6 +139,15 @@ class DataDirectory:
                 "CONVEYOR_DATA_DIR to a directory on another disk"
             ) from error
         return sidecar_id
+
+
+def configured_id(settings: SidecarSettings) -> str | None:
+    """The id that the settings give: by name, or by the pod whose token proves who this is."""
+    security = settings.security
+    by_pod = security.service_account_token and not (settings.join or security.certificate)
+    if settings.sidecar_id or not by_pod:
+        return settings.sidecar_id
+    return sidecar_of_pod(settings.namespace, settings.pod_name)
 
 
 def new_boot_id() -> int:

@@ -30,7 +30,7 @@ from conveyor_sdk.allocator import keep_freed_memory
 from conveyor_sdk.carrier import native
 from conveyor_sidecar.errors import SidecarError
 from conveyor_sidecar.further_workers import FurtherWorkers
-from conveyor_sidecar.identity import DataDirectory
+from conveyor_sidecar.identity import DataDirectory, configured_id
 from conveyor_sidecar.node import SidecarNode
 
 logger = logging.getLogger(__name__)
@@ -43,7 +43,8 @@ and other sidecars. It is configured by environment variables:
 
 \b
 SIDECAR_ID                 Unique id. Default: a UUID, made once and kept in
-                           the data directory.
+                           the data directory. With a service-account token it
+                           follows from the pod's name, and is not to be set.
 POD_NAME                   Kubernetes pod name. Default: unknown
 NAMESPACE                  Kubernetes namespace. Default: default
 CLUSTER_ENDPOINT           Router addresses, host:port[,host:port...].
@@ -172,7 +173,7 @@ def run(live: Settings, work: Work | None = None) -> int:
     keep_freed_memory()
     try:
         with DataDirectory(settings.data_directory) as directory:
-            sidecar_id = directory.sidecar_id(settings.sidecar_id)
+            sidecar_id = directory.sidecar_id(configured_id(settings))
             fields["sidecar"] = sidecar_id
             configure_logging(level=settings.log.level, form=settings.log.format, fields=fields)
             telemetry = configure_telemetry(

@@ -57,7 +57,7 @@ from conveyor_sidecar.discovery import FoundProcess, LocalProcesses, PortScanner
 from conveyor_sidecar.drain import end_what_was_begun, end_with_others
 from conveyor_sidecar.effect_table import effect_table
 from conveyor_sidecar.errors import SidecarError
-from conveyor_sidecar.identity import DataDirectory, new_boot_id
+from conveyor_sidecar.identity import DataDirectory, configured_id, new_boot_id
 from conveyor_sidecar.metrics import EngineCollector, metrics_text, serve_status_pages
 from conveyor_sidecar.owned_tasks import OwnedTasks
 from conveyor_sidecar.processor_demand import ProcessorDemand
@@ -113,7 +113,7 @@ class SidecarNode:
         self._live = live or LiveSettings(settings)
         self._directory = directory
         self._identity = SidecarIdentity(
-            sidecar_id=directory.sidecar_id(settings.sidecar_id),
+            sidecar_id=directory.sidecar_id(configured_id(settings)),
             boot_id=str(new_boot_id()),
             pod_name=settings.pod_name,
             namespace=settings.namespace,

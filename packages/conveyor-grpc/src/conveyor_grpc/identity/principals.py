@@ -18,6 +18,7 @@ Rules kept: a URI is compared as a whole; nothing is decoded, normalised or cut.
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -48,6 +49,8 @@ _PATHS = {
 WORKERS_MAX = 64
 """Processes of one sidecar; further ones are called `a-2`, `a-3` and so on."""
 _FURTHER = re.compile(r"(.+)-([1-9][0-9]?)")
+_POD_CHARACTERS = 43
+"""What a name of 63 has room for, before a digest and the number of a further process."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,6 +138,14 @@ def principal_in(uris: tuple[str, ...], trust_domain: str) -> Principal:
             f"its URI {uris[0]!r:.200} names nobody in the trust domain {trust_domain}"
         )
     return found
+
+
+def sidecar_of_pod(namespace: str, pod: str) -> str:
+    """Return the one id that the sidecar of a pod can get a certificate for: the pod's name, and a
+    digest that sets it apart from namesakes in other namespaces, and from further processes.
+    """
+    digest = hashlib.sha256(f"{namespace}/{pod}".encode()).hexdigest()
+    return f"{pod[:_POD_CHARACTERS]}-{digest[:16]}"
 
 
 def router_name(trust_domain: str) -> str:

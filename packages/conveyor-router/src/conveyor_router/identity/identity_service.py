@@ -28,7 +28,7 @@ from conveyor_grpc.identity.authority import LIFETIME_S, SKEW_S, key_in
 from conveyor_grpc.identity.callers import caller
 from conveyor_grpc.identity.join_tokens import anchor_pem
 from conveyor_grpc.identity.pods import POD_TOKEN
-from conveyor_grpc.identity.principals import WORKERS_MAX, Principal, Role
+from conveyor_grpc.identity.principals import WORKERS_MAX, Principal, Role, sidecar_of_pod
 from conveyor_grpc.interceptors import Context
 from conveyor_grpc.wire import identity_pb2 as wire
 from conveyor_grpc.wire.identity_pb2_grpc import IdentityServiceServicer as _Servicer
@@ -241,7 +241,7 @@ class IdentityServicer(_Servicer):
             ) from refusal
 
     async def _of_pod(self, request: wire.JoinRequest) -> Principal:
-        """Return whom a pod's service-account token stands for."""
+        """Return whom a pod's service-account token stands for: never another pod's sidecar."""
         if not self._security.kubernetes:
             raise UnauthenticatedError(
                 "these routers take no service-account tokens (security.kubernetes)"
@@ -254,7 +254,14 @@ class IdentityServicer(_Servicer):
             raise NotReadyError(str(error)) from error
         if f"{account.namespace}/{account.name}" in self._security.kubernetes_operators:
             return _principal(Role.OPERATOR, account.name, "")
-        return _principal(Role.SIDECAR, request.name, account.namespace)
+        name = sidecar_of_pod(account.namespace, account.pod_name)
+        if request.name != name:
+            raise DeniedError(
+                f"the token is that of pod {account.namespace}/{account.pod_name}, whose sidecar is"
+                f" {name}, not {request.name!r:.80}: give it the pod's own POD_NAME and NAMESPACE,"
+                " and no SIDECAR_ID"
+            )
+        return _principal(Role.SIDECAR, name, account.namespace)
 
     def _certify(self, principal: Principal, key: ec.EllipticCurvePublicKey) -> _Certified:
         own = self._own
