@@ -2,11 +2,12 @@
 
     python -m harness.crash [--quick] [--json FILE] [CASE...]
 
-Four hundred and thirty-two cases: twelve steps, before and after each, a process killed, paused
+Five hundred and four cases: twelve steps, before and after each, a process killed, paused
 beyond its lease, or with all its connections cut (`steps`, `failpoints`, `cases`), each with a
-sink that counts every delivery, and with five that write exactly once: into SQLite, PostgreSQL, a
-file, a Delta table and a topic of Kafka. Three routers live through all of them; a few cases run
-at a time, and those that harm a router run alone. A case that fails is replayed by its name.
+sink that counts every delivery, and with six that write exactly once: into SQLite, PostgreSQL, a
+file, a Delta table, a topic of Kafka and a target that commits in two phases. Three routers live
+through all of them; a few cases run at a time, and those that harm a router run alone. A case that
+fails is replayed by its name.
 """
 
 from __future__ import annotations

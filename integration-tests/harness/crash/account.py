@@ -22,12 +22,15 @@ import psycopg
 from deltalake import DeltaTable
 
 from harness.kafka import committed
+from harness.staged_files import StagedFiles
 
 PARTITIONS = ("a", "b")
 RECORD_BYTES = 200
 TABLE = "written.sqlite"
 FILE = "rows.txt"
 LAKE = "lake"
+COMMITTED = "committed"
+"""The folder of a target that commits in two phases."""
 POSTGRESQL = "postgresql"
 """Says how to reach the database of a case."""
 TOPIC = "topic"
@@ -177,6 +180,10 @@ class Account:
             counters = bytearray(len(PARTITIONS) * self._count + 1)
             *lines, _ = file.read_bytes().split(b"\n")  # the last one is being written
             add_up((bytes.fromhex(line.decode()) for line in lines), counters, self._count)
+            found.append(bytes(counters))
+        if (staged := self._folder / COMMITTED).exists():
+            counters = bytearray(len(PARTITIONS) * self._count + 1)
+            add_up(map(bytes.fromhex, StagedFiles(staged).rows()), counters, self._count)
             found.append(bytes(counters))
         if (self._folder / LAKE / "_delta_log").exists():
             counters = bytearray(len(PARTITIONS) * self._count + 1)

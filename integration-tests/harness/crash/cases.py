@@ -47,6 +47,7 @@ from harness.crash.roles import (
     run_source,
     run_table_sink,
     run_topic_sink,
+    run_two_phase_sink,
 )
 from harness.crash.steps import STEPS, Step
 from harness.deployment import Deployment
@@ -91,7 +92,7 @@ class Case(NamedTuple):
         return self.target != "counters"
 
 
-TARGETS = ("counters", "table", "postgresql", "file", "lake", "topic")
+TARGETS = ("counters", "table", "postgresql", "file", "lake", "topic", "two-phase")
 CASES = [
     Case(step, moment, harm, target)
     for target in TARGETS
@@ -106,7 +107,7 @@ QUICK = [
         HARMS[place % len(HARMS)],
         TARGETS[place // len(HARMS) % len(TARGETS)],
     )
-    for place in range(20)
+    for place in range(len(HARMS) * len(TARGETS))
 ]
 """Every step, and every harm to every target."""
 
@@ -213,6 +214,8 @@ spec:
             return run_lake_sink, (name, self._folder / LAKE)
         if self._case.target == "topic":
             return run_topic_sink, (name, self._servers.kafka)
+        if self._case.target == "two-phase":
+            return run_two_phase_sink, (name, self._folder)
         if self._case.target == "postgresql":
             return run_postgresql_sink, (name, (self._folder / POSTGRESQL).read_text())
         return run_sink, (name, self._folder / f"sink-{number}", COUNT)

@@ -31,15 +31,26 @@ from conveyor_sdk.databases import (
     Files,
     KafkaDatabase,
     Messages,
+    PendingRows,
     PostgresDatabase,
     Rows,
     SqliteDatabase,
+    TwoPhaseDatabase,
 )
 from conveyor_sdk.databases.kafka import Writer
 from conveyor_sidecar import main as sidecar_main
 from conveyor_sidecar import node
-from harness.crash.account import FILE, PARTITIONS, SinkFile, SourceFile, make_record, write_rows
+from harness.crash.account import (
+    COMMITTED,
+    FILE,
+    PARTITIONS,
+    SinkFile,
+    SourceFile,
+    make_record,
+    write_rows,
+)
 from harness.crash.failpoints import Failpoint, WatchedPump
+from harness.staged_files import StagedFiles
 
 STEP = 100
 """Records that a source emits at a time."""
@@ -160,6 +171,24 @@ def run_topic_sink(name: str, servers: str, failpoint: Failpoint) -> None:
 
     Writer.commit = committed  # type: ignore[method-assign]
     run(sink(name=name, database=KafkaDatabase(servers))(write))
+
+
+def run_two_phase_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
+    """Run a sink that writes exactly once, into files that it prepares and then commits."""
+
+    def write(batch: list[bytes], db: PendingRows) -> None:
+        for record in batch:
+            db.write(record.hex())
+
+    def reach(step: str) -> None:
+        if step == "prepared":
+            failpoint.reach("write", "before")  # the rows are there, and nothing is decided
+        elif step == "decided":
+            failpoint.reach("write", "after")  # they count, and nobody sees them
+
+    target = StagedFiles(folder / COMMITTED, reach)
+    database = TwoPhaseDatabase(name, target, SqliteDatabase(folder / "decisions.sqlite"))
+    run(sink(name=name, database=database)(write))
 
 
 class RouterFailpoint:

@@ -46,7 +46,15 @@ def test_the_page_can_be_followed(tmp_path: Path) -> None:
         "        for hour in (0, 0, 1, 1)\n"
         "    ]\n"
         "    run = run_pipeline(source_of(sales), per_hour, batch=1, max_out_of_orderness=0)\n"
-        "    assert [hour['total'] for hour in run.written] == [4, 4]\n"
+        "    assert [hour['total'] for hour in run.written] == [4, 4]\n\n"
+        "def test_a_call_appears_as_one_file():\n"
+        "    from pathlib import Path\n"
+        "    from conveyor_sdk.testing import source_of\n"
+        "    from exports import export\n"
+        "    run_pipeline(source_of([{'total': 2}, {'total': 3}]), export, duplicate=True)\n"
+        "    (file,) = Path('exports').iterdir()\n"
+        "    assert file.suffix == '.json'\n"
+        "    assert file.read_text().count('total') == 2\n"
     )
     (command,) = re.findall(r"^\$ python (.*)$", PAGE.read_text(), re.MULTILINE)
     done = subprocess.run(
@@ -59,4 +67,4 @@ def test_the_page_can_be_followed(tmp_path: Path) -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "4 passed" in done.stdout
+    assert "5 passed" in done.stdout

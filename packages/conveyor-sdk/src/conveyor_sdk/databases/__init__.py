@@ -7,6 +7,7 @@ from conveyor_sdk.databases.files import FileDatabase, Files
 from conveyor_sdk.databases.kafka import KafkaDatabase, Messages
 from conveyor_sdk.databases.postgresql import PostgresDatabase
 from conveyor_sdk.databases.sqlite import SqliteDatabase
+from conveyor_sdk.databases.two_phase import PendingRows, TwoPhaseDatabase, TwoPhaseTarget
 
 __all__ = [
     "Database",
@@ -15,8 +16,11 @@ __all__ = [
     "Files",
     "KafkaDatabase",
     "Messages",
+    "PendingRows",
     "PostgresDatabase",
     "Rows",
     "SqliteDatabase",
     "Transaction",
+    "TwoPhaseDatabase",
+    "TwoPhaseTarget",
 ]
