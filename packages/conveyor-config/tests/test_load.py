@@ -420,6 +420,7 @@ def test_all_errors_are_of_one_tree() -> None:
         {"CONVEYOR_DATA_DIR": "{0}/sidecar"},
         {"CONVEYOR_DATA_DIR": "{0}"},
         {"CONVEYOR_JOIN": "@{0}/join/../token"},
+        {"CONVEYOR_LOCAL_TOKEN": "@{0}/token"},
         {"CONVEYOR_SECURITY__SERVICE_ACCOUNT_TOKEN": "{0}/token"},
     ],
 )

@@ -109,6 +109,8 @@ CASES: dict[tuple[str, str], list[Case]] = {
         status("UNIMPLEMENTED", "nobody has written this case yet"),
     ],
     ("`UNIMPLEMENTED`", "the server, which has no such method"): ["no method"],
+    ("`UNAUTHENTICATED`", "the handler"): [status("UNAUTHENTICATED", "the shop's key is old")],
+    ("`UNAUTHENTICATED`", "the server, which wants another token"): [],  # see test_local_token.py
     ("`CANCELLED`", "the handler"): [status("CANCELLED", "CANCELLED")],
     ("`DEADLINE_EXCEEDED` before the timeout of the stage", "the handler"): [
         status("DEADLINE_EXCEEDED", "Deadline Exceeded")

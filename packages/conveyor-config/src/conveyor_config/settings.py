@@ -476,6 +476,9 @@ class SidecarSettings(ProcessSettings):
     join: SecretStr | None = None
     """Token with which the sidecar gets its first certificate (`conveyor token create`); or `@FILE`
     that has it."""
+    local_token: SecretStr | None = None
+    """Token that the sidecar shows to the services beside it, and wants from whoever calls it on
+    loopback; or `@FILE` that has it. They read the same variable. Without it there is none."""
     security: SidecarSecuritySection = SidecarSecuritySection()
     """Certificates."""
     discovery: DiscoverySection = DiscoverySection()
@@ -506,12 +509,12 @@ class SidecarSettings(ProcessSettings):
         if self.secrets_dir is None:
             return self
         security = self.security
-        join = self.join.get_secret_value() if self.join else ""
+        tokens = [one.get_secret_value() for one in (self.join, self.local_token) if one]
         own = (
             self.data_directory,
             security.key,
             security.service_account_token,
-            Path(join[1:]) if join.startswith("@") else None,
+            *(Path(token[1:]) for token in tokens if token.startswith("@")),
         )
         folder = self.secrets_dir.resolve()
         for path in own:

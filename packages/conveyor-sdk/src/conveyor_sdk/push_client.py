@@ -38,6 +38,7 @@ from conveyor_sdk.definition import NAME_PATTERN
 from conveyor_sdk.errors import PushError, Reject, SdkError
 from conveyor_sdk.failures import handler_errors, kind_of, too_large
 from conveyor_sdk.forks import own_connection
+from conveyor_sdk.local_token import bearer, local_token, token_for
 from conveyor_sdk.ports import port_or_default
 from conveyor_sdk.record import to_wire
 from conveyor_sdk.wire import ingress_pb2, record_pb2
@@ -93,9 +94,10 @@ class PushClient:
         sidecar: `host:port`; by default `SIDECAR_ENDPOINT`, or port `GRPC_PORT` (9091) of this
             machine. A function is asked before each connection.
         patience: Seconds after which `push` gives up.
+        token: Shown to a sidecar on this machine; by default that of `CONVEYOR_LOCAL_TOKEN`.
 
     Raises:
-        SdkError: The source has an impossible name.
+        SdkError: The source has an impossible name, or `CONVEYOR_LOCAL_TOKEN` gives no token.
     """
 
     def __init__(
@@ -105,6 +107,7 @@ class PushClient:
         pipeline: str = "",
         sidecar: str | Callable[[], str] | None = None,
         patience: float = PATIENCE_S,
+        token: str | None = None,
     ) -> None:
         if not NAME_PATTERN.fullmatch(source):
             raise SdkError(f"{source!r} is not the name of a source: use a-z, 0-9 and -")
@@ -113,6 +116,7 @@ class PushClient:
         self._pipeline = pipeline
         self._sidecar = sidecar or sidecar_address(os.environ)
         self._patience = patience
+        self._token = local_token(os.environ) if token is None else token
         self._waiting: deque[_Item] = deque()
         self._sent: dict[int, list[_Item]] = {}
         self._sent_at: dict[int, float] = {}
@@ -236,7 +240,7 @@ class PushClient:
                 request_serializer=ingress_pb2.PushRequest.SerializeToString,
                 response_deserializer=ingress_pb2.PushResponse.FromString,
             )
-            call = push()
+            call = push(metadata=bearer(token_for(address, self._token)))
             writing = asyncio.create_task(self._write_all(call))
             writing.add_done_callback(lambda _: _end_without_writer(call, writing))
             try:

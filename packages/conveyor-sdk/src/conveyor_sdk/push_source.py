@@ -69,9 +69,13 @@ class Pushing:
     Args:
         services: Of the process; others than push sources are left alone.
         environ: Says where the sidecar is, unless that one says it itself.
+        token: What the sidecar is shown; empty: nothing.
     """
 
-    def __init__(self, services: Iterable[Service], environ: Mapping[str, str]) -> None:
+    def __init__(
+        self, services: Iterable[Service], environ: Mapping[str, str], token: str = ""
+    ) -> None:
+        self._token = token
         self._sources = [service for service in services if isinstance(service, PushSource)]
         self._fixed = bool(environ.get("SIDECAR_ENDPOINT"))
         self._sidecar = sidecar_address(environ)
@@ -105,7 +109,8 @@ class Pushing:
 
     async def _run(self, source: PushSource) -> None:
         pause = RESTART_MIN_S
-        async with PushClient(source.name, sidecar=lambda: self._sidecar) as client:
+        client = PushClient(source.name, sidecar=lambda: self._sidecar, token=self._token)
+        async with client:
             while True:
                 try:
                     await source.function(ctx=PushContext(client.push))

@@ -7,7 +7,8 @@ because a sidecar takes a service without a port for gone; and the process ends 
 Ctrl-C a second time, or SIGTERM more than a second after the first signal, ends it at once.
 
 It binds loopback unless it is told otherwise: the sidecar is in the same pod. `grpc.so_reuseport`
-is off, since with it two processes would share a port in silence.
+is off, since with it two processes would share a port in silence. With `CONVEYOR_LOCAL_TOKEN` it
+serves only those who have that token (`local_token.py`).
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from conveyor_sdk.database_service import DatabaseService, flush_databases
 from conveyor_sdk.definition import Service, declared_services
 from conveyor_sdk.errors import ServeError
 from conveyor_sdk.forks import own_sockets
+from conveyor_sdk.local_token import TokenError, local_token
 from conveyor_sdk.log_lines import flush_standard_error, patient_last_resort, standard_error_handler
 from conveyor_sdk.open_calls import OpenCalls
 from conveyor_sdk.ports import candidate_ports, is_free
@@ -38,6 +40,7 @@ from conveyor_sdk.servicers import Handlers, InfoServicer, generic_handlers
 from conveyor_sdk.stalls import StallWatch
 from conveyor_sdk.stop_signals import stop_signals
 from conveyor_sdk.stream_server import StreamServer
+from conveyor_sdk.token_check import TokenCheck
 from conveyor_sdk.wire import info_pb2, info_pb2_grpc
 from conveyor_sdk.workers import Workers
 
@@ -71,6 +74,10 @@ class Server:
         host: Address to listen on; or a socket, `unix:/path`, which needs no port.
         ports: Ports to try in order; 0 is any free one.
         drain: Seconds that calls in flight have when it closes.
+        environ: Has the token, and says where the sidecar is; by default the process's environment.
+
+    Raises:
+        ServeError: There is nothing to serve, or `CONVEYOR_LOCAL_TOKEN` gives no token.
     """
 
     def __init__(
@@ -80,15 +87,21 @@ class Server:
         host: str = LOOPBACK,
         ports: Sequence[int] = (0,),
         drain: float = DRAIN_S,
+        environ: Mapping[str, str] | None = None,
     ) -> None:
         _check(services)
+        environ = os.environ if environ is None else environ
+        try:
+            self._token = local_token(environ)
+        except TokenError as error:
+            raise ServeError(str(error)) from None
         self.host = host
         self.port = 0
         self._services = list(services)
         self._ports = list(ports)
         self._drain = drain
         self.workers = Workers(self._services)
-        self._pushing = Pushing(self._services, os.environ)
+        self._pushing = Pushing(self._services, environ, self._token)
         self._apart = ExitStack()
         self._stalls = StallWatch()
 
@@ -98,7 +111,8 @@ class Server:
         Raises:
             ServeError: No port is free.
         """
-        self._server = make_server(_OPTIONS, calls_max=CONCURRENT_RPCS_MAX)
+        checks = [TokenCheck(self._token)] if self._token else []
+        self._server = make_server(_OPTIONS, interceptors=checks, calls_max=CONCURRENT_RPCS_MAX)
         self._handlers = Handlers(self._services, self.workers)
         self._calls = OpenCalls(self._handlers.stopping)
         implemented = {
@@ -106,7 +120,7 @@ class Server:
             for name, handler in generic_handlers(self._handlers).items()
         }
         self._server.add_generic_rpc_handlers(tuple(implemented.values()))
-        self._streams = StreamServer(implemented)
+        self._streams = StreamServer(implemented, self._token)
         described = InfoServicer(self._services, self._pushing, self._streams.offers)
         info_pb2_grpc.add_ServiceInfoServicer_to_server(described, self._server)
         self._health = health.aio.HealthServicer()
@@ -222,7 +236,13 @@ async def serve(
         ServeError: No port is free, or there is nothing to serve.
     """
     ports = candidate_ports(os.environ if environ is None else environ) if port is None else [port]
-    server = Server(services or declared_services(), host=host, ports=ports, drain=drain)
+    server = Server(
+        services or declared_services(),
+        host=host,
+        ports=ports,
+        drain=drain,
+        environ={**os.environ, **(environ or {})},
+    )
     await _until_stopped(server, drain, until_exit=False)
     return server
 

@@ -19,6 +19,7 @@ from conveyor_sdk.carrier.errors import StreamRefused
 from conveyor_sdk.carrier.exchange import SERVICES_PURPOSE, SERVICES_SILENCE_S
 from conveyor_sdk.carrier.handshake import Offer, StreamListener, new_ticket
 from conveyor_sdk.carrier.stream import MessageStream, Receive, StreamLimits
+from conveyor_sdk.local_token import refusal
 from conveyor_sdk.servicers import SHUTTING_DOWN
 from conveyor_sdk.stream_calls import CallEnded
 from conveyor_sdk.wire.carrier_pb2 import Introduction
@@ -39,9 +40,11 @@ class StreamServer:
 
     Args:
         handlers: By full name of the gRPC service.
+        token: What a connection has to show; empty: its ticket is enough.
     """
 
-    def __init__(self, handlers: Mapping[str, grpc.GenericRpcHandler]) -> None:
+    def __init__(self, handlers: Mapping[str, grpc.GenericRpcHandler], token: str = "") -> None:
+        self._token = token
         self._handlers = handlers
         self._known: dict[str, Any] = {}
         self._listener = StreamListener(
@@ -102,6 +105,8 @@ class StreamServer:
     def _meet(self, introduction: Introduction, stream: MessageStream) -> Receive:
         if self._offer is None or not self._offer.admits(introduction.ticket):
             raise StreamRefused("the ticket is another process's")
+        if reason := refusal(self._token, introduction.token, "service"):
+            raise StreamRefused(reason)
         name = introduction.session
         session = self._sessions.get(name) if name else None
         if session is None:

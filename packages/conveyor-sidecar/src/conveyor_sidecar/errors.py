@@ -21,6 +21,12 @@ class DataDirectoryError(SidecarError):
     exit_code = 4
 
 
+class LocalTokenError(SidecarError):
+    """`CONVEYOR_LOCAL_TOKEN` gives no token."""
+
+    exit_code = 2
+
+
 class BindError(SidecarError):
     """The data plane's address cannot be bound, or may not be bound without certificates."""
 
@@ -45,6 +51,10 @@ class SetBackError(SidecarError):
 
 class ProbeError(SidecarError):
     """A port answers, but not as a service of ours; ``str`` says why."""
+
+
+class ProbeRefusedError(ProbeError):
+    """A port answers, and does not say what it is for want of the right token."""
 
 
 class ProtocolError(SidecarError):

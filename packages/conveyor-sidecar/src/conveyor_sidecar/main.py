@@ -75,6 +75,9 @@ CONVEYOR_INSECURE          true: listen on every address, without certificates.
 CONVEYOR_JOIN              A join token (conveyor token create --sidecar), or
                            @FILE that has it: the sidecar gets a certificate,
                            and proves who it is. Needed once. Default: none
+CONVEYOR_LOCAL_TOKEN       A token, or @FILE that has it: services are shown
+                           it, and callers on loopback must show it. Default:
+                           none
 CONVEYOR_DISCOVERY__INTERVAL_MS
                            Between scans. Default: 5000
 CONVEYOR_DISCOVERY__PROBE_TIMEOUT_MS

@@ -32,6 +32,7 @@ from conveyor_grpc.wire.accounts_pb2_grpc import add_AccountsServicer_to_server
 from conveyor_grpc.wire.settings_pb2_grpc import add_SettingsServicer_to_server
 from conveyor_grpc.wire.taps_pb2_grpc import add_TapsServicer_to_server
 from conveyor_sdk.carrier import StreamLimits
+from conveyor_sdk.local_token import TokenError, read_local_token, token_for
 from conveyor_sdk.log_lines import dropped_lines
 from conveyor_sdk.wire.state_pb2_grpc import add_StageStateServicer_to_server
 from conveyor_sidecar.account_service import SERVICE as ACCOUNTS_SERVICE
@@ -56,7 +57,7 @@ from conveyor_sidecar.dead_letters.dead_letters import DeadLetters
 from conveyor_sidecar.discovery import FoundProcess, LocalProcesses, PortScanner, identify
 from conveyor_sidecar.drain import end_what_was_begun, end_with_others
 from conveyor_sidecar.effect_table import effect_table
-from conveyor_sidecar.errors import SidecarError
+from conveyor_sidecar.errors import LocalTokenError, SidecarError
 from conveyor_sidecar.identity import DataDirectory, configured_id, new_boot_id
 from conveyor_sidecar.metrics import EngineCollector, metrics_text, serve_status_pages
 from conveyor_sidecar.owned_tasks import OwnedTasks
@@ -135,6 +136,7 @@ class SidecarNode:
         self._records_max = 1
         self._addresses = OwnAddresses(settings)
         self._security: PeerSecurity | None = None
+        self._token = _local_token(settings)
         self.proved = asyncio.Event()
         """Set as soon as the processes of this sidecar have their certificates, or need none."""
         self.port = 0
@@ -272,6 +274,7 @@ class SidecarNode:
             streams_max=limits.connections_max,
             streams=streams,
             security=security if self._addresses.on_network else None,
+            token=self._token,
         )
         await self._letters.open(self._data_plane)
         self._add_services(self._data_plane)
@@ -289,7 +292,7 @@ class SidecarNode:
         accounts = AccountsServicer(lambda: self._heartbeat(revision_applied=0))
         server.add(ACCOUNTS_SERVICE, accounts, add_AccountsServicer_to_server)
         server.add(TAPS_SERVICE, self._taps, add_TapsServicer_to_server)
-        states = StageStates(lambda: self._local_processes.processes)
+        states = StageStates(lambda: self._local_processes.processes, self._token)
         server.add(STATES_SERVICE, states, add_StageStateServicer_to_server)
         live = SettingsServicer(self._live)
         server.add(SETTINGS_SERVICE, live, add_SettingsServicer_to_server)
@@ -302,14 +305,21 @@ class SidecarNode:
             message_bytes_max=limits.max_message_size,
             keepalive_ms=None,
             http2_client=limits.http2_client,
+            token=partial(token_for, token=self._token),
         )
         stack.push_async_callback(self._services.close)
         self._peers = ClientPool(
             message_bytes_max=limits.max_message_size,
             http2_client=limits.http2_client,
             security=in_the_clear if security is None else security.calls,
+            token=self._token_for_peer,
         )
         stack.push_async_callback(self._peers.close)
+
+    def _token_for_peer(self, endpoint: str) -> str:
+        """A sidecar that is called in the clear on this machine wants the token, too."""
+        secured = self._security is not None and self._security.calls(endpoint) is not None
+        return "" if secured else token_for(endpoint, self._token)
 
     def _join_cluster(self, stack: AsyncExitStack, channel: LeaderChannel) -> None:
         """The clients of the routers, and the session over them."""
@@ -412,7 +422,7 @@ class SidecarNode:
             settings.discovery_end_port,
             skip_ports={self.port} | ({self.metrics_port} if self.metrics_port else set()),
             probe_deadline_ms=settings.discovery.probe_timeout_ms,
-            identify=partial(identify, ingress=self._addresses.local),
+            identify=partial(identify, ingress=self._addresses.local, token=self._token),
             sockets=settings.discovery.sockets,
         )
         return LocalProcesses(
@@ -582,6 +592,19 @@ class SidecarNode:
             | self._local.secrets.problems,
             table_age_s=self._session.table_age_s,
         )
+
+
+def _local_token(settings: SidecarSettings) -> str:
+    """The token of this sidecar and the processes beside it; empty if there is none.
+
+    Raises:
+        LocalTokenError: The setting gives none.
+    """
+    given = settings.local_token
+    try:
+        return read_local_token(None if given is None else given.get_secret_value())
+    except TokenError as error:
+        raise LocalTokenError(str(error)) from None
 
 
 async def _end(tasks: list[asyncio.Task[Any]]) -> None:

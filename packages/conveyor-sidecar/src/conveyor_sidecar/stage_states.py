@@ -14,6 +14,7 @@ from conveyor_sdk.channels import open_channel
 from conveyor_sdk.wire import state_pb2 as wire
 from conveyor_sdk.wire.state_pb2_grpc import StageStateServicer, StageStateStub
 from conveyor_sidecar.discovery import FoundProcess
+from conveyor_sidecar.routing.token_channel import with_token
 
 if TYPE_CHECKING:
     from conveyor_sdk.wire.state_pb2_grpc import StageStateAsyncStub
@@ -28,9 +29,11 @@ class StageStates(StageStateServicer):
 
     Args:
         processes: Returns the services' processes.
+        token: What they are shown; empty: nothing.
     """
 
-    def __init__(self, processes: Callable[[], Iterable[FoundProcess]]) -> None:
+    def __init__(self, processes: Callable[[], Iterable[FoundProcess]], token: str = "") -> None:
+        self._token = token
         self._processes = processes
 
     async def ReadState(  # noqa: N802
@@ -74,7 +77,7 @@ class StageStates(StageStateServicer):
             raise NotReadyError(f"no transform {name!r} runs beside this sidecar")
         channel = open_channel(process.endpoint)
         try:
-            yield StageStateStub(channel)
+            yield StageStateStub(with_token(channel, lambda: self._token))
         except grpc.aio.AioRpcError as error:
             if error.code() in _HAS_NONE:
                 raise NotFoundError(f"transform {name!r} has no state") from error

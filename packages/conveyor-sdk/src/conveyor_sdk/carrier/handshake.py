@@ -194,6 +194,7 @@ async def connect(
     limits: StreamLimits | None = None,
     tls: ssl.SSLContext | None = None,
     server_name: str | None = None,
+    token: str = "",
 ) -> MessageStream:
     """Take an offer: return the connection once the other side has accepted it.
 
@@ -207,6 +208,7 @@ async def connect(
         limits: Bounds.
         tls: With it, only TLS is spoken.
         server_name: The name that the other side's certificate must have; by default `host`.
+        token: Shown to the other side, if that wants one.
 
     Raises:
         OSError: Nobody is there, or (`ssl.SSLError`) no trust.
@@ -214,7 +216,9 @@ async def connect(
     """
     limits = limits or StreamLimits()
     loop = asyncio.get_running_loop()
-    mine = Introduction(purpose=purpose, ticket=offer.ticket, cluster=cluster, session=session)
+    mine = Introduction(
+        purpose=purpose, ticket=offer.ticket, cluster=cluster, session=session, token=token
+    )
 
     def make() -> MessageStream:
         return MessageStream(mine, lambda *_: receive, limits, accepting=False)

@@ -32,6 +32,7 @@ class Introduction(_message.Message):
     CLUSTER_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
     MESSAGE_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
     purpose: _builtins.str
     """what the connection is for, with its version: "lanes/1", "services/1" """
     ticket: _builtins.str
@@ -44,6 +45,8 @@ class Introduction(_message.Message):
     """
     message_bytes_max: _builtins.int
     """the longest message that the sender takes; a longer one costs the connection"""
+    token: _builtins.str
+    """from who connects: what its calls over gRPC have as `authorization: Bearer`, if anything"""
     def __init__(
         self,
         *,
@@ -52,10 +55,11 @@ class Introduction(_message.Message):
         cluster: _builtins.str = ...,
         session: _builtins.str = ...,
         message_bytes_max: _builtins.int = ...,
+        token: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "message_bytes_max", b"message_bytes_max", "purpose", b"purpose", "session", b"session", "ticket", b"ticket"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "message_bytes_max", b"message_bytes_max", "purpose", b"purpose", "session", b"session", "ticket", b"ticket", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -17,6 +17,7 @@ Rules kept here:
 * HTTP/2's windows are wider than any credit, so that credit decides.
 * Links are bounded, those of both carriers together; one more is refused as busy before anything is
   read from it, and the others do not notice.
+* With a local token, who calls in the clear from this machine has to show it, on both carriers.
 """
 
 from __future__ import annotations
@@ -44,10 +45,12 @@ from conveyor_sdk.carrier import (
 )
 from conveyor_sdk.carrier.handshake import STREAM
 from conveyor_sdk.carrier.stream import Receive
+from conveyor_sdk.local_token import is_beside
 from conveyor_sdk.wire import carrier_pb2, frame_pb2
 from conveyor_sidecar.core.events import LinkDown
 from conveyor_sidecar.core.messages import LaneMessage
 from conveyor_sidecar.data_plane import lane_codec
+from conveyor_sidecar.data_plane.local_callers import LocalCallers
 from conveyor_sidecar.errors import BindError, ProtocolError
 from conveyor_sidecar.routing.client_pool import MESSAGE_BYTES_MAX, WINDOW_BYTES
 from conveyor_sidecar.routing.peers.grpc_link import LANES_SERVICE, GrpcLink, Post
@@ -77,7 +80,7 @@ class DataPlaneOptions(ServerOptions):
 
 
 def _callers(credentials: Credentials) -> Sequence[grpc.aio.ServerInterceptor]:
-    """Have other machines prove who calls; the processes beside this sidecar prove nothing."""
+    """Have other machines prove who calls; the processes here have no certificate."""
     from conveyor_grpc.identity.callers import CallerInterceptor  # noqa: PLC0415 - see above
 
     return [CallerInterceptor(credentials, loopback_is_open=True)]
@@ -98,6 +101,7 @@ class DataPlane:
         streams: StreamLimits | None = None,
         tls: ssl.SSLContext | None = None,
         security: PeerSecurity | None = None,
+        token: str = "",
     ) -> None:
         self._post = post
         self._streams_max = streams_max
@@ -113,6 +117,8 @@ class DataPlane:
                 LANES_PURPOSE, self._meet, limits=streams, connections_max=streams_max, tls=tls
             )
         self._numbers = itertools.count(1)
+        open_network = security is None and not is_beside(listen_address)
+        self._local = LocalCallers(token, network_is_open=open_network) if token else None
         self._server = Server(
             listen_address,
             DataPlaneOptions(
@@ -122,7 +128,10 @@ class DataPlane:
                 loopback_in_the_clear=True,
             ),
             further_hosts=further_hosts,
-            extra_interceptors=() if credentials is None else _callers(credentials),
+            extra_interceptors=[
+                *(() if self._local is None else (self._local,)),
+                *(() if credentials is None else _callers(credentials)),
+            ],
         )
         handlers: dict[str, grpc.RpcMethodHandler[Any, Any]] = {
             "Lanes": grpc.stream_stream_rpc_method_handler(self._lanes),
@@ -226,6 +235,8 @@ class DataPlane:
             raise StreamRefused(refusal[1])
         if self._security is not None:
             self._security.admit(stream)
+        elif self._local is not None:
+            self._local.admit(introduction)
         link = f"{_LINK_PREFIX}{next(self._numbers)}"
         lanes = self._streams[link] = StreamLink(link, self._post, stream)
         stream.when_closed(lambda reason: self._over(link, reason))

@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from conveyor_sidecar.discovery.reflection import FoundProcess, identify
-from conveyor_sidecar.errors import ProbeError
+from conveyor_sidecar.errors import ProbeError, ProbeRefusedError
 
 logger = logging.getLogger(__name__)
 
@@ -113,7 +113,8 @@ class PortScanner:
                     return
                 found = await self._identify(host, self.probe_deadline_ms)
             except (ProbeError, TimeoutError) as error:
-                self._missed(port, state, str(error) or "it accepts no connection in time")
+                level = logging.WARNING if isinstance(error, ProbeRefusedError) else logging.INFO
+                self._missed(port, state, str(error) or "it accepts no connection in time", level)
                 return
             except OSError as error:
                 self._warn(f"services cannot be looked for at the moment: {error}")
@@ -151,7 +152,7 @@ class PortScanner:
             logger.info("nothing listens on port %s any more", port)
         state.found, state.misses, state.ignored_for = None, 0, ""
 
-    def _missed(self, port: int | str, state: _Port, reason: str) -> None:
+    def _missed(self, port: int | str, state: _Port, reason: str, level: int) -> None:
         state.misses += 1
         if state.found is not None:
             if state.misses < _MISSES_MAX:
@@ -159,7 +160,7 @@ class PortScanner:
             logger.warning("port %s is given up: %s", port, reason)
             state.found = None
         elif reason != state.ignored_for:
-            logger.info("port %s is ignored: %s", port, reason)
+            logger.log(level, "port %s is ignored: %s", port, reason)
         state.ignored_for = reason
 
 

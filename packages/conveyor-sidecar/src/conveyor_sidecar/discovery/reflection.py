@@ -9,6 +9,9 @@ Two versions of the reflection protocol are about, with equal messages under dif
 ``v1`` is asked first, ``v1alpha`` where that is unknown. "list_services" is the only question: no
 descriptor is ever loaded from a stranger. Everything is bounded: one deadline for the whole
 probe, and small limits on the answers.
+
+Reflection is asked without the local token. That is shown to a process only after it has listed a
+service of ours, so that other programs on a scanned port never see it.
 """
 
 from __future__ import annotations
@@ -23,8 +26,9 @@ from grpc_reflection.v1alpha import reflection_pb2
 
 from conveyor_registry.model import is_name
 from conveyor_sdk.channels import open_channel
+from conveyor_sdk.local_token import ADVICE, bearer
 from conveyor_sdk.wire import info_pb2
-from conveyor_sidecar.errors import ProbeError
+from conveyor_sidecar.errors import ProbeError, ProbeRefusedError
 
 _PACKAGE = "conveyor.service.v1"
 SERVICE_INFO = f"{_PACKAGE}.ServiceInfo"
@@ -98,8 +102,16 @@ class FoundProcess:
         return tuple(kind for name, kind in KIND_OF_GRPC_SERVICE.items() if name in self.listed)
 
 
-async def identify(endpoint: str, deadline_ms: int, ingress: str = "") -> FoundProcess:
+async def identify(
+    endpoint: str, deadline_ms: int, ingress: str = "", token: str = ""
+) -> FoundProcess:
     """Ask the process behind the endpoint what it is, and tell it where this sidecar takes pushes.
+
+    Args:
+        endpoint: Where it listens.
+        deadline_ms: For all questions.
+        ingress: Where this sidecar takes pushes.
+        token: Shown to a process of ours.
 
     Raises:
         ProbeError: it is not ours, or did not answer properly in time; the text says which.
@@ -107,16 +119,18 @@ async def identify(endpoint: str, deadline_ms: int, ingress: str = "") -> FoundP
     try:
         async with asyncio.timeout(deadline_ms / 1000):
             async with open_channel(endpoint, _CHANNEL_OPTIONS) as channel:
-                return await _identify(channel, endpoint, ingress)
+                return await _identify(channel, endpoint, ingress, token)
     except TimeoutError as error:
         raise ProbeError(f"{endpoint} did not answer within {deadline_ms} ms") from error
 
 
-async def _identify(channel: grpc.aio.Channel, endpoint: str, ingress: str) -> FoundProcess:
+async def _identify(
+    channel: grpc.aio.Channel, endpoint: str, ingress: str, token: str
+) -> FoundProcess:
     listed = await _list_services(channel, endpoint)
     answer = None
     if SERVICE_INFO in listed:
-        answer = await _describe(channel, endpoint, ingress)
+        answer = await _describe(channel, endpoint, ingress, token)
     found = FoundProcess(endpoint=endpoint, listed=listed)
     if answer is None:
         if not found.kinds:
@@ -146,6 +160,11 @@ async def _list_services(channel: grpc.aio.Channel, endpoint: str) -> tuple[str,
         except grpc.aio.AioRpcError as error:
             if error.code() is grpc.StatusCode.UNIMPLEMENTED:
                 continue
+            if error.code() is grpc.StatusCode.UNAUTHENTICATED:
+                raise ProbeRefusedError(
+                    f"{endpoint} wants a token for reflection; if it is a service for Conveyor, "
+                    "let it answer reflection without one"
+                ) from None
             raise ProbeError(f"{endpoint} answers no reflection: {_status(error)}") from error
         finally:
             call.cancel()
@@ -157,16 +176,20 @@ async def _list_services(channel: grpc.aio.Channel, endpoint: str) -> tuple[str,
 
 
 async def _describe(
-    channel: grpc.aio.Channel, endpoint: str, ingress: str
+    channel: grpc.aio.Channel, endpoint: str, ingress: str, token: str
 ) -> info_pb2.DescribeResponse | None:
     """The answer of Describe; None where it is listed but not implemented."""
     call: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(DESCRIBE_METHOD)
     try:
-        raw = await call(info_pb2.DescribeRequest(ingress=ingress).SerializeToString())
+        request = info_pb2.DescribeRequest(ingress=ingress)
+        raw = await call(request.SerializeToString(), metadata=bearer(token))
         answer = info_pb2.DescribeResponse.FromString(raw)
     except grpc.aio.AioRpcError as error:
         if error.code() is grpc.StatusCode.UNIMPLEMENTED:
             return None
+        if error.code() is grpc.StatusCode.UNAUTHENTICATED:
+            fault = "refuses this sidecar's token" if token else "wants a token"
+            raise ProbeRefusedError(f"the service at {endpoint} {fault}; {ADVICE}") from None
         raise ProbeError(f"{endpoint} failed to describe itself: {_status(error)}") from error
     except DecodeError as error:
         raise ProbeError(f"{endpoint} describes itself with garbage") from error

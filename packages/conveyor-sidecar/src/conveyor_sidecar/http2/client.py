@@ -11,7 +11,7 @@ import asyncio
 import ipaddress
 import socket
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import islice
 
 import grpc
@@ -115,9 +115,9 @@ class Http2Client:
         """Whether the server has done something that this client does not know."""
         return self._connection.odd
 
-    def call(self, path: str) -> Http2Call:
+    def call(self, path: str, metadata: Sequence[tuple[str, str]] = ()) -> Http2Call:
         """Begin a call of a method that takes and gives streams."""
-        number = self._connection.open(path)
+        number = self._connection.open(path, metadata)
         call = self._calls[number] = Http2Call(self, self._connection, number)
         self.flush()
         return call

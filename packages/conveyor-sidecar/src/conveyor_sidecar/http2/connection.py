@@ -19,7 +19,7 @@ provokes without reading them. A server that goes beyond one has its connection 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import IntEnum, auto
 from typing import ClassVar, NamedTuple
 
@@ -213,7 +213,7 @@ class Connection:
         """How many streams are open."""
         return len(self._streams)
 
-    def open(self, path: str) -> int:
+    def open(self, path: str, metadata: Sequence[tuple[str, str]] = ()) -> int:
         """Begin a call; return the number of its stream."""
         number = self._next_id
         self._next_id += 2
@@ -228,6 +228,7 @@ class Connection:
                 ("content-type", "application/grpc"),
                 ("user-agent", "grpc-python-conveyor"),
                 ("grpc-accept-encoding", "identity"),
+                *metadata,
             ]
         )
         self._answers.append(frames.frame(Kind.HEADERS, Flag.END_HEADERS, number, block))

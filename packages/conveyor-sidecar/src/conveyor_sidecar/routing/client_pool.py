@@ -10,13 +10,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING
 
 import grpc
 import grpc.aio
 
 from conveyor_sdk.channels import open_channel
+from conveyor_sdk.local_token import bearer
 from conveyor_sidecar.routing.stream_clients import StreamCall, StreamClients, grpc_call
+from conveyor_sidecar.routing.token_channel import no_token, with_token
 
 if TYPE_CHECKING:  # who speaks in the clear needs no cryptography
     from conveyor_grpc.identity.call_security import CallSecurity, Presented
@@ -41,6 +44,10 @@ class ClientPool:
         security: Says how calls to an endpoint are secured; None: they are in the clear.
         channels_max: Endpoints that may be in use at once.
         http2_client: Streams to this host take a connection of their own, without the gRPC library.
+        token: Returns what every call to an endpoint presents; empty: nothing.
+
+    Attributes:
+        token: As it was given.
     """
 
     def __init__(
@@ -51,6 +58,7 @@ class ClientPool:
         security: Callable[[str], CallSecurity | None] = lambda _: None,
         channels_max: int = 1_024,
         http2_client: bool = True,
+        token: Callable[[str], str] = no_token,
     ) -> None:
         self._options: dict[str, int | str] = {
             "grpc.enable_retries": 0,
@@ -61,6 +69,7 @@ class ClientPool:
             "grpc.client_idle_timeout_ms": _NEVER_MS,
         }
         self._security = security
+        self.token = token
         self._channels_max = channels_max
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._presented: dict[str, tuple[CallSecurity, Presented]] = {}
@@ -78,7 +87,10 @@ class ClientPool:
         if channel is None or (self._presented and self._is_outdated(endpoint)):
             if channel is None and len(self._channels) >= self._channels_max:
                 raise RuntimeError(f"more than {self._channels_max} endpoints are in use at once")
-            channel = self._channels[endpoint] = self._opened(endpoint)
+            channel = self._opened(endpoint)
+            if self.token(endpoint):
+                channel = with_token(channel, partial(self.token, endpoint))
+            self._channels[endpoint] = channel
         return channel
 
     def _opened(self, endpoint: str) -> grpc.aio.Channel:
@@ -108,7 +120,7 @@ class ClientPool:
         channel = self.channel(endpoint)
         if self._streams is None or self._security(endpoint) is not None:
             return grpc_call(channel, path)
-        return self._streams.call(endpoint, channel, path)
+        return self._streams.call(endpoint, channel, path, bearer(self.token(endpoint)))
 
     def connected(self, endpoint: str) -> bool:
         """Whether the endpoint's channel is in use and its connection stands."""

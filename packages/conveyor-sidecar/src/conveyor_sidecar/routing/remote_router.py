@@ -66,7 +66,12 @@ class RemoteRouter:
         self._pool = pool
         self._post = post
         self.streams = StreamDialer(
-            LANES_PURPOSE, _greet, limits=streams, secure=secure, avoided_s=avoided_s
+            LANES_PURPOSE,
+            _greet,
+            limits=streams,
+            secure=secure,
+            token=pool.token,
+            avoided_s=avoided_s,
         )
         self._returns_total = 0
         self._links: dict[str, tuple[GrpcLink | StreamLink, asyncio.Task[None]]] = {}
@@ -162,6 +167,8 @@ class RemoteRouter:
             return False, str(error)
         except grpc.aio.AioRpcError as error:
             reason = f"{error.code().name}: {error.details()}"
+            if error.code() is grpc.StatusCode.UNAUTHENTICATED:
+                logger.warning("link %s to %s: %s", effect.link, effect.endpoint, reason)
             return await _is_refused(effect.endpoint), reason
         except (asyncio.InvalidStateError, grpc.aio.UsageError) as error:
             # What grpc.aio raises when a write meets a stream that has just ended.

@@ -17,6 +17,7 @@ from typing import Any, Protocol
 import grpc
 import grpc.aio
 
+from conveyor_sdk.local_token import Metadata
 from conveyor_sidecar.http2.client import Http2Call, Http2Client, NotUsableError
 
 logger = logging.getLogger(__name__)
@@ -53,14 +54,23 @@ class StreamClients:
         self._connecting: dict[str, asyncio.Lock] = {}
         self._left_to_grpc: set[str] = set()
 
-    def call(self, endpoint: str, channel: grpc.aio.Channel, path: str) -> StreamCall:
-        """Begin a call; what it travels over is chosen once the process can be reached."""
+    def call(
+        self, endpoint: str, channel: grpc.aio.Channel, path: str, metadata: Metadata = ()
+    ) -> StreamCall:
+        """Begin a call; what it travels over is chosen once the process can be reached.
+
+        Args:
+            endpoint: Where the process is.
+            channel: To it.
+            path: Of the method.
+            metadata: What the channel sends with each of its calls.
+        """
         client = self._client(endpoint)
         if client is not None:
-            return client.call(path)
+            return client.call(path, metadata)
         if endpoint in self._left_to_grpc:
             return grpc_call(channel, path)
-        return _CallToCome(self._choose(endpoint, channel, path))
+        return _CallToCome(self._choose(endpoint, channel, path, metadata))
 
     def in_use(self, endpoint: str) -> bool:
         """Whether streams to an endpoint go on, and its server does not want them to end."""
@@ -85,12 +95,14 @@ class StreamClients:
         usable = clients and clients[-1].takes_call and endpoint not in self._left_to_grpc
         return clients[-1] if usable else None
 
-    async def _choose(self, endpoint: str, channel: grpc.aio.Channel, path: str) -> StreamCall:
+    async def _choose(
+        self, endpoint: str, channel: grpc.aio.Channel, path: str, metadata: Metadata
+    ) -> StreamCall:
         if await _is_reached(channel):
             async with self._connecting.setdefault(endpoint, asyncio.Lock()):
                 client = self._client(endpoint) or await self._connect(endpoint)
             if client is not None and client.takes_call:
-                return client.call(path)
+                return client.call(path, metadata)
         return grpc_call(channel, path)
 
     async def _connect(self, endpoint: str) -> Http2Client | None:

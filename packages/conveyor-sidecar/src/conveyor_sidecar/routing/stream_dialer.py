@@ -22,6 +22,7 @@ import grpc.aio
 
 from conveyor_sdk.carrier import MessageStream, Offer, StreamLimits, StreamRefused, connect
 from conveyor_sdk.carrier.stream import LET_GO, Receive
+from conveyor_sidecar.routing.token_channel import no_token
 
 logger = logging.getLogger(__name__)
 
@@ -57,6 +58,7 @@ class StreamDialer:
         limits: Bounds of each connection; None: everything goes over gRPC.
         secure: Says how a stream to an endpoint is secured, and the name that the other side has to
             prove; None: it is in the clear.
+        token: Returns what a stream to an endpoint presents; empty: nothing.
         avoided_s: See `AVOIDED_S`.
 
     Attributes:
@@ -70,12 +72,14 @@ class StreamDialer:
         *,
         limits: StreamLimits | None,
         secure: Secure = in_the_clear,
+        token: Callable[[str], str] = no_token,
         avoided_s: float = AVOIDED_S,
     ) -> None:
         self._purpose = purpose
         self._ask = ask
         self._limits = limits
         self._secure = secure
+        self._token = token
         self._avoided_s = avoided_s
         self._taken: WeakKeyDictionary[MessageStream, tuple[str, Offer]] = WeakKeyDictionary()
         self._breaks: dict[str, list[float]] = {}
@@ -139,6 +143,7 @@ class StreamDialer:
             limits=self._limits,
             tls=tls,
             server_name=name,
+            token=self._token(endpoint),
         )
         self._taken[stream] = endpoint, offer
         return stream

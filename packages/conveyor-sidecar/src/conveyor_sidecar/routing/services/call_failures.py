@@ -11,6 +11,7 @@ UNAVAILABLE          busy, if the service says so in words of its own or asks fo
 RESOURCE_EXHAUSTED   busy likewise; too large, if a library refused a message for its size
 DEADLINE_EXCEEDED    no answer in time; an error, if it came before the time was over
 UNIMPLEMENTED        an error, unless the method turns out to be missing (`missing_method.py`)
+UNAUTHENTICATED      an error, unless the server turns out to refuse every call (`refused_token.py`)
 anything else        an error of the call, CANCELLED included
 ==================== ==========================================================================
 """

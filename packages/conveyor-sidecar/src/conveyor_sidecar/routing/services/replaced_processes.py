@@ -79,7 +79,9 @@ class ReplacedProcesses:
     async def _is_another(self, endpoint: str, question: asyncio.Task[None]) -> bool:
         """Whether a new connection is answered, and by another process than the one in use."""
         try:
-            now = await identify(endpoint, int(1_000 * _PATIENCE_S))
+            now = await identify(
+                endpoint, int(1_000 * _PATIENCE_S), token=self._pool.token(endpoint)
+            )
         except ProbeError:
             return False  # nobody answers at all
         known = self._boots.get(endpoint, "")

@@ -60,6 +60,7 @@ from conveyor_sidecar.routing.services.call_streams import CallStream, CallStrea
 from conveyor_sidecar.routing.services.last_errors import LastErrors
 from conveyor_sidecar.routing.services.lookups import FIND_METHOD, Lookups
 from conveyor_sidecar.routing.services.missing_method import lacks_method
+from conveyor_sidecar.routing.services.refused_token import RefusedTokens
 from conveyor_sidecar.routing.services.secrets import (
     SecretMissing,
     service_config,
@@ -133,6 +134,7 @@ class ServiceCalls:
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self.errors = LastErrors()
         self._busy = BusySpells()
+        self._refused = RefusedTokens(pool)
         self._headers: dict[tuple[object, ...], tuple[Mapping[str, str], int | None, bytes]] = {}
 
     def start(self, effect: CallService) -> None:
@@ -510,6 +512,15 @@ class ServiceCalls:
                     self._withdraw(service.service_id, why)
             except (grpc.aio.AioRpcError, SecretMissing):
                 kind = CallFailureKind.UNREACHABLE  # it has gone: ask whoever comes next
+        elif status.code is grpc.StatusCode.UNAUTHENTICATED:
+            endpoint, path = service.endpoint, _METHODS[service.kind]
+            try:
+                header = self._header(effect, service)
+                refused = await self._refused.is_refused(endpoint, path, header, began.at_s)
+            except SecretMissing:
+                refused = True
+            if refused:
+                kind, reason = CallFailureKind.UNREACHABLE, self._refused.reason(endpoint, status)
         return CallFailed(effect.call_id, kind, reason, retry_after_ms=status.retry_after_ms or 0)
 
 

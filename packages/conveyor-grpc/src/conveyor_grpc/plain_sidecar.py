@@ -1,0 +1,22 @@
+"""The way to a sidecar that is called without a certificate, for commands and the dashboard."""
+
+from __future__ import annotations
+
+import os
+
+from conveyor_grpc.channel import LeaderChannel
+from conveyor_grpc.errors import UnauthenticatedError
+from conveyor_sdk.local_token import TokenError, bearer, is_beside, local_token
+
+
+def plain_sidecar_channel(endpoint: str) -> LeaderChannel:
+    """Return a channel in the clear; on loopback it presents `CONVEYOR_LOCAL_TOKEN`, if set.
+
+    Raises:
+        UnauthenticatedError: The variable gives no token.
+    """
+    try:
+        token = local_token(os.environ) if is_beside(endpoint) else ""
+    except TokenError as error:
+        raise UnauthenticatedError(str(error)) from None
+    return LeaderChannel([endpoint], metadata=bearer(token) or None)
