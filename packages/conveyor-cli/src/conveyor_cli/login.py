@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from conveyor_config import is_loopback
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.errors import ControlError
+from conveyor_grpc.plain_sidecar import plain_sidecar_channel
 from conveyor_raft.cli.command_failure import CommandFailed, ExitCode
 
 if TYPE_CHECKING:
@@ -102,7 +103,7 @@ def sidecar_channel(endpoint: str) -> LeaderChannel:
     """Return a channel to a sidecar, in the clear only where `to_routers` allows it, too."""
     known = login()
     if known is None or is_loopback(endpoint):
-        return LeaderChannel([endpoint])
+        return plain_sidecar_channel(endpoint)
     from conveyor_grpc.identity.call_security import CallSecurity  # noqa: PLC0415
 
     return LeaderChannel([endpoint], security=CallSecurity.to_sidecars(known.credentials))

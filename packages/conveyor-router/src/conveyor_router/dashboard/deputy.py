@@ -17,6 +17,7 @@ from conveyor_grpc.identity.call_security import CallSecurity
 from conveyor_grpc.identity.callers import FOR_KEY
 from conveyor_grpc.identity.credentials import Credentials
 from conveyor_grpc.identity.principals import Principal
+from conveyor_grpc.plain_sidecar import plain_sidecar_channel
 
 TIMEOUT_S = 10.0
 
@@ -45,8 +46,8 @@ class Deputy:
             yield RouterAdminClient(channel, timeout_s=TIMEOUT_S)
 
     def sidecar(self, endpoint: str) -> LeaderChannel:
-        """Return a channel to a sidecar; on loopback they ask nobody who he is."""
+        """Return a channel to a sidecar; on loopback they ask for the local token at most."""
         if self._credentials is None or is_loopback(endpoint):
-            return LeaderChannel([endpoint])
+            return plain_sidecar_channel(endpoint)
         security = CallSecurity.to_sidecars(self._credentials)
         return LeaderChannel([endpoint], security=security, metadata=self._metadata)
