@@ -91,6 +91,15 @@ def test_every_kind_that_makes_pods_gets_one(kind: str) -> None:
     assert run(result.stdout, "--remove").stdout == text
 
 
+def test_a_service_may_have_the_image_of_the_sidecar() -> None:
+    """With a command of its own, as in the test that runs in a real cluster."""
+    first = Path(__file__).parents[3] / "deploy" / "tests" / "first.yaml"
+    result = run(first.read_text(), "--image", "localhost/conveyor-sidecar:test")
+    assert (result.exit_code, result.stderr) == (0, "Deployment first injected\n")
+    itself = {"name": "s", "image": "ours:1", "command": ["/opt/bin/conveyor-sidecar"]}
+    assert "has a sidecar" in run(json.dumps(workload("Pod", containers=[itself]))).stderr
+
+
 def test_a_list_is_looked_through() -> None:
     """As `kubectl get -o yaml` writes it."""
     items = [workload("Job"), {"kind": "Service", "metadata": {"name": "x"}}, workload("Pod")]

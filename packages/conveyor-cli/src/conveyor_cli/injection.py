@@ -139,8 +139,7 @@ def _template(workload: Data) -> Data:
 def _refuse_conflicts(name: str, containers: list[Data], sidecar: SidecarContainer) -> None:
     for container in containers:
         other = container.get("name")
-        image = str(container.get("image", "")).rpartition("/")[2]
-        if image.partition(":")[0].partition("@")[0] == NAME:
+        if _program(container) == NAME:
             raise PodMistake(
                 f"{name} has a sidecar among its containers already: {other!r}; take it out first"
             )
@@ -151,6 +150,12 @@ def _refuse_conflicts(name: str, containers: list[Data], sidecar: SidecarContain
                         f"container {other!r} of {name} has port {own}; give the sidecar another"
                         f" one with {option}"
                     )
+
+
+def _program(container: Data) -> str:
+    """Return what a container runs: its command, else what its image is called."""
+    named = (container.get("command") or [container.get("image", "")])[0]
+    return str(named).rpartition("/")[2].partition(":")[0].partition("@")[0]
 
 
 def _unseen(pod: Data) -> str:
