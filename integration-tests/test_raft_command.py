@@ -79,6 +79,10 @@ def test_the_cluster_is_seen_whole_from_any_node(run: Any, processes: Any) -> No
     assert run("transfer", "-e", endpoint, "--to", other).stdout == f"node {other} leads\n"
     until(lambda: data(run("status", "-e", endpoint, "-o", "json"))["leader_id"] == other)
     assert run("transfer", "-e", endpoint, "--to", other, "-o", "json").exit_code == 0
+    follower = processes.addresses[leader - 1]
+    assert run("transfer", "-e", follower, "--if-leader").stdout == f"node {other} leads\n"
+    several = ",".join(processes.addresses)
+    assert "alone" in run("transfer", "-e", several, "--if-leader", code=2).stderr
     refused = run("transfer", "-e", endpoint, "--to", 9, code=1)
     assert "another voter" in refused.stderr
 
