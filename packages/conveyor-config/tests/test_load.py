@@ -394,7 +394,7 @@ def test_anything_else_needs_consent(address: str) -> None:
 
 def test_both_processes_check_all_they_bind() -> None:
     """Router: three addresses; sidecar: its host, which insecure opens."""
-    for name in ("listen_addr", "raft_addr", "metrics.listen_addr"):
+    for name in ("listen_addr", "raft_addr", "metrics.listen_addr", "health.listen_addr"):
         flags = {name: "10.0.0.1:50051"}
         with pytest.raises(InsecureBindRefused):
             router(flags=flags).check_binds()

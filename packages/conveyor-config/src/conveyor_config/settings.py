@@ -154,6 +154,14 @@ class MetricsSection(Section):
     """`host:port` of metrics and readiness over HTTP. Without it there are none."""
 
 
+class HealthSection(Section):
+    """Where probes are answered by gRPC, in the clear; unset: nowhere."""
+
+    listen_addr: ListenAddress | None = None
+    """`host:port` that serves `grpc.health.v1` alone, without certificates. Without it there is
+    none."""
+
+
 class DashboardSection(Section):
     """Where browsers see the cluster; unset: nowhere."""
 
@@ -296,6 +304,8 @@ class RouterSettings(ProcessSettings):
     """Heartbeats and leases."""
     metrics: MetricsSection = MetricsSection()
     """Prometheus metrics."""
+    health: HealthSection = HealthSection()
+    """Probes by gRPC."""
     dashboard: DashboardSection = DashboardSection()
     """Pipelines, routers and sidecars in a browser."""
     backup: BackupSection = BackupSection()
@@ -324,6 +334,7 @@ class RouterSettings(ProcessSettings):
             ("listen_addr", self.listen_addr),
             ("raft_addr", self.raft_addr),
             ("metrics.listen_addr", self.metrics.listen_addr),
+            ("health.listen_addr", self.health.listen_addr),
             ("dashboard.listen_addr", self.dashboard.listen_addr),
         ):
             if address is None or split_endpoint(address)[1] == 0:
@@ -357,7 +368,8 @@ class RouterSettings(ProcessSettings):
         Raises:
             InsecureBindRefused: see there.
         """
-        for address in (self.listen_addr, self.raft_addr, self.metrics.listen_addr):
+        further = (self.metrics.listen_addr, self.health.listen_addr)
+        for address in (self.listen_addr, self.raft_addr, *further):
             if address is not None:
                 check_bind(address, insecure=self.insecure)
 
@@ -460,6 +472,8 @@ class SidecarSettings(ProcessSettings):
     """Processes that share the services beside the sidecar, for as many processors."""
     metrics_port: Annotated[Port | None, Field(json_schema_extra=_variable("METRICS_PORT"))] = None
     """Port of metrics and readiness over HTTP. Without it there are none."""
+    health_port: Port | None = None
+    """Port that serves `grpc.health.v1` alone, without certificates. Without it there is none."""
     listen_host: Annotated[Identifier | None, Field(json_schema_extra=_variable("LISTEN_HOST"))] = (
         None
     )

@@ -23,6 +23,7 @@ from conveyor_control.backups.document_catalog import DocumentCatalog
 from conveyor_control.store.base import ControlStore
 from conveyor_control.store.urls import open_store
 from conveyor_grpc.caller_limits import CallerLimits, LimitedCallers
+from conveyor_grpc.health_port import health_port
 from conveyor_grpc.identity.callers import CallerInterceptor
 from conveyor_grpc.server import Server, ServerOptions
 from conveyor_grpc.wire.admin_pb2 import Event
@@ -116,6 +117,15 @@ class RouterProcess:
                 )
                 stack.push_async_callback(pages.stop)
                 _log.info("metrics and readiness on http://%s", where)
+            if self._settings.health.listen_addr is not None:
+                host, _, port = self._settings.health.listen_addr.rpartition(":")
+                probes = health_port(
+                    [host],
+                    int(port),
+                    lambda: has_leader(plane) and not stopping.is_set(),
+                    setting="health.listen_addr",
+                )
+                _log.info("probes on %s:%d", host, await stack.enter_async_context(probes))
             await self._begin(node)
             stack.push_async_callback(_stop_node, node)
             _log.info("router %d serves on %s, raft on %s", node.node_id, address, node.address)

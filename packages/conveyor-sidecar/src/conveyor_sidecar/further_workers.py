@@ -163,6 +163,7 @@ class FurtherWorkers:
                 "data_dir": self._directory.worker(number).path,
                 "grpc_port": 0,
                 "metrics_port": None,
+                "health_port": None,
                 "join": None,  # the first process has got its certificate
                 "security": self._settings.security.model_copy(update=mine),
             }

@@ -65,6 +65,7 @@ LISTEN_HOST                Address to bind. Default: as CONVEYOR_INSECURE says.
 \b
 CONVEYOR_DATA_DIR          Identity and dead letters; one sidecar at a time.
                            Default: ./data/sidecar-<GRPC_PORT>
+CONVEYOR_HEALTH_PORT       Probes by gRPC, in the clear. Default: none
 CONVEYOR_SECRETS_DIR       Folder of the files that manifests may name, as
                            ${file:NAME}. Default: none
 CONVEYOR_INSECURE          true: listen on every address, without certificates.

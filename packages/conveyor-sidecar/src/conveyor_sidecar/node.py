@@ -24,6 +24,8 @@ from typing import TYPE_CHECKING, Any
 from conveyor_config import LiveSettings, SidecarSettings
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import CheckpointClient, SidecarClient
+from conveyor_grpc.errors import ListenError
+from conveyor_grpc.health_port import health_port
 from conveyor_grpc.settings_service import SERVICE as SETTINGS_SERVICE
 from conveyor_grpc.settings_service import SettingsServicer
 from conveyor_grpc.vitals import own_vitals, setting_texts
@@ -57,7 +59,7 @@ from conveyor_sidecar.dead_letters.dead_letters import DeadLetters
 from conveyor_sidecar.discovery import FoundProcess, LocalProcesses, PortScanner, identify
 from conveyor_sidecar.drain import end_what_was_begun, end_with_others
 from conveyor_sidecar.effect_table import effect_table
-from conveyor_sidecar.errors import LocalTokenError, SidecarError
+from conveyor_sidecar.errors import BindError, LocalTokenError, SidecarError
 from conveyor_sidecar.identity import DataDirectory, configured_id, new_boot_id
 from conveyor_sidecar.metrics import EngineCollector, metrics_text, serve_status_pages
 from conveyor_sidecar.owned_tasks import OwnedTasks
@@ -141,6 +143,7 @@ class SidecarNode:
         """Set as soon as the processes of this sidecar have their certificates, or need none."""
         self.port = 0
         self.metrics_port: int | None = None
+        self._health_port: int | None = None
 
     async def run(
         self, stopping: asyncio.Event, on_started: Callable[[], None] = lambda: None
@@ -283,6 +286,8 @@ class SidecarNode:
         stack.push_async_callback(self._tasks.close)
         if settings.metrics_port is not None:
             await self._serve_metrics(stack, settings.metrics_port)
+        if settings.health_port is not None:
+            await self._answer_probes(stack, settings.health_port)
         self._local_processes = self._look_around()
         self._live.on_change(self._on_settings)
 
@@ -372,6 +377,15 @@ class SidecarNode:
         )
         stack.push_async_callback(pages.stop)
 
+    async def _answer_probes(self, stack: AsyncExitStack, port: int) -> None:
+        probes = health_port(
+            self._addresses.hosts, port, lambda: self.is_ready, setting="CONVEYOR_HEALTH_PORT"
+        )
+        try:
+            self._health_port = await stack.enter_async_context(probes)
+        except ListenError as error:
+            raise BindError(str(error)) from error
+
     def _collector(self) -> EngineCollector:
         return EngineCollector(self._statistics, self._shell_statistics, lambda: self._session.gone)
 
@@ -420,7 +434,7 @@ class SidecarNode:
         scanner = self._scanner = PortScanner(
             settings.discovery_start_port,
             settings.discovery_end_port,
-            skip_ports={self.port} | ({self.metrics_port} if self.metrics_port else set()),
+            skip_ports={one for one in (self.port, self.metrics_port, self._health_port) if one},
             probe_deadline_ms=settings.discovery.probe_timeout_ms,
             identify=partial(identify, ingress=self._addresses.local, token=self._token),
             sockets=settings.discovery.sockets,
