@@ -117,7 +117,7 @@ spec:
                         its document.
                       maxProperties: 256
                       additionalProperties:
-                        type: string
+                        x-kubernetes-preserve-unknown-fields: true
                     timeout:
                       type: string
                       description: 'How long a call with one record may take before it has failed and is tried again; one

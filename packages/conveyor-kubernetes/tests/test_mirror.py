@@ -8,6 +8,7 @@ import json
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
+import httpx2
 import pytest
 import pytest_asyncio
 from harness.kubernetes_api import KubernetesApi
@@ -15,9 +16,13 @@ from lightkube import AsyncClient, KubeConfig
 
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import RouterAdminClient
+from conveyor_grpc.errors import InternalError
+from conveyor_grpc.operations.enabled_pipelines import enable
 from conveyor_kubernetes.mirror import Mirror
 from conveyor_kubernetes.pipeline_objects import ALL, FINALIZER, PipelineObjects
 from conveyor_kubernetes.resource_definition import API_VERSION
+from conveyor_kubernetes.translation import MARK
+from conveyor_registry.model.short_pause import label_text
 from conveyor_router.testing import InProcessRouter, router_cluster
 
 Object = dict[str, Any]
@@ -93,6 +98,7 @@ class World:
 async def world(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
     monkeypatch.setattr("conveyor_kubernetes.mirror.BREATH_S", 0.02)
     monkeypatch.setattr("conveyor_kubernetes.mirror.ROUND_S", 0.5)
+    monkeypatch.setattr("conveyor_kubernetes.mirror.RETRY_S", 0.1)
     monkeypatch.setattr("conveyor_kubernetes.pipeline_objects.PAUSE_S", 0.05)
     async with KubernetesApi() as api, router_cluster() as (router,):
         world = World(api, router)
@@ -158,6 +164,75 @@ async def test_one_that_nobody_can_take_holds_up_no_other(world: World) -> None:
     refused = await world.status(lambda one: one["phase"] == "Refused", "a-giant")
     assert "262144" in refused["reason"]
     await world.status(lambda one: one["phase"] == "Pending")
+
+
+@pytest.mark.asyncio
+async def test_those_that_always_fail_hold_up_no_other(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One at the routers, after longer than a round, and one in Kubernetes; they follow later."""
+    apply, hold = RouterAdminClient.apply, PipelineObjects.hold
+
+    async def failing(self: RouterAdminClient, documents: list[bytes]) -> Any:
+        if b"a-slow" in documents[0]:
+            await asyncio.sleep(0.15)
+            raise InternalError("a mistake of the router")
+        return await apply(self, documents)
+
+    async def forbidden(self: PipelineObjects, written: Object, *, held: bool) -> None:
+        if written["metadata"]["name"] == "a-denied":
+            raise httpx2.HTTPError("a webhook denies it")
+        await hold(self, written, held=held)
+
+    for name in ("a-denied", "a-slow", "flights"):
+        world.api.create("pipelines", pipeline(name))
+    with monkeypatch.context() as patched:
+        patched.setattr("conveyor_kubernetes.mirror.ROUND_S", 0.1)
+        patched.setattr(RouterAdminClient, "apply", failing)
+        patched.setattr(PipelineObjects, "hold", forbidden)
+        await world.start()
+        await world.status(lambda one: one["phase"] == "Pending")
+        await world.status(lambda one: "a mistake of the router" in one["reason"], "a-slow")
+    for name in ("a-denied", "a-slow"):
+        await world.status(lambda one: one["phase"] == "Pending", name)
+
+
+@pytest.mark.asyncio
+async def test_a_pipeline_that_was_applied_by_hand_is_not_taken(world: World) -> None:
+    """An object of its name neither changes nor deletes it, until it has the label."""
+    by_hand = pipeline(source="numbers", sink="other") | {"apiVersion": "conveyor/v1"}
+    async with LeaderChannel([world.router.address]) as channel:
+        await RouterAdminClient(channel).apply([json.dumps(by_hand).encode()])
+        before = await world.routers_have()
+        await world.start()
+        world.api.create("pipelines", pipeline())
+        status = await world.status(lambda one: one["phase"] == "Refused")
+        assert "applied by hand" in status["reason"]
+        world.api.delete("pipelines", "flights")
+        await world.until(lambda: world.api.get("pipelines", "flights") is None)
+        world.api.create("pipelines", pipeline())
+        await world.status(lambda one: one["phase"] == "Refused")
+        assert await world.routers_have() == before
+        by_hand["metadata"]["labels"] = dict([MARK])
+        await RouterAdminClient(channel).apply([json.dumps(by_hand).encode()])
+    await world.status(lambda one: one["phase"] == "Pending")
+    assert (await world.routers_have())["default/flights"]["spec"]["stages"][-1]["id"] == "print"
+
+
+@pytest.mark.asyncio
+async def test_the_pause_of_a_checkpoint_is_waited_for(world: World) -> None:
+    """A change of the object follows after it."""
+    world.api.create("pipelines", pipeline())
+    await world.start()
+    await world.status(lambda one: one["version"] == 1)
+    async with LeaderChannel([world.router.address]) as channel:
+        routers, pause = RouterAdminClient(channel), label_text(60, "checkpoint")
+        await enable(routers, "default", "flights", enabled=False, pause=pause)
+        world.change("flights", source="numbers", sink="print")
+        await asyncio.sleep(0.3)
+        await enable(routers, "default", "flights", enabled=True, holder="checkpoint")
+    await world.status(lambda one: one["observedGeneration"] == 2)
+    assert len((await world.routers_have())["default/flights"]["spec"]["stages"]) == 2
 
 
 @pytest.mark.asyncio

@@ -10,10 +10,13 @@ from typing import Any
 
 import pytest
 import yaml
+from harness.shown_pipelines import shown_pipelines
 from jsonschema import Draft202012Validator
 
 from conveyor_cli.views import VIEWS
-from conveyor_kubernetes.resource_definition import API_VERSION, definition
+from conveyor_kubernetes.resource_definition import ANY_VALUE, API_VERSION, definition
+from conveyor_kubernetes.translation import document_of
+from conveyor_registry.model import DocumentRefused
 
 ROOT = Path(__file__).parents[3]
 (VERSION,) = definition()["spec"]["versions"]
@@ -33,7 +36,7 @@ def schemas(schema: dict[str, Any]) -> Iterator[dict[str, Any]]:
 def test_the_schema_has_the_form_that_kubernetes_takes() -> None:
     """Every value has one type, and no word is used that it refuses or ignores."""
     for schema in schemas(SCHEMA):
-        assert isinstance(schema["type"], str)
+        assert schema == {ANY_VALUE: True} or isinstance(schema["type"], str)
         assert not UNKNOWN & schema.keys()
         assert not {"properties", "additionalProperties"} <= schema.keys()
         re.compile(schema.get("pattern", ""))
@@ -48,6 +51,32 @@ def test_manifests_are_objects(path: Path) -> None:
     for document in yaml.safe_load_all(path.read_text()):
         if document["kind"] == "Pipeline":
             validator.validate({**document, "apiVersion": API_VERSION})
+
+
+def test_the_pipelines_of_the_manual_are_objects() -> None:
+    """For Kubernetes, and for the controller."""
+    shown = shown_pipelines()
+    assert len(shown) > 5
+    for text in shown:
+        written = yaml.safe_load(text)
+        Draft202012Validator(SCHEMA).validate(written)
+        written["metadata"].setdefault("namespace", "default")
+        document_of(written)
+
+
+def test_numbers_and_flags_in_config_are_texts() -> None:
+    """As in a manifest; what is neither is refused, by its place."""
+
+    def with_config(**config: Any) -> dict[str, Any]:
+        stages = [{"id": "a", "source": "a", "config": config}, {"id": "b", "sink": "b"}]
+        return {"metadata": {"name": "x", "namespace": "etl"}, "spec": {"stages": stages}}
+
+    written = with_config(currency="EUR", rate=1.17, tries=3, strict=True)
+    Draft202012Validator(SCHEMA).validate(written)
+    texts = {"currency": "EUR", "rate": "1.17", "tries": "3", "strict": "true"}
+    assert document_of(written).stages[0].config == texts
+    with pytest.raises(DocumentRefused, match=r"config\.rates"):
+        document_of(with_config(rates=[1]))
 
 
 @pytest.mark.parametrize(

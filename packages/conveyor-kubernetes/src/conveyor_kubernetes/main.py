@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,12 +14,15 @@ from lightkube.core.exceptions import ConfigError
 
 from conveyor_grpc.channel import LeaderChannel, split_endpoints
 from conveyor_grpc.clients import RouterAdminClient
+from conveyor_grpc.errors import ListenError
 from conveyor_grpc.event_loop import run_process
+from conveyor_grpc.health_port import health_port
 from conveyor_grpc.process import configure_logging, stop_signals
 from conveyor_grpc.standard_error import take_standard_error
 from conveyor_kubernetes.mirror import Mirror
 from conveyor_kubernetes.pipeline_objects import ALL, PipelineObjects
 from conveyor_kubernetes.pod_identity import PodIdentity
+from conveyor_registry.model import split_endpoint
 
 _HELP = """Have Conveyor's routers run the Pipeline objects of a Kubernetes cluster.
 
@@ -34,7 +38,8 @@ It keeps nothing on disk and may be stopped at any time; pipelines run without i
 do it at a time.
 
 \b
-Exit codes: 0 stopped as asked, 2 wrong settings or no access to Kubernetes.
+Exit codes: 0 stopped as asked, 2 wrong settings or no access to Kubernetes,
+3 an address cannot be used.
 """
 
 
@@ -75,50 +80,90 @@ Exit codes: 0 stopped as asked, 2 wrong settings or no access to Kubernetes.
     show_envvar=True,
     help="PEM file with the authority of the routers. Belongs to the token.",
 )
+@click.option(
+    "--health-addr",
+    envvar="CONVEYOR_HEALTH__LISTEN_ADDR",
+    show_envvar=True,
+    metavar="HOST:PORT",
+    help="Answer probes by gRPC here. The service `ready` is served while Kubernetes and the"
+    " routers answer.",
+)
 @click.version_option(package_name="conveyor-kubernetes", prog_name="conveyor-kubernetes")
-def main(endpoint: str, namespaces: Sequence[str], token: Path | None, ca: Path | None) -> None:
+def main(
+    endpoint: str,
+    namespaces: Sequence[str],
+    token: Path | None,
+    ca: Path | None,
+    health_addr: str | None,
+) -> None:
     """Run the controller; see `_HELP`."""
     if (token is None) != (ca is None):
         raise click.UsageError("give --service-account-token and --ca together, or neither")
     take_standard_error()
     try:
         endpoints = tuple(split_endpoints(endpoint))
+        probes_at = split_endpoint(health_addr) if health_addr else None
         client = AsyncClient()
     except (ValueError, ConfigError) as error:
         click.echo(f"conveyor-kubernetes: {error}", err=True)
         sys.exit(2)
     configure_logging(fields={"service": "conveyor-kubernetes"})
     identity = PodIdentity(endpoints, token, ca) if token and ca else None
-    run_process(_run(client, endpoints, namespaces or (ALL,), identity))
+    controller = _Controller(client, endpoints, namespaces or (ALL,), identity)
+    try:
+        run_process(_run(client, controller, probes_at))
+    except ListenError as error:
+        click.echo(f"conveyor-kubernetes: {error}", err=True)
+        sys.exit(3)
 
 
 async def _run(
-    client: AsyncClient,
-    endpoints: Sequence[str],
-    namespaces: Sequence[str],
-    identity: PodIdentity | None,
+    client: AsyncClient, controller: _Controller, probes_at: tuple[str, int] | None
 ) -> None:
-    async with (
-        stop_signals(until_exit=True) as stopping,
-        client,
-        asyncio.TaskGroup() as group,
-    ):
-        work = group.create_task(_mirror(client, endpoints, namespaces, identity))
-        await stopping.wait()
-        work.cancel()
+    async with contextlib.AsyncExitStack() as stack:
+        stopping = await stack.enter_async_context(stop_signals(until_exit=True))
+        await stack.enter_async_context(client)
+        if probes_at is not None:
+            host, port = probes_at
+            probes = health_port([host], port, controller.is_ready, setting="--health-addr")
+            await stack.enter_async_context(probes)
+        async with asyncio.TaskGroup() as group:
+            work = group.create_task(controller.run())
+            await stopping.wait()
+            work.cancel()
 
 
-async def _mirror(
-    client: AsyncClient,
-    endpoints: Sequence[str],
-    namespaces: Sequence[str],
-    identity: PodIdentity | None,
-) -> None:
-    security = None if identity is None else await identity.security()
-    async with LeaderChannel(endpoints, security=security) as channel, asyncio.TaskGroup() as group:
-        objects = PipelineObjects(client)
-        for namespace in namespaces:
-            group.create_task(objects.follow(namespace), name=namespace)
-        group.create_task(Mirror(objects, RouterAdminClient(channel)).run(), name="mirror")
-        if identity is not None:
-            group.create_task(identity.keep_new(), name="certificate")
+class _Controller:
+    """Both sides, and the mirror between them."""
+
+    def __init__(
+        self,
+        client: AsyncClient,
+        endpoints: Sequence[str],
+        namespaces: Sequence[str],
+        identity: PodIdentity | None,
+    ) -> None:
+        self._objects = PipelineObjects(client)
+        self._endpoints = endpoints
+        self._namespaces = set(namespaces)
+        self._identity = identity
+        self._mirror: Mirror | None = None
+
+    def is_ready(self) -> bool:
+        """Tell whether both Kubernetes and the routers answer."""
+        reached = self._mirror is not None and self._mirror.reaches_routers
+        return reached and self._objects.readable == self._namespaces
+
+    async def run(self) -> None:
+        """Mirror, for ever."""
+        security = None if self._identity is None else await self._identity.security()
+        async with (
+            LeaderChannel(self._endpoints, security=security) as channel,
+            asyncio.TaskGroup() as group,
+        ):
+            for namespace in self._namespaces:
+                group.create_task(self._objects.follow(namespace), name=namespace)
+            self._mirror = Mirror(self._objects, RouterAdminClient(channel))
+            group.create_task(self._mirror.run(), name="mirror")
+            if self._identity is not None:
+                group.create_task(self._identity.keep_new(), name="certificate")

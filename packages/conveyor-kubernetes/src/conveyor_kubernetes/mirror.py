@@ -3,12 +3,15 @@
 It remembers nothing that counts: each round compares all objects with all pipelines of the routers
 and does what is missing, so it goes on after any interruption, and mends what others have changed.
 A round follows every change on either side, and comes at least every `ROUND_S`.
+
+An object that fails holds up no other: it waits a little, and has its turn after the rest.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from contextlib import aclosing
 
@@ -17,6 +20,7 @@ import httpx2
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import (
     ControlError,
+    DeniedError,
     InvalidRequestError,
     NotFoundError,
     RefusedError,
@@ -25,10 +29,12 @@ from conveyor_grpc.errors import (
 from conveyor_grpc.wire import admin_pb2
 from conveyor_kubernetes.pipeline_objects import FINALIZER, Key, PipelineObjects
 from conveyor_kubernetes.translation import (
+    FOREIGN,
     Object,
     document_of,
     errors_in,
     is_ours,
+    rests_briefly,
     status_of,
     told,
 )
@@ -37,6 +43,8 @@ from conveyor_registry.model import DocumentRefused
 ROUND_S = 10.0
 BREATH_S = 0.2
 """Between two rounds, so that many changes make few of them."""
+RETRY_S = 2.0
+"""After which an object is tried again that one of the two sides has failed on."""
 ASK_AGAIN_S = 30.0
 """After which a refused document is offered again: what it lacked may be there."""
 
@@ -51,7 +59,11 @@ class Mirror:
         self._routers = routers
         self._refused: dict[Key, tuple[str, float, str]] = {}
         """For each object: the digest that was refused, when, and why."""
+        self._failed: dict[Key, float] = {}
+        """For each object whose last turn has failed: when."""
         self._silent = False
+        self.reaches_routers = False
+        """Whether they have answered in the last round."""
 
     async def run(self) -> None:
         """Make rounds, for ever."""
@@ -62,7 +74,7 @@ class Mirror:
                 await self._round()
                 await asyncio.sleep(BREATH_S)
                 try:
-                    async with asyncio.timeout(ROUND_S):
+                    async with asyncio.timeout(RETRY_S if self._failed else ROUND_S):
                         await self._objects.changed.wait()
                 except TimeoutError:
                     pass
@@ -81,33 +93,47 @@ class Mirror:
         try:
             listed = await self._routers.list("Pipeline")
         except ControlError as error:
+            self.reaches_routers = False
             self._say(f"the routers do not answer: {error}")
             await self._tell_the_new(str(error))
             return
+        self.reaches_routers, self._silent = True, False
         there = {(one.namespace, one.name): one for one in listed.resources}
-        for key, written in list(self._objects.known.items()):
+        known, began = dict(self._objects.known), time.monotonic()
+        self._refused = {key: one for key, one in self._refused.items() if key in known}
+        self._failed = {key: when for key, when in self._failed.items() if key in known}
+        for key in sorted(known, key=lambda key: self._failed.get(key, -math.inf)):
+            if began - self._failed.get(key, -math.inf) < RETRY_S:
+                return
             try:
-                await self._settle(key, written, there.get(key))
+                await self._settle(key, known[key], there.get(key))
             except ControlError as error:
-                self._say(f"the routers do not take {'/'.join(key)} now: {error}")
-                return
+                self._fail(key, f"the routers do not take it now: {error}")
+                await self._tell(known[key], str(error))
             except httpx2.HTTPError as error:
-                self._say(
-                    f"the Kubernetes API does not take the status of {'/'.join(key)}: {error}"
-                )
+                self._fail(key, f"the Kubernetes API does not take a change of it: {error}")
+            else:
+                self._failed.pop(key, None)
+                continue
+            if time.monotonic() - began > ROUND_S:  # what was listed is too old to act on
                 return
-        self._refused = {
-            key: one for key, one in self._refused.items() if key in self._objects.known
-        }
-        self._silent = False
+
+    def _fail(self, key: Key, text: str) -> None:
+        if key not in self._failed:
+            _log.warning("%s: %s; it is tried again", "/".join(key), text)
+        self._failed[key] = time.monotonic()
 
     async def _tell_the_new(self, reason: str) -> None:
         """Say in objects that have no status yet why they have none."""
+        for written in list(self._objects.known.values()):
+            if "status" not in written:
+                await self._tell(written, reason)
+
+    async def _tell(self, written: Object, reason: str) -> None:
+        """Say in an object why the routers do not do what it asks; the rest of its status stays."""
+        status = {"phase": "Unknown", **(written.get("status") or {}), "reason": reason}
         try:
-            for written in list(self._objects.known.values()):
-                if "status" not in written:
-                    status = {"phase": "Unknown", "reason": reason}
-                    await self._objects.write_status(written, status)
+            await self._objects.write_status(written, status)
         except httpx2.HTTPError as error:
             self._say(f"the Kubernetes API does not take a status: {error}")
 
@@ -124,6 +150,10 @@ class Mirror:
             if held:
                 await self._end(written, there)
             return
+        was_ours = "version" in (written.get("status") or ())  # whoever has changed it since
+        if there is not None and not is_ours(there) and not was_ours:
+            await self._objects.write_status(written, status_of(None, written, FOREIGN))
+            return
         if not held:
             await self._objects.hold(written, held=True)
             return  # which is a change, so there is another round
@@ -137,7 +167,7 @@ class Mirror:
         """Have the routers hold the object's document.
 
         Returns:
-            Why they do not; nothing if they do; None if they do from now on.
+            Why they do not; nothing if they do; None if a later round will tell.
         """
         try:
             document = document_of(written)
@@ -145,12 +175,14 @@ class Mirror:
             return told(error.problems, written)
         if there is not None and there.digest == document.digest:
             return ""
+        if there is not None and rests_briefly(there):
+            return None
         digest, since, reason = self._refused.get(key, ("", 0.0, ""))
         if digest == document.digest and time.monotonic() - since < ASK_AGAIN_S:
             return reason
         try:
             (answer,) = (await self._routers.apply([document.canonical()])).documents
-        except (InvalidRequestError, RefusedError, TooLargeError) as error:
+        except (DeniedError, InvalidRequestError, RefusedError, TooLargeError) as error:
             reason = error.message
         else:
             if answer.outcome != admin_pb2.APPLY_OUTCOME_REFUSED:

@@ -42,6 +42,8 @@ class PipelineObjects:
         self._client = client
         self.known: dict[Key, Object] = {}
         self.changed = asyncio.Event()
+        self.readable: set[str] = set()
+        """Of the namespaces that are followed: those that the API lets be read."""
 
     async def follow(self, namespace: str = ALL) -> None:
         """Keep `known` up to date, for ever."""
@@ -53,6 +55,8 @@ class PipelineObjects:
             except TimeoutError:
                 silent = False
             except httpx2.HTTPError as error:
+                if not _is(error, 410):
+                    self.readable.discard(namespace)
                 if not silent and not _is(error, 410):
                     _log.warning("the Kubernetes API cannot be read: %s", error or repr(error))
                     silent = True
@@ -65,6 +69,7 @@ class PipelineObjects:
         for key in gone:
             del self.known[key]
         self.known.update(there)
+        self.readable.add(namespace)
         self.changed.set()
         changes: Any = self._client.watch(
             _RESOURCE, namespace=namespace, resource_version=listing.resourceVersion

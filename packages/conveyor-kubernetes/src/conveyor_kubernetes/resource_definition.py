@@ -19,6 +19,9 @@ API_VERSION = f"{GROUP}/{VERSION}"
 
 Schema = dict[str, Any]
 
+ANY_VALUE = "x-kubernetes-preserve-unknown-fields"
+"""Stands instead of a type where several are right."""
+
 _KEPT = ("description", "enum", "maxItems", "maxLength", "maxProperties", "minItems", "minLength")
 _OF_NUMBERS = ("minimum", "maximum")
 
@@ -92,6 +95,8 @@ def _structural(schema: Schema, models: dict[str, Schema]) -> Schema:
         rest = {key: one for key, one in schema.items() if key != "anyOf"}
         return _structural({**_resolved(value, models), **rest}, models)
     kinds = schema["type"] if isinstance(schema["type"], list) else [schema["type"]]
+    if {"string", "number", "boolean"} <= set(kinds):  # a text that needs no quotes
+        return {ANY_VALUE: True}
     found: Schema = {"type": kinds[0], **{key: schema[key] for key in _KEPT if key in schema}}
     default = schema.get("default")
     if default is not None and not isinstance(default, dict):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import json
 from collections.abc import Iterable
 from typing import Any
@@ -11,12 +12,17 @@ from conveyor_registry.model import Pipeline, parse_path
 from conveyor_registry.model.document import API_VERSION
 from conveyor_registry.model.pipeline import as_written
 from conveyor_registry.model.problem import Problem, render_path
+from conveyor_registry.model.short_pause import seconds_of
 
 Object = dict[str, Any]
 Status = dict[str, Any]
 
 MARK = ("app.kubernetes.io/managed-by", "conveyor-kubernetes")
 """The label by which the routers' documents show where they are written."""
+FOREIGN = (
+    "a pipeline of this name was applied by hand, and stays as it is; rename this object, or hand"
+    f" the pipeline over: `conveyor apply` it with the label {MARK[0]}: {MARK[1]}"
+)
 REASON_CHARACTERS_MAX = 2_000
 
 
@@ -35,15 +41,34 @@ def document_of(written: Object) -> Pipeline:
             "apiVersion": API_VERSION,
             "kind": "Pipeline",
             "metadata": known_by,
-            "spec": written.get("spec"),
+            "spec": _with_texts(written.get("spec")),
         }
     )
 
 
+def _with_texts(spec: Any) -> Any:
+    """Return a spec in whose `config` numbers and flags are texts, as they are in a manifest."""
+    spec = copy.deepcopy(spec)
+    for stage in (spec or {}).get("stages") or ():
+        config = stage.get("config") or {}
+        for key, value in config.items():
+            if isinstance(value, bool | int | float):
+                config[key] = json.dumps(value)
+    return spec
+
+
 def is_ours(resource: admin_pb2.Resource) -> bool:
     """Tell whether a document of the routers was written from an object."""
-    metadata = json.loads(resource.document or b"{}").get("metadata", {})
-    return metadata.get("labels", {}).get(MARK[0]) == MARK[1]  # type: ignore[no-any-return]
+    return _labels(resource).get(MARK[0]) == MARK[1]
+
+
+def rests_briefly(resource: admin_pb2.Resource) -> bool:
+    """Tell whether a pipeline is in a pause that ends by itself, as for a checkpoint."""
+    return not resource.pipeline.enabled and seconds_of(_labels(resource)) is not None
+
+
+def _labels(resource: admin_pb2.Resource) -> dict[str, str]:
+    return dict(json.loads(resource.document or b"{}").get("metadata", {}).get("labels", {}))
 
 
 def status_of(resource: admin_pb2.Resource | None, written: Object, hindrance: str = "") -> Status:
