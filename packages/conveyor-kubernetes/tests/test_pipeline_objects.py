@@ -78,3 +78,19 @@ async def test_a_watch_that_has_fallen_silent_costs_a_cycle(
     api._events.clear()
     await until(lambda: objects.known.keys() == {("etl", "new")})
     following.cancel()
+
+
+@pytest.mark.asyncio
+async def test_it_knows_while_the_api_cannot_be_read(
+    api: KubernetesApi, objects: PipelineObjects, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The controller is not ready then."""
+    monkeypatch.setattr("conveyor_kubernetes.pipeline_objects.CYCLE_S", 0.1)
+    monkeypatch.setattr("conveyor_kubernetes.pipeline_objects.PAUSE_S", 0.01)
+    following = asyncio.create_task(objects.follow("etl"))
+    await until(lambda: objects.readable == {"etl"})
+    api.refuse["GET"] = 1_000
+    await until(lambda: not objects.readable)
+    api.refuse.clear()
+    await until(lambda: objects.readable == {"etl"})
+    following.cancel()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -108,6 +109,7 @@ def main(
         click.echo(f"conveyor-kubernetes: {error}", err=True)
         sys.exit(2)
     configure_logging(fields={"service": "conveyor-kubernetes"})
+    logging.getLogger("httpx2").setLevel(logging.WARNING)  # else a line for each request
     identity = PodIdentity(endpoints, token, ca) if token and ca else None
     controller = _Controller(client, endpoints, namespaces or (ALL,), identity)
     try:

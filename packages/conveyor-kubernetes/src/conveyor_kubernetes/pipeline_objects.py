@@ -31,7 +31,7 @@ Key = tuple[str, str]
 """Namespace and name."""
 
 _RESOURCE: Any = create_namespaced_resource(GROUP, VERSION, KIND, PLURAL)
-_NOT_FOUND, _CONFLICT = 404, 409
+_NOT_FOUND, _CONFLICT, _GONE, _LATER = 404, 409, 410, 429
 _log = logging.getLogger(__name__)
 
 
@@ -55,10 +55,10 @@ class PipelineObjects:
             except TimeoutError:
                 silent = False
             except httpx2.HTTPError as error:
-                if not _is(error, 410):
+                if not _is_usual(error):
                     self.readable.discard(namespace)
-                if not silent and not _is(error, 410):
-                    _log.warning("the Kubernetes API cannot be read: %s", error or repr(error))
+                    if not silent:
+                        _log.warning("the Kubernetes API cannot be read: %s", error or repr(error))
                     silent = True
                 await asyncio.sleep(PAUSE_S)
 
@@ -116,6 +116,13 @@ class PipelineObjects:
 
 def _key(one: Object) -> Key:
     return one["metadata"]["namespace"], one["metadata"]["name"]
+
+
+def _is_usual(error: httpx2.HTTPError) -> bool:
+    """Whether a watch was too old, or too early: a server fills its cache on the first request."""
+    if isinstance(error, ApiError):
+        return _is(error, _GONE)
+    return isinstance(error, httpx2.HTTPStatusError) and error.response.status_code == _LATER
 
 
 def _is(error: httpx2.HTTPError, code: int) -> bool:
