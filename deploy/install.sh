@@ -1,0 +1,11 @@
+#!/bin/sh
+# Installs packages of this checkout into $VIRTUAL_ENV: install.sh FOLDER_OF_WHEELS PACKAGE...
+# What others have written must have the hashes of the lock; for our own names no index is asked.
+set -eu
+wheels=$1
+shift
+locked=$VIRTUAL_ENV/locked.txt
+# shellcheck disable=SC2046 # one word for each package
+uv export --quiet --locked --no-emit-workspace --no-dev $(printf -- '--package=%s ' "$@") --output-file "$locked"
+uv pip install --require-hashes --requirement "$locked"
+uv pip install --no-index --find-links "$wheels" "$@"

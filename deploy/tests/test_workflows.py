@@ -1,0 +1,31 @@
+"""What the hosted workflows and the images' build must not leave out."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import yaml
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def test_integration_tests_have_what_they_skip_without() -> None:
+    """Root, the commit of the first release, and an API server."""
+    jobs = yaml.safe_load((ROOT / ".github" / "workflows" / "ci.yml").read_text())["jobs"]
+    for name in ("tests", "integration"):
+        assert jobs[name]["steps"][0]["with"]["fetch-depth"] == 0
+    *before, last = (step.get("run", "") for step in jobs["integration"]["steps"])
+    assert last.startswith("sudo ")
+    assert last.endswith("nox -s integration")
+    assert any("kubernetes-server" in command for command in before)
+
+
+def test_images_get_nothing_from_an_index_without_its_hash() -> None:
+    """A stranger may have a higher version of one of our names there."""
+    deploy = ROOT / "deploy"
+    lines = ((deploy / "Containerfile").read_text() + (deploy / "install.sh").read_text()).split(
+        "\n"
+    )
+    installs = [line for line in lines if "uv pip install" in line]
+    assert installs
+    assert all("--require-hashes" in line or "--no-index" in line for line in installs)
