@@ -10,15 +10,14 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 
-import grpc
 import pytest
 import pytest_asyncio
 import yaml
-from grpc_health.v1 import health_pb2, health_pb2_grpc
 from harness import namespaces
 from harness.apps import app
 from harness.kubernetes_api import NAME as API
 from harness.kubernetes_api import KubernetesApi
+from harness.loopback_kubelet import is_serving
 from harness.name_server import name_server
 from harness.namespaces import Host, network
 from harness.pod_secrets import PodSecrets
@@ -43,7 +42,16 @@ ROUTER = ROUTERS["metadata"]["name"]
 NUMBERS = range(1, ROUTERS["spec"]["replicas"] + 1)
 CONTROLLER = document("routers.yaml", "Deployment")
 (CONTAINER,) = ROUTERS["spec"]["template"]["spec"]["containers"]
-PORTS = {one["name"]: one["containerPort"] for one in CONTAINER["ports"]}
+MOUNTS = """
+mount --bind "$0" "$0"
+mount --bind "$0/run" /run
+for place in / /tmp /var/tmp /usr/tmp; do
+    [ ! -d $place ] || mount -o remount,bind,ro "$(findmnt -fno TARGET -T $place)"
+done
+cd /
+exec "$@"
+"""
+"""A root that cannot be written, but for the pod's folder, where its volumes are."""
 MORE = 2
 """Routers that are added, or pods with sidecars."""
 COUNT = 50
@@ -92,6 +100,12 @@ class Pods:
             "metadata.labels['apps.kubernetes.io/pod-index']": str(index),
         }
         variables = {"KUBERNETES_SERVICE_HOST": API, "KUBERNETES_SERVICE_PORT": str(self.api.port)}
+        variables["TMPDIR"] = "/tmp"
+        assert container["securityContext"]["readOnlyRootFilesystem"]
+        for mount in container["volumeMounts"]:
+            if mount["mountPath"] == "/tmp":
+                (tmp := self.cluster.directory / pod / "tmp").mkdir(parents=True, exist_ok=True)
+                variables["TMPDIR"] = str(tmp)
         for one in container["env"]:
             value = one.get("value") or fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
             if value.startswith(("/data", "/var/lib")):
@@ -100,7 +114,8 @@ class Pods:
         self.variables[pod] = variables
         self.secrets.write(pod, spec, container, namespace)
         self.cluster.processes.pop(pod, None)
-        words = self.within(host, pod, program(container["image"].partition(":")[0]))
+        image = container["image"].rpartition("/")[2].partition(":")[0]
+        words = self.within(host, pod, program(image))
         process = self.cluster.add(pod, words, variables)
         process.start()
         return process
@@ -108,15 +123,14 @@ class Pods:
     def within(self, host: Host, pod: str, *words: str) -> list[str]:
         """Return the command that runs these words where a pod is, with its `/var/run`."""
         # `ip netns exec` gives the process mounts of its own.
-        run = f"{self.cluster.directory}/{pod}/run"
-        return host.command("sh", "-c", 'mount --bind "$0" /run && exec "$@"', run, *words)
+        return host.command("sh", "-ec", MOUNTS, f"{self.cluster.directory}/{pod}", *words)
 
-    def execute(self, *words: str) -> str:
-        """Run a command of ours in the first router's pod; return what it says."""
-        name, pod = f"command-{len(self.cluster.processes)}", f"{ROUTER}-1"
+    def execute(self, *words: str, number: int = 1) -> str:
+        """Run a command of ours in a router's pod; return what it says."""
+        name, pod = f"command-{len(self.cluster.processes)}", f"{ROUTER}-{number}"
         data = f"{self.cluster.directory}/{pod}/data"
         typed = [program(words[0]), *(word.replace("/data", data) for word in words[1:])]
-        there = self.within(self.hosts[0], pod, *typed)
+        there = self.within(self.hosts[number - 1], pod, *typed)
         asking = self.cluster.add(name, there, self.variables[pod])
         asking.start()
         assert asking.join(60) == 0, asking.tail()
@@ -140,30 +154,7 @@ async def pods(tmp_path: Path) -> AsyncIterator[Pods]:
 
 def said(host: Host, address: str, probe: Data) -> bool:
     """Ask as the kubelet does, over the network."""
-    if "httpGet" in probe:
-        place = probe["httpGet"]
-
-        def page() -> bool:
-            try:
-                port = PORTS.get(place["port"], place["port"])
-                url = f"http://{address}:{port}{place['path']}"
-                with urllib.request.urlopen(url, timeout=2) as answer:
-                    return answer.status == 200  # type: ignore[no-any-return]
-            except OSError:
-                return False
-
-        return host.within(page)
-
-    def health() -> bool:
-        with grpc.insecure_channel(f"{address}:{probe['grpc']['port']}") as channel:
-            question = health_pb2.HealthCheckRequest(service=probe["grpc"].get("service", ""))
-            try:
-                answer = health_pb2_grpc.HealthStub(channel).Check(question, timeout=2)
-            except grpc.RpcError:
-                return False
-            return bool(answer.status == health_pb2.HealthCheckResponse.SERVING)
-
-    return host.within(health)
+    return host.within(lambda: is_serving(f"{address}:{probe['grpc']['port']}", probe))
 
 
 async def ready(pods: Pods, number: int, container: Data = CONTAINER) -> None:
@@ -204,10 +195,12 @@ def with_services(pods: Pods) -> tuple[Data, Path]:
 
 @pytest.mark.asyncio
 async def test_routers_and_sidecars_find_each_other_and_get_ready(pods: Pods) -> None:
-    """By the names, secrets and probes of the manifests; records pass between two pods; a leader
-    that is stopped hands over.
+    """By the names, secrets and probes of the manifests; records pass between two pods; the leader
+    takes backups though its root cannot be written, and hands over when it is stopped.
     """
-    routers = [pods.router(number, CONTAINER) for number in NUMBERS]
+    backups = {"name": "CONVEYOR_BACKUP__URL", "value": "/data/backups"}
+    saving = {**CONTAINER, "env": [*CONTAINER["env"], backups]}
+    routers = [pods.router(number, saving) for number in NUMBERS]
     sidecar, output = with_services(pods)
     for number in NUMBERS:
         await ready(pods, number)
@@ -223,7 +216,9 @@ async def test_routers_and_sidecars_find_each_other_and_get_ready(pods: Pods) ->
 
     # The controller is an operator by its service account.
     (controller,) = CONTROLLER["spec"]["template"]["spec"]["containers"]
+    controller = json.loads(json.dumps(controller).replace("9102", "9103"))  # beside a router
     pods.run(pods.hosts[1], "controller", CONTROLLER, controller, namespace="conveyor")
+    await ready(pods, 2, controller)
     pods.api.create("pipelines", {"apiVersion": API_VERSION, "kind": "Pipeline", **PIPELINE})
 
     def phase() -> Any:
@@ -232,10 +227,38 @@ async def test_routers_and_sidecars_find_each_other_and_get_ready(pods: Pods) ->
     await wait_until(lambda: phase() == "Completed", "the pipeline to end", timeout_seconds=60)
     assert len(set(output.read_text().splitlines())) == 2 * COUNT * 9 // 10
 
+    await wait_until(
+        lambda: any(pods.cluster.directory.glob("*/data/backups/cluster-backups/versions/*")),
+        "a backup",
+        needs=routers,
+    )
+
     (leader,) = (number for number in NUMBERS if leads(pods.hosts[number - 1]))
     assert await asyncio.to_thread(routers[leader - 1].stop) == 0
     # It knows who leads now, before it ends.
     assert f"node {leader} follows node" in routers[leader - 1].log.read_text()
+
+
+@pytest.mark.long
+@pytest.mark.asyncio
+async def test_the_stop_hook_hands_over_and_commands_have_room(pods: Pods) -> None:
+    """The hook of a follower changes nothing; commands that need temporary files work."""
+    routers = [pods.router(number, CONTAINER) for number in NUMBERS]
+    for number in NUMBERS:
+        await ready(pods, number)
+    hook = CONTAINER["lifecycle"]["preStop"]["exec"]["command"]
+    (leader,) = (number for number in NUMBERS if leads(pods.hosts[number - 1]))
+    heard = await asyncio.to_thread(pods.execute, *hook, number=leader % len(NUMBERS) + 1)
+    assert heard == f"node {leader} leads\n"
+    assert leads(pods.hosts[leader - 1])
+    await asyncio.to_thread(pods.execute, *hook, number=leader)
+    assert not leads(pods.hosts[leader - 1])
+    await ready(pods, leader)
+    await asyncio.to_thread(pods.execute, "conveyor", "login", "--data-dir", "/data/router")
+    backup = ("conveyor", "backup", "--identity=/data/router/identity", "/data/one.backup")
+    await asyncio.to_thread(pods.execute, *backup)
+    assert await asyncio.to_thread(routers[0].stop) == 0
+    await asyncio.to_thread(pods.execute, "conveyor", "raft", "inspect", "/data/router")
 
 
 @pytest.mark.long

@@ -16,6 +16,7 @@ import json
 import re
 import sys
 from collections.abc import Iterator
+from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +30,10 @@ ROOT = Path(__file__).resolve().parents[1]
 CHART = ROOT / "deploy" / "chart"
 PAGE = (ROOT / "docs" / "metrics.md").read_text()
 TEMPLATES = ("routers.yaml", "network.yaml", "identity.yaml", "controller.yaml")
+RELEASE = "NAMESPACE/RELEASE"
+"""Where the chart puts the label `conveyor` that its monitors give to all series."""
+REGISTRY = "registry.example/team"
+"""Of the images in plain manifests; whoever applies them puts his own in its place."""
 
 Data = dict[str, Any]
 
@@ -56,13 +61,19 @@ def metrics() -> Iterator[tuple[str, str, str]]:
             yield section.partition("\n")[0], name, text
 
 
+def narrowed(query: str, matcher: str) -> str:
+    """Return a query in which each of our metrics has only the series that match."""
+    return re.sub(r"\bconveyor_\w+", lambda name: f"{name[0]}{{{matcher}}}", query)
+
+
 def alerts() -> Data:
-    """Return the alarms of the page, with the remark behind each as its summary."""
+    """Return the alarms of the page for one release, each with its remark as its summary."""
     (text,) = re.findall(r"```yaml\n(groups:.*?)```", PAGE, re.DOTALL)
     remarks = dict(re.findall(r"- alert: (\w+) +# (.+)", text))
     rules: Data = yaml.safe_load(text)
     for rule in rules["groups"][0]["rules"]:
-        rule["labels"] = {"severity": "warning"}
+        rule["expr"] = narrowed(rule["expr"], f'conveyor="{RELEASE}"')
+        rule["labels"] = {"severity": "warning", "conveyor": RELEASE}
         rule["annotations"] = {"summary": remarks[rule["alert"]]}
     return rules
 
@@ -87,6 +98,14 @@ def dashboard() -> Data:
         top += 100
     numbered(panels, 1)
     source = {"name": "datasource", "type": "datasource", "query": "prometheus", "label": "Source"}
+    release = {
+        "name": "conveyor",
+        "type": "query",
+        "label": "Release",
+        "datasource": {"type": "prometheus", "uid": "${datasource}"},
+        "query": "label_values(conveyor_router_has_leader, conveyor)",
+        "refresh": 2,
+    }
     return {
         "uid": "conveyor",
         "title": "Conveyor",
@@ -94,7 +113,7 @@ def dashboard() -> Data:
         "schemaVersion": 39,
         "refresh": "30s",
         "time": {"from": "now-1h", "to": "now"},
-        "templating": {"list": [source]},
+        "templating": {"list": [source, release]},
         "panels": panels,
     }
 
@@ -119,6 +138,7 @@ def query_of(name: str) -> str:
 def panel(index: int, title: str, text: str, query: str, unit: str, *, top: int) -> Data:
     """Return a graph, four in a line."""
     source = {"type": "prometheus", "uid": "${datasource}"}
+    query = narrowed(query, 'conveyor="$conveyor"')
     return {
         "type": "timeseries",
         "title": title,
@@ -164,7 +184,7 @@ def rendered() -> str:
     from helm_python import Chart  # noqa: PLC0415 - of the group `kubernetes`
 
     with Chart.load(str(CHART)) as chart:
-        values = {"ca": {"secret": "conveyor-ca"}}
+        values = {"ca": {"secret": "conveyor-ca"}, "image": {"registry": REGISTRY}}
         found = chart.render(values, name="conveyor", namespace="conveyor")
     crd = (CHART / "generated" / "pipelines.yaml").read_text()  # which has a manifest of its own
     texts = (found[f"conveyor/templates/{name}"].replace(crd, "") for name in TEMPLATES)
@@ -177,7 +197,10 @@ def rendered() -> str:
 def injected() -> str:
     """Return the sample with a sidecar."""
     sample = str(ROOT / "deploy" / "manifests" / "service.yaml")
-    result = CliRunner().invoke(cli, ["inject", "-f", sample], catch_exceptions=False)
+    image = f"{REGISTRY}/conveyor-sidecar:{version('conveyor-sidecar')}"
+    result = CliRunner().invoke(
+        cli, ["inject", "-f", sample, "--image", image], catch_exceptions=False
+    )
     return result.stdout
 
 

@@ -1,5 +1,5 @@
 image:
-  # Where the images conveyor-router and conveyor-kubernetes are, such as registry.example/team.
+  # Where the images conveyor-router and conveyor-kubernetes are, such as registry.example/team. Required.
   registry: ""
   # Without it: the version of the chart's application.
   tag: ""
@@ -21,7 +21,7 @@ routers:
   env: {}
   # The same from Secrets and ConfigMaps, such as [{secretRef: {name: s3-credentials}}].
   envFrom: []
-  # "[::]" where pods have IPv6 addresses only.
+  # "[::]" where pods have IPv6 addresses only; the controller's, too.
   listenHost: 0.0.0.0
   storage:
     size: 10Gi
@@ -39,7 +39,7 @@ routers:
 # Pipelines as resources: `kubectl get pipelines`.
 controller:
   enabled: true
-  # Only in these; without any: in all.
+  # It has rights only in these, which must exist; without any: in all.
   namespaces: []
   # Install the definition of Pipeline, too. One release of a cluster does; others have namespaces of their own.
   definition: true
@@ -47,10 +47,21 @@ controller:
     requests: {cpu: 20m, memory: 96Mi}
   pod: {}
 
+# The pods that `conveyor inject` has given a sidecar for these routers.
+sidecars:
+  # Where they are, for monitoring and NetworkPolicies; without any: everywhere. Name them if the cluster has several releases.
+  namespaces: []
+  # --port and --metrics-port of `conveyor inject`.
+  port: 9091
+  metricsPort: 9101
+
 networkPolicy:
   # Routers are reached by sidecars, by this release's pods, and by these peers (from: of a NetworkPolicy).
   enabled: true
   clients: []
+  # A policy in each of sidecars.namespaces: sidecars are reached by those of their namespace, by routers and by `clients`.
+  # It closes the other ports of their pods, too: what your containers serve then needs a policy of yours.
+  sidecars: false
 
 monitoring:
   # ServiceMonitor, PodMonitor and alarms; needs the Prometheus operator.

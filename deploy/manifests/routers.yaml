@@ -76,7 +76,7 @@ spec:
     spec:
       serviceAccountName: conveyor-router
       enableServiceLinks: false
-      # On SIGTERM a leader hands over, which takes milliseconds; the process ends within 20 seconds.
+      # The hook waits for 10 seconds at most, and the process ends within 20.
       terminationGracePeriodSeconds: 40
       securityContext:
         runAsNonRoot: true
@@ -104,7 +104,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: router
-          image: conveyor-router:0.1.0
+          image: registry.example/team/conveyor-router:0.1.0
           imagePullPolicy: IfNotPresent
           env:
             - name: CONVEYOR_NODE_ID
@@ -117,6 +117,7 @@ spec:
             - {name: CONVEYOR_RAFT_ADDR, value: "0.0.0.0:50052"}
             - {name: CONVEYOR_ADVERTISE_RAFT_ADDR, value: "$(POD_NAME).conveyor-router-peers.conveyor:50052"}
             - {name: CONVEYOR_METRICS__LISTEN_ADDR, value: "0.0.0.0:9100"}
+            - {name: CONVEYOR_HEALTH__LISTEN_ADDR, value: "0.0.0.0:9102"}
             - {name: CONVEYOR_DASHBOARD__LISTEN_ADDR, value: "127.0.0.1:8080"}
             - {name: CONVEYOR_DATA_DIR, value: /data/router}
             - {name: CONVEYOR_SECURITY__CA, value: /var/run/secrets/conveyor-ca/tls.crt}
@@ -129,17 +130,22 @@ spec:
             - {name: grpc, containerPort: 50051}
             - {name: raft, containerPort: 50052}
             - {name: metrics, containerPort: 9100}
-          # Alive from before it reads its log; a restart is the last resort. Ready when it knows a leader.
-          # The kubelet speaks gRPC in the clear only.
+            - {name: health, containerPort: 9102}
+          # Alive from before it reads its log; ready when it knows a leader.
           livenessProbe:
-            httpGet: {path: /healthz, port: metrics}
+            grpc: {port: 9102}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 12
           readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
+            grpc: {port: 9102, service: ready}
             periodSeconds: 2
             timeoutSeconds: 2
+          # A leader hands over while it still serves. If that fails, it tries again on SIGTERM.
+          lifecycle:
+            preStop:
+              exec:
+                command: [conveyor, raft, transfer, --if-leader, --timeout=5, --identity=/data/router/identity]
           resources:
             requests:
               cpu: 250m
@@ -150,8 +156,11 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
+            # Backups, restores and checkpoints pass through here.
+            - {name: tmp, mountPath: /tmp}
             - {name: ca, mountPath: /var/run/secrets/conveyor-ca, readOnly: true}
       volumes:
+        - {name: tmp, emptyDir: {}}
         - name: ca
           secret: {secretName: conveyor-ca, defaultMode: 0440}
   volumeClaimTemplates:
@@ -207,7 +216,7 @@ spec:
               app.kubernetes.io/component: router
     - ports: [{port: grpc}]
       from:
-        # Pods that `conveyor inject` has given a sidecar, wherever they are.
+        # Pods that `conveyor inject` has given a sidecar, in the namespaces of this release's sidecars.
         - namespaceSelector: {}
           podSelector:
             matchLabels: {conveyor.dev/sidecar: injected}
@@ -358,12 +367,25 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: controller
-          image: conveyor-kubernetes:0.1.0
+          image: registry.example/team/conveyor-kubernetes:0.1.0
           imagePullPolicy: IfNotPresent
           env:
             - {name: CONVEYOR_ENDPOINT, value: "conveyor-router:50051"}
+            - {name: CONVEYOR_HEALTH__LISTEN_ADDR, value: "0.0.0.0:9102"}
             - {name: CONVEYOR_SECURITY__SERVICE_ACCOUNT_TOKEN, value: /var/run/secrets/conveyor/token}
             - {name: CONVEYOR_SECURITY__CA, value: /var/run/secrets/conveyor/ca.crt}
+          ports:
+            - {name: health, containerPort: 9102}
+          # Ready while Kubernetes and the routers answer.
+          livenessProbe:
+            grpc: {port: 9102}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 12
+          readinessProbe:
+            grpc: {port: 9102, service: ready}
+            periodSeconds: 2
+            timeoutSeconds: 2
           resources:
             requests:
               cpu: 20m
@@ -373,8 +395,10 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
+            - {name: tmp, mountPath: /tmp}
             - {name: token, mountPath: /var/run/secrets/conveyor, readOnly: true}
       volumes:
+        - {name: tmp, emptyDir: {}}
         - name: token
           projected:
             sources:

@@ -18,7 +18,7 @@ spec:
             - containerPort: 50051
       initContainers:
         - name: conveyor-sidecar
-          image: conveyor-sidecar:0.1.0
+          image: registry.example/team/conveyor-sidecar:0.1.0
           restartPolicy: Always
           env:
             - name: POD_NAME
@@ -35,6 +35,8 @@ spec:
               value: '9091'
             - name: METRICS_PORT
               value: '9101'
+            - name: CONVEYOR_HEALTH_PORT
+              value: '9102'
             - name: CONVEYOR_DATA_DIR
               value: /var/lib/conveyor
             - name: CONVEYOR_SECURITY__SERVICE_ACCOUNT_TOKEN
@@ -46,10 +48,12 @@ spec:
               containerPort: 9091
             - name: conveyor-http
               containerPort: 9101
+            - name: conveyor-health
+              containerPort: 9102
           readinessProbe:
-            httpGet:
-              path: /readyz
-              port: 9101
+            grpc:
+              port: 9102
+              service: ready
           resources:
             requests:
               cpu: 100m
@@ -67,11 +71,15 @@ spec:
           volumeMounts:
             - name: conveyor-data
               mountPath: /var/lib/conveyor
+            - name: conveyor-tmp
+              mountPath: /tmp
             - name: conveyor-token
               mountPath: /var/run/secrets/conveyor
               readOnly: true
       volumes:
         - name: conveyor-data
+          emptyDir: {}
+        - name: conveyor-tmp
           emptyDir: {}
         - name: conveyor-token
           projected:

@@ -118,7 +118,10 @@ def helm(words: list[str]) -> None:
     name, chart = words[1:3]
     import helm_python
 
+    kept = Path("helm-values.json")
     values: dict[str, Any] = {}
+    if "--reset-then-reuse-values" in words:
+        values = json.loads(kept.read_text())
     with helm_python.Chart.load(chart) as loaded:
         for option, value in itertools.pairwise(words):
             if option == "--set":
@@ -128,6 +131,7 @@ def helm(words: list[str]) -> None:
                 section, key = value.partition("=")[0].split(".")
                 values.setdefault(section, {})[key] = value.partition("=")[2]
         rendered = loaded.render(values, name=name, namespace=words[words.index("-n") + 1])
+    kept.write_text(json.dumps(values))
     print(next(text for path, text in rendered.items() if path.endswith("NOTES.txt")))
 
 

@@ -27,11 +27,13 @@ spec:
     metadata:
       labels: {app: first}
     spec:
+      securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: first
-          image: conveyor-sidecar:test # which has the SDK
+          image: localhost/conveyor-sidecar:test # which has the SDK
           command: [python, /first/first.py]
           ports: [{containerPort: 50051}]
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: program, mountPath: /first}]
       volumes:
         - name: program

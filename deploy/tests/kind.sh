@@ -4,20 +4,20 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 cluster=conveyor-$$
-images=(conveyor-router conveyor-sidecar conveyor-kubernetes)
+images=(localhost/conveyor-{router,sidecar,kubernetes})
 
 for image in "${images[@]}"; do
-    docker build -q -f deploy/Containerfile --target "$image" -t "$image:test" .
+    docker build -q -f deploy/Containerfile --target "${image#*/}" -t "$image:test" .
 done
 authority=$(mktemp)
 trap 'kind delete cluster --name "$cluster"; rm "$authority"' EXIT
 kind create cluster --name "$cluster" --wait 3m
 kind load docker-image --name "$cluster" "${images[@]/%/:test}"
 
-helm install conveyor deploy/chart -n conveyor --create-namespace --set image.tag=test --wait --timeout 5m
+helm install conveyor deploy/chart -n conveyor --create-namespace --set image.registry=localhost,image.tag=test --wait --timeout 5m
 kubectl -n conveyor exec conveyor-router-1 -- cat /data/router/identity/authorities.pem > "$authority"
 kubectl create configmap conveyor-ca --from-file=ca.crt="$authority"
-conveyor inject -f deploy/tests/first.yaml --image conveyor-sidecar:test | kubectl apply -f -
+conveyor inject -f deploy/tests/first.yaml --image localhost/conveyor-sidecar:test | kubectl apply -f -
 kubectl rollout status deployment/first --timeout 3m
 kubectl wait --for=jsonpath='{.status.phase}'=Completed pipeline/first --timeout 3m
 kubectl get pipelines

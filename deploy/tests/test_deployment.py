@@ -21,6 +21,7 @@ from cryptography import x509
 from conveyor_cli.injection import POD_AT
 from conveyor_cli.main import cli
 from conveyor_config import RouterSettings, load_settings
+from conveyor_grpc.health_port import READY
 from conveyor_grpc.identity.authority import Authority, new_key
 from conveyor_grpc.identity.join_tokens import JoinToken
 from conveyor_grpc.identity.principals import Principal, Role
@@ -35,6 +36,7 @@ UNKNOWN = {"ServiceMonitor", "PodMonitor", "PrometheusRule", "Pipeline"}
 """Kinds of others, whose schemas Kubernetes does not have."""
 
 Data = dict[str, Any]
+IMAGE: Data = {"image": {"registry": "localhost"}}
 VALUES: dict[str, Data] = {
     "defaults": {},
     "insecure": {"insecure": True},
@@ -56,7 +58,8 @@ VALUES: dict[str, Data] = {
             "namespaces": ["a", "b"],
             "pod": {"nodeSelector": {"x": "y"}},
         },
-        "networkPolicy": {"clients": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]},
+        "sidecars": {"namespaces": ["a", "123"]},
+        "networkPolicy": {"sidecars": True, "clients": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]},
         "monitoring": {"enabled": True, "labels": {"release": "prometheus"}, "dashboard": True},
     },
 }
@@ -65,7 +68,7 @@ VALUES: dict[str, Data] = {
 def rendered(values: Data) -> list[Data]:
     """All documents of the chart."""
     with helm_python.Chart.load(str(CHART)) as chart:
-        texts = chart.render(values, name="conveyor", namespace="etl")
+        texts = chart.render(IMAGE | values, name="conveyor", namespace="etl")
     return [
         document
         for name, text in texts.items()
@@ -95,7 +98,7 @@ def check(documents: list[Data]) -> None:
 @pytest.mark.parametrize("name", VALUES)
 def test_the_chart_gives_what_kubernetes_takes(name: str) -> None:
     """And Helm finds nothing to say about it."""
-    said = helm_python.lint(str(CHART), VALUES[name], strict=True, namespace="etl")
+    said = helm_python.lint(str(CHART), IMAGE | VALUES[name], strict=True, namespace="etl")
     assert [
         message for message in said["messages"] if "icon is recommended" not in str(message)
     ] == []
@@ -234,3 +237,69 @@ def test_an_even_number_of_routers_is_refused() -> None:
     """With what is right instead."""
     with pytest.raises(helm_python.HelmRenderError, match="an odd number: 1, 3 or 5"):
         rendered({"routers": {"replicas": 2}})
+
+
+@pytest.mark.parametrize(
+    ("values", "said"),
+    [
+        ({"image": {"registry": ""}}, "--set image.registry="),
+        ({"networkPolicy": {"sidecars": True}}, "needs sidecars.namespaces"),
+    ],
+)
+def test_what_is_missing_is_named(values: Data, said: str) -> None:
+    """Instead of a stranger's image, or of a policy that holds nowhere."""
+    with pytest.raises(helm_python.HelmRenderError, match=said):
+        rendered(values)
+
+
+@pytest.mark.parametrize("name", ["defaults", "insecure"])
+def test_every_container_has_a_tmp_and_answers_probes(name: str) -> None:
+    """At the port that it is told to."""
+    documents = rendered(VALUES[name])
+    for kind in ("StatefulSet", "Deployment"):
+        pod = one(documents, kind)["spec"]["template"]["spec"]
+        (container,) = pod["containers"]
+        mounts = {each["mountPath"]: each["name"] for each in container["volumeMounts"]}
+        assert {"name": mounts["/tmp"], "emptyDir": {}} in pod["volumes"]
+        told = {each["name"]: each.get("value") for each in container["env"]}
+        port = int(told["CONVEYOR_HEALTH__LISTEN_ADDR"].rpartition(":")[2])
+        assert container["livenessProbe"]["grpc"] == {"port": port}
+        assert container["readinessProbe"]["grpc"] == {"port": port, "service": READY}
+
+
+def test_a_release_keeps_to_its_namespaces() -> None:
+    """The controller's rights, the policies of sidecars, and which of them are monitored."""
+    documents = rendered(VALUES["everything"])
+
+    def places(kind: str, ending: str) -> list[str | None]:
+        named = [each["metadata"] for each in documents if each["kind"].endswith(kind)]
+        return [each.get("namespace") for each in named if each["name"].endswith(ending)]
+
+    assert places("RoleBinding", "-controller") == ["a", "b"]
+    assert places("NetworkPolicy", "-sidecars") == ["a", "123"]
+    assert one(documents, "PodMonitor")["spec"]["namespaceSelector"] == {"matchNames": ["a", "123"]}
+    policy = next(
+        each for each in documents if each["metadata"]["name"].endswith("etl-conveyor-sidecars")
+    )
+    sample = yaml.safe_load((ROOT / "deploy" / "manifests" / "sidecar.yaml").read_text())
+    pod = sample["spec"]["template"]
+    assert policy["spec"]["podSelector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
+    ports = {
+        each["name"]: each["containerPort"] for each in pod["spec"]["initContainers"][0]["ports"]
+    }
+    opened = [rule["ports"] for rule in policy["spec"]["ingress"]]
+    assert opened == [[{"port": ports["conveyor"]}], [{"port": ports["conveyor-http"]}]]
+
+
+def test_alarms_look_at_the_series_of_their_release() -> None:
+    """By the label that its monitors give them; one is for when there are none."""
+    documents = rendered(VALUES["everything"])
+    (routers,) = one(documents, "ServiceMonitor")["spec"]["endpoints"]
+    (sidecars,) = one(documents, "PodMonitor")["spec"]["podMetricsEndpoints"]
+    given = [{"targetLabel": "conveyor", "replacement": "etl/conveyor"}]
+    assert routers["relabelings"] == sidecars["relabelings"] == given
+    (group,) = one(documents, "PrometheusRule")["spec"]["groups"]
+    for rule in group["rules"]:
+        assert rule["expr"].count("conveyor_") == rule["expr"].count('{conveyor="etl/conveyor"}')
+        assert rule["labels"]["conveyor"] == "etl/conveyor"
+    assert any(rule["expr"].startswith("absent(conveyor_router_") for rule in group["rules"])

@@ -21,11 +21,30 @@ app.kubernetes.io/managed-by: {{ .all.Release.Service }}
 
 {{/* dict "name" "conveyor-router" "all" . */}}
 {{- define "conveyor.image" -}}
-{{ with .all.Values.image.registry }}{{ trimSuffix "/" . }}/{{ end }}{{ .name }}:{{ .all.Values.image.tag | default .all.Chart.AppVersion }}
+{{- $unnamed := "image.registry is empty, and Docker Hub's images of these names are not ours; say where yours are: --set image.registry=registry.example/team" -}}
+{{ required $unnamed .all.Values.image.registry | trimSuffix "/" }}/{{ .name }}:{{ .all.Values.image.tag | default .all.Chart.AppVersion }}
 {{- end }}
 
 {{- define "conveyor.ca" -}}
 {{ .Values.ca.secret | default (printf "%s-ca" (include "conveyor.router" .)) }}
+{{- end }}
+
+{{/* The label `conveyor` of this release's metrics and alarms. */}}
+{{- define "conveyor.release" -}}
+{{ .Release.Namespace }}/{{ .Release.Name }}
+{{- end }}
+
+{{/* The kubelet speaks gRPC in the clear only, so it has a port of its own. A restart is the last resort. */}}
+{{- define "conveyor.probes" -}}
+livenessProbe:
+  grpc: {port: 9102}
+  periodSeconds: 10
+  timeoutSeconds: 5
+  failureThreshold: 12
+readinessProbe:
+  grpc: {port: 9102, service: ready}
+  periodSeconds: 2
+  timeoutSeconds: 2
 {{- end }}
 
 {{- define "conveyor.containerSecurity" -}}

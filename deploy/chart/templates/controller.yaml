@@ -23,15 +23,20 @@ rules:
   - apiGroups: [conveyor.dev]
     resources: [pipelines/status, pipelines/finalizers]
     verbs: [patch, update]
+{{- range $namespace := .Values.controller.namespaces | uniq | default (list "") }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
+kind: {{ if $namespace }}RoleBinding{{ else }}ClusterRoleBinding{{ end }}
 metadata:
-  name: {{ .Release.Namespace }}-{{ $name }}
+  name: {{ $.Release.Namespace }}-{{ $name }}
+  {{- with $namespace }}
+  namespace: {{ quote . }}
+  {{- end }}
   labels: {{- include "conveyor.labels" $role | nindent 4 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ .Release.Namespace }}-{{ $name }}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $.Release.Namespace }}-{{ $name }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }}}
+{{- end }}
 ---
 # Lets people who may view or edit a namespace do so with its pipelines.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -84,6 +89,7 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           env:
             - {name: CONVEYOR_ENDPOINT, value: "{{ include "conveyor.router" . }}:50051"}
+            - {name: CONVEYOR_HEALTH__LISTEN_ADDR, value: {{ printf "%s:9102" .Values.routers.listenHost | quote }}}
             {{- with .Values.controller.namespaces }}
             - {name: CONVEYOR_NAMESPACES, value: {{ join " " . | quote }}}
             {{- end }}
@@ -91,16 +97,24 @@ spec:
             - {name: CONVEYOR_SECURITY__SERVICE_ACCOUNT_TOKEN, value: /var/run/secrets/conveyor/token}
             - {name: CONVEYOR_SECURITY__CA, value: /var/run/secrets/conveyor/ca.crt}
             {{- end }}
+          ports:
+            - {name: health, containerPort: 9102}
+          # Ready while Kubernetes and the routers answer.
+          {{- include "conveyor.probes" . | nindent 10 }}
           resources: {{- toYaml .Values.controller.resources | nindent 12 }}
           securityContext: {{- include "conveyor.containerSecurity" . | nindent 12 }}
-          {{- if not .Values.insecure }}
           volumeMounts:
+            - {name: tmp, mountPath: /tmp}
+            {{- if not .Values.insecure }}
             - {name: token, mountPath: /var/run/secrets/conveyor, readOnly: true}
+            {{- end }}
       volumes:
+        - {name: tmp, emptyDir: {}}
+        {{- if not .Values.insecure }}
         - name: token
           projected:
             sources:
               - serviceAccountToken: {audience: conveyor, expirationSeconds: 3600, path: token}
               - secret: {name: {{ include "conveyor.ca" . }}, items: [{key: tls.crt, path: ca.crt}]}
-          {{- end }}
+        {{- end }}
 {{- end }}

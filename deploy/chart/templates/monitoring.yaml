@@ -1,5 +1,6 @@
 {{- $role := dict "role" "monitoring" "all" . }}
 {{- $name := printf "%s-conveyor" .Release.Name | trimPrefix "conveyor-" }}
+{{- $release := include "conveyor.release" . }}
 {{- if .Values.monitoring.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
@@ -11,7 +12,9 @@ spec:
     matchLabels:
       app.kubernetes.io/instance: {{ .Release.Name }}
       conveyor.dev/metrics: "true"
-  endpoints: [{port: metrics}]
+  endpoints:
+    - port: metrics
+      relabelings: [{targetLabel: conveyor, replacement: {{ $release }}}]
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -19,17 +22,19 @@ metadata:
   name: {{ $name }}-sidecars
   labels: {{- merge (include "conveyor.labels" $role | fromYaml) .Values.monitoring.labels | toYaml | nindent 4 }}
 spec:
-  namespaceSelector: {any: true}
+  namespaceSelector: {{ with .Values.sidecars.namespaces }}{matchNames: {{ toJson . }}}{{ else }}{any: true}{{ end }}
   selector:
     matchLabels: {conveyor.dev/sidecar: injected}
-  podMetricsEndpoints: [{port: conveyor-http}]
+  podMetricsEndpoints:
+    - port: conveyor-http
+      relabelings: [{targetLabel: conveyor, replacement: {{ $release }}}]
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ $name }}
   labels: {{- merge (include "conveyor.labels" $role | fromYaml) .Values.monitoring.labels | toYaml | nindent 4 }}
-spec: {{- .Files.Get "generated/alerts.yaml" | nindent 2 }}
+spec: {{- .Files.Get "generated/alerts.yaml" | replace "NAMESPACE/RELEASE" $release | nindent 2 }}
 {{- end }}
 {{- if .Values.monitoring.dashboard }}
 ---

@@ -16,8 +16,13 @@ spec:
             matchLabels: {{- include "conveyor.selector" $role | nindent 14 }}
     - ports: [{port: grpc}]
       from:
-        # Pods that `conveyor inject` has given a sidecar, wherever they are.
+        # Pods that `conveyor inject` has given a sidecar, in the namespaces of this release's sidecars.
+        {{- with .Values.sidecars.namespaces }}
+        - namespaceSelector:
+            matchExpressions: [{key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }}}]
+        {{- else }}
         - namespaceSelector: {}
+        {{- end }}
           podSelector:
             matchLabels: {conveyor.dev/sidecar: injected}
         - podSelector:
@@ -28,4 +33,37 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     - ports: [{port: metrics}]
+{{- if .Values.networkPolicy.sidecars }}
+{{- if not .Values.sidecars.namespaces }}
+{{- fail "networkPolicy.sidecars needs sidecars.namespaces: a policy holds in one namespace, so name those with sidecars" }}
+{{- end }}
+{{- range $namespace := uniq .Values.sidecars.namespaces }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $.Release.Namespace }}-{{ $.Release.Name }}-sidecars
+  namespace: {{ quote $namespace }}
+  labels: {{- include "conveyor.labels" (dict "role" "sidecar" "all" $) | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {conveyor.dev/sidecar: injected}
+  policyTypes: [Ingress]
+  # Ports by their numbers: not every network plugin finds the names of an init container's.
+  ingress:
+    - ports: [{port: {{ $.Values.sidecars.port }}}]
+      from:
+        - podSelector:
+            matchLabels: {conveyor.dev/sidecar: injected}
+        # The dashboard, and commands in the routers' pods.
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: {{ quote $.Release.Namespace }}}
+          podSelector:
+            matchLabels: {{- include "conveyor.selector" $role | nindent 14 }}
+        {{- with $.Values.networkPolicy.clients }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    - ports: [{port: {{ $.Values.sidecars.metricsPort }}}]
+{{- end }}
+{{- end }}
 {{- end }}

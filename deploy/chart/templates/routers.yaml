@@ -56,7 +56,7 @@ spec:
     spec:
       serviceAccountName: {{ $name }}
       enableServiceLinks: false
-      # On SIGTERM a leader hands over, which takes milliseconds; the process ends within 20 seconds.
+      # The hook waits for 10 seconds at most, and the process ends within 20.
       terminationGracePeriodSeconds: 40
       securityContext: {{- include "conveyor.podSecurity" . | nindent 8 }}
       {{- $spread := dict "maxSkew" 1 "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" (dict "matchLabels" (include "conveyor.selector" $role | fromYaml)) }}
@@ -78,6 +78,7 @@ spec:
             - {name: CONVEYOR_RAFT_ADDR, value: {{ printf "%s:50052" .Values.routers.listenHost | quote }}}
             - {name: CONVEYOR_ADVERTISE_RAFT_ADDR, value: "$(POD_NAME).{{ $name }}-peers.{{ .Release.Namespace }}:50052"}
             - {name: CONVEYOR_METRICS__LISTEN_ADDR, value: {{ printf "%s:9100" .Values.routers.listenHost | quote }}}
+            - {name: CONVEYOR_HEALTH__LISTEN_ADDR, value: {{ printf "%s:9102" .Values.routers.listenHost | quote }}}
             - {name: CONVEYOR_DASHBOARD__LISTEN_ADDR, value: "127.0.0.1:8080"}
             - {name: CONVEYOR_DATA_DIR, value: /data/router}
             {{- if .Values.insecure }}
@@ -102,41 +103,31 @@ spec:
             - {name: grpc, containerPort: 50051}
             - {name: raft, containerPort: 50052}
             - {name: metrics, containerPort: 9100}
-          # Alive from before it reads its log; a restart is the last resort. Ready when it knows a leader.
-          {{- if .Values.insecure }}
-          livenessProbe:
-            grpc: {port: 50051}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 12
-          readinessProbe:
-            grpc: {port: 50051, service: conveyor.control.v1.RouterAdmin}
-            periodSeconds: 2
-            timeoutSeconds: 2
-          {{- else }}
-          # The kubelet speaks gRPC in the clear only.
-          livenessProbe:
-            httpGet: {path: /healthz, port: metrics}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 12
-          readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
-            periodSeconds: 2
-            timeoutSeconds: 2
+            - {name: health, containerPort: 9102}
+          # Alive from before it reads its log; ready when it knows a leader.
+          {{- include "conveyor.probes" . | nindent 10 }}
+          {{- if gt (int .Values.routers.replicas) 1 }}
+          # A leader hands over while it still serves. If that fails, it tries again on SIGTERM.
+          lifecycle:
+            preStop:
+              exec:
+                command: [conveyor, raft, transfer, --if-leader, --timeout=5{{ if not .Values.insecure }}, --identity=/data/router/identity{{ end }}]
           {{- end }}
           resources: {{- toYaml .Values.routers.resources | nindent 12 }}
           securityContext: {{- include "conveyor.containerSecurity" . | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /data}
+            # Backups, restores and checkpoints pass through here.
+            - {name: tmp, mountPath: /tmp}
             {{- if not .Values.insecure }}
             - {name: ca, mountPath: /var/run/secrets/conveyor-ca, readOnly: true}
             {{- end }}
-      {{- if not .Values.insecure }}
       volumes:
+        - {name: tmp, emptyDir: {}}
+        {{- if not .Values.insecure }}
         - name: ca
           secret: {secretName: {{ include "conveyor.ca" . }}, defaultMode: 0440}
-      {{- end }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

@@ -13,6 +13,7 @@ from click.testing import CliRunner, Result
 from conveyor_cli.injection import POD_AT
 from conveyor_cli.main import cli
 from conveyor_config import SidecarSettings, load_settings
+from conveyor_grpc.health_port import READY
 
 DEPLOYMENT = """\
 # The shop's orders
@@ -42,8 +43,9 @@ because of its length, however long it may be"]
 """
 
 
-def run(text: str, *arguments: str) -> Result:
-    return CliRunner().invoke(cli, ["inject", "-f", "-", *arguments], input=text)
+def run(text: str, *arguments: str, image: str | None = "r.io/conveyor-sidecar:1") -> Result:
+    told = {"CONVEYOR_SIDECAR_IMAGE": image}
+    return CliRunner().invoke(cli, ["inject", "-f", "-", *arguments], input=text, env=told)
 
 
 def injected(text: str, *arguments: str) -> Any:
@@ -119,8 +121,8 @@ def test_the_sidecar_understands_what_it_is_told() -> None:
     settings = load_settings(SidecarSettings, environ=told)
     assert (settings.cluster_endpoint, settings.namespace) == (("r.etl:50051",), "a-name")
     ports = [one["containerPort"] for one in sidecar["ports"]]
-    assert ports == [settings.grpc_port, settings.metrics_port]
-    assert sidecar["readinessProbe"]["httpGet"]["port"] == settings.metrics_port
+    assert ports == [settings.grpc_port, settings.metrics_port, settings.health_port]
+    assert sidecar["readinessProbe"]["grpc"] == {"port": settings.health_port, "service": READY}
     assert str(settings.data_dir) in [one["mountPath"] for one in sidecar["volumeMounts"]]
     mounted = {one["name"] for one in sidecar["volumeMounts"]}
     assert mounted <= {one["name"] for one in pod_of(document)["volumes"]}
@@ -139,7 +141,7 @@ def test_without_certificates_nothing_of_them_is_left() -> None:
     open_ = injected(json.dumps(secured), "--insecure")
     assert open_ == injected(json.dumps(workload("Pod")), "--insecure")
     assert "SECURITY" not in json.dumps(open_)
-    assert [one["name"] for one in pod_of(open_)["volumes"]] == ["conveyor-data"]
+    assert [one["name"] for one in pod_of(open_)["volumes"]] == ["conveyor-data", "conveyor-tmp"]
     assert injected(json.dumps(open_)) == secured
 
 
@@ -154,6 +156,23 @@ def test_renewing_keeps_what_was_added_by_hand() -> None:
     assert (sidecar["image"], last["name"]) == ("y:2", "last")
     assert sidecar["env"][-1] == {"name": "OTEL_TRACES_SAMPLER", "value": "always_on"}
     assert sidecar["resources"] == {"limits": {"memory": "1Gi"}}
+
+
+def test_the_sidecar_has_one_tmp() -> None:
+    """Its own, or the one that somebody has mounted there."""
+    document = injected(json.dumps(workload("Pod")))
+    (sidecar,) = pod_of(document)["initContainers"]
+    (tmp,) = (one for one in sidecar["volumeMounts"] if one["mountPath"] == "/tmp")
+    assert {"name": tmp["name"], "emptyDir": {}} in pod_of(document)["volumes"]
+    tmp["name"] = "scratch"
+    (sidecar,) = pod_of(injected(json.dumps(document)))["initContainers"]
+    assert [one for one in sidecar["volumeMounts"] if one["mountPath"] == "/tmp"] == [tmp]
+
+
+def test_an_image_without_a_registry_is_remarked() -> None:
+    """Whoever has that name at Docker Hub would run in the pod."""
+    assert "names no registry" in run(DEPLOYMENT, image=None).stderr
+    assert "registry" not in run(DEPLOYMENT, "--remove", image=None).stderr
 
 
 def test_a_pod_has_time_for_its_services_and_then_for_the_sidecar() -> None:
@@ -173,7 +192,7 @@ def test_dead_letters_can_outlive_the_pod() -> None:
     once = injected(json.dumps(stateful))
     pod = pod_of(injected(yaml.safe_dump(once), "--data-volume", "data"))
     assert pod["initContainers"][0]["volumeMounts"][0]["name"] == "data"
-    assert [one["name"] for one in pod["volumes"]] == ["conveyor-token"]
+    assert [one["name"] for one in pod["volumes"]] == ["conveyor-tmp", "conveyor-token"]
 
 
 def test_manifests_may_name_secrets_of_the_pod() -> None:
@@ -184,7 +203,7 @@ def test_manifests_may_name_secrets_of_the_pod() -> None:
     (sidecar,) = pod_of(once)["initContainers"]
     told = {one["name"]: one.get("value", "a-name") for one in sidecar["env"]}
     folder = load_settings(SidecarSettings, environ=told).secrets_dir
-    assert [one["mountPath"] for one in sidecar["volumeMounts"]][2:] == [
+    assert [one["mountPath"] for one in sidecar["volumeMounts"]][3:] == [
         f"{folder}/pg",
         f"{folder}/s3",
     ]
@@ -201,7 +220,11 @@ def test_secrets_from_elsewhere_stay_when_the_sidecar_is_renewed() -> None:
     pod_of(once)["volumes"].append({"name": "vault", "csi": {"driver": "x"}})
     assert injected(json.dumps(once)) == once
     (sidecar,) = pod_of(injected(json.dumps(once), "--insecure"))["initContainers"]
-    assert [one["name"] for one in sidecar["volumeMounts"]] == ["conveyor-data", "vault"]
+    assert [one["name"] for one in sidecar["volumeMounts"]] == [
+        "conveyor-data",
+        "conveyor-tmp",
+        "vault",
+    ]
 
 
 @pytest.mark.parametrize(

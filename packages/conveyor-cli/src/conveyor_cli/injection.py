@@ -20,6 +20,7 @@ from conveyor_cli.sidecar_container import (
     SECRET_VOLUME,
     SECRETS_DIRECTORY,
     SECURITY,
+    TMP_VOLUME,
     TOKEN_DIRECTORY,
     TOKEN_VOLUME,
     Data,
@@ -108,7 +109,8 @@ def remove(workload: Data) -> Outcome:
     name, template = _named(workload), _template(workload)
     pod = template["spec"]
     removed = _take(pod, "initContainers", {NAME})
-    _take(pod, "volumes", {DATA_VOLUME, TOKEN_VOLUME, *map(SECRET_VOLUME.__add__, _secrets(pod))})
+    secrets = map(SECRET_VOLUME.__add__, _secrets(pod))
+    _take(pod, "volumes", {DATA_VOLUME, TMP_VOLUME, TOKEN_VOLUME, *secrets})
     if pod.get(GRACE[0]) == GRACE[1]:
         del pod[GRACE[0]]
     metadata = template.get("metadata") or {}
@@ -137,6 +139,11 @@ def _template(workload: Data) -> Data:
 
 
 def _refuse_conflicts(name: str, containers: list[Data], sidecar: SidecarContainer) -> None:
+    ports = {
+        "--port": sidecar.port,
+        "--metrics-port": sidecar.metrics_port,
+        "--health-port": sidecar.health_port,
+    }
     for container in containers:
         other = container.get("name")
         if _program(container) == NAME:
@@ -144,7 +151,7 @@ def _refuse_conflicts(name: str, containers: list[Data], sidecar: SidecarContain
                 f"{name} has a sidecar among its containers already: {other!r}; take it out first"
             )
         for port in container.get("ports") or ():
-            for option, own in (("--port", sidecar.port), ("--metrics-port", sidecar.metrics_port)):
+            for option, own in ports.items():
                 if port.get("containerPort") == own:
                     raise PodMistake(
                         f"container {other!r} of {name} has port {own}; give the sidecar another"
@@ -182,20 +189,25 @@ def _renewed(pod: Data, container: Data) -> Data:
         return container
     ours = {variable["name"] for variable in container["env"]} | SECURITY.keys()
     added = [variable for variable in old.get("env") or () if variable["name"] not in ours]
-    mounts = [one for one in old.get("volumeMounts") or () if not _is_ours(one["mountPath"])]
+    mounts = [one for one in old.get("volumeMounts") or () if not _is_ours(one)]
+    taken = {one["mountPath"] for one in mounts}
     return {
         **old,
         **container,
         "env": [*container["env"], *added],
-        "volumeMounts": [*container["volumeMounts"], *mounts],
+        "volumeMounts": [
+            *(one for one in container["volumeMounts"] if one["mountPath"] not in taken),
+            *mounts,
+        ],
         "resources": old.get("resources") or container["resources"],
     }
 
 
-def _is_ours(place: str) -> bool:
-    """Whether something that is mounted there was given by `inject`."""
+def _is_ours(mount: Data) -> bool:
+    """Whether a mount was given by `inject`."""
+    place = PurePosixPath(mount["mountPath"])
     ours = (DATA_DIRECTORY, TOKEN_DIRECTORY, SECRETS_DIRECTORY)
-    return any(PurePosixPath(place).is_relative_to(one) for one in ours)
+    return mount.get("name") == TMP_VOLUME or any(place.is_relative_to(one) for one in ours)
 
 
 def _put(pod: Data, key: str, item: Data) -> None:

@@ -2,9 +2,10 @@
 
 - It is an init container with `restartPolicy: Always`: it starts before the services, ends after
   them, and keeps no Job from completing.
-- Readiness is asked over HTTP, because the kubelet speaks gRPC without encryption only. There is no
-  liveness probe: until the first router has answered, a sidecar listens nowhere, and restarting it
-  would help nobody.
+- Readiness is asked at a port of its own, because the kubelet speaks gRPC without encryption only.
+  There is no liveness probe: until the first router has answered, a sidecar listens nowhere, and
+  restarting it would help nobody.
+- It can write into its data directory and into `/tmp`, and nowhere else.
 - CPU and memory are requested, or an autoscaler that goes by their use could not work; they are not
   limited.
 """
@@ -15,7 +16,8 @@ from typing import Any
 
 NAME = "conveyor-sidecar"
 LABEL = ("conveyor.dev/sidecar", "injected")
-DATA_VOLUME, TOKEN_VOLUME = "conveyor-data", "conveyor-token"
+DATA_VOLUME, TOKEN_VOLUME, TMP_VOLUME = "conveyor-data", "conveyor-token", "conveyor-tmp"
+TMP_DIRECTORY = "/tmp"  # noqa: S108 - the container's own
 DATA_DIRECTORY = "/var/lib/conveyor"
 TOKEN_DIRECTORY = "/var/run/secrets/conveyor"  # noqa: S105 - a place
 AUTHORITY = "conveyor-ca"
@@ -43,6 +45,7 @@ class SidecarContainer:
     routers: str
     port: int
     metrics_port: int
+    health_port: int
     variables: Mapping[str, str] = field(default_factory=dict)
     data_volume: str = ""
     """A volume of the pod for dead letters and spilled records; without one they go with it."""
@@ -59,6 +62,7 @@ class SidecarContainer:
             "CLUSTER_ENDPOINT": {"value": self.routers},
             "GRPC_PORT": {"value": str(self.port)},
             "METRICS_PORT": {"value": str(self.metrics_port)},
+            "CONVEYOR_HEALTH_PORT": {"value": str(self.health_port)},
             "CONVEYOR_DATA_DIR": {"value": DATA_DIRECTORY},
             **({} if self.insecure else SECURITY),
             **(SECRETS if self.secrets else {}),
@@ -68,6 +72,7 @@ class SidecarContainer:
         if self.data_volume:
             data["subPathExpr"] = "conveyor/$(POD_NAME)"
         token: Data = {"name": TOKEN_VOLUME, "mountPath": TOKEN_DIRECTORY, "readOnly": True}
+        tmp: Data = {"name": TMP_VOLUME, "mountPath": TMP_DIRECTORY}
         secrets: list[Data] = [
             {
                 "name": SECRET_VOLUME + name,
@@ -84,8 +89,9 @@ class SidecarContainer:
             "ports": [
                 {"name": "conveyor", "containerPort": self.port},
                 {"name": "conveyor-http", "containerPort": self.metrics_port},
+                {"name": "conveyor-health", "containerPort": self.health_port},
             ],
-            "readinessProbe": {"httpGet": {"path": "/readyz", "port": self.metrics_port}},
+            "readinessProbe": {"grpc": {"port": self.health_port, "service": "ready"}},
             "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}},
             "securityContext": {
                 "runAsNonRoot": True,
@@ -95,7 +101,7 @@ class SidecarContainer:
                 "capabilities": {"drop": ["ALL"]},
                 "seccompProfile": {"type": "RuntimeDefault"},
             },
-            "volumeMounts": [data, *([] if self.insecure else [token]), *secrets],
+            "volumeMounts": [data, tmp, *([] if self.insecure else [token]), *secrets],
         }
 
     def volumes(self) -> list[Data]:
@@ -105,6 +111,7 @@ class SidecarContainer:
         volumes: list[Data] = []
         if not self.data_volume:
             volumes.append({"name": DATA_VOLUME, "emptyDir": {}})
+        volumes.append({"name": TMP_VOLUME, "emptyDir": {}})
         if not self.insecure:
             volumes.append({"name": TOKEN_VOLUME, "projected": {"sources": sources}})
         for name in self.secrets:

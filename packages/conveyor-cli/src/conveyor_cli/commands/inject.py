@@ -100,6 +100,7 @@ def _secrets(ctx: click.Context, parameter: click.Parameter, given: Sequence[str
 )
 @click.option("--port", default=9091, show_default=True, type=click.IntRange(1, 65_535))
 @click.option("--metrics-port", default=9101, show_default=True, type=click.IntRange(1, 65_535))
+@click.option("--health-port", default=9102, show_default=True, type=click.IntRange(1, 65_535))
 def inject(
     *,
     paths: Sequence[str],
@@ -112,6 +113,7 @@ def inject(
     insecure: bool,
     port: int,
     metrics_port: int,
+    health_port: int,
 ) -> None:
     """Add a sidecar to the pods of Kubernetes manifests, or take it out.
 
@@ -122,7 +124,7 @@ def inject(
     The sidecar finds gRPC services of the pod on ports 50051 to 50060. It needs Kubernetes 1.29.
     """
     sidecar = SidecarContainer(
-        image, routers, port, metrics_port, variables, data_volume, insecure, secrets
+        image, routers, port, metrics_port, health_port, variables, data_volume, insecure, secrets
     )
     outcomes: list[injection.Outcome] = []
 
@@ -148,6 +150,12 @@ def inject(
     for one in outcomes:
         click.echo(
             shown(f"{one.name} {one.word}" + (f" ({one.hint})" if one.hint else "")), err=True
+        )
+    if "/" not in image and not removing:
+        click.echo(
+            f"note: the image {shown(image)} names no registry, so nodes that lack it pull one of"
+            " that name from Docker Hub, which is not ours; give --image or CONVEYOR_SIDECAR_IMAGE",
+            err=True,
         )
 
 
