@@ -86,6 +86,13 @@ def test_references_to_secrets_are_refused_elsewhere_and_without_an_end() -> Non
     assert refused.value.line == 2
 
 
+def test_references_stay_in_the_way_to_an_endpoint_also_when_it_is_shown() -> None:
+    text = b"spec: {tls: {ca: ${file:a/ca.pem}}, token: ${env:TOKEN}}"
+    (document,) = read_yaml(text, environment={})
+    written = {"spec": {"tls": {"ca": "${file:a/ca.pem}"}, "token": "${env:TOKEN}"}}
+    assert document.value == literal(written) == written
+
+
 def test_without_an_environment_nothing_is_filled_in() -> None:
     """Settings have their variables."""
     assert read_yaml(b"a: '${HOST} $$'")[0].value == {"a": "${HOST} $$"}

@@ -82,6 +82,13 @@ DOCUMENTS: dict[str, dict[str, Any]] = {
         "match": {"port": 50053, "grpcService": "acme.Orders", "labels": {"a": "b"}},
         "declares": {"stableOffsets": True, "bounded": True, "partitions": ["a"]},
         "endpoint": "10.0.0.7:50053",
+        "tls": {
+            "ca": "${file:ca.pem}",
+            "serverName": "orders.example.com",
+            "certificate": "${file:cert.pem}",
+            "key": "${env:KEY}",
+        },
+        "token": "${env:TOKEN}",
         "config": {"file": "a.csv"},
         "timeout": "30s",
         "batch": {"records": 10},

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -14,12 +16,16 @@ from grpc_reflection.v1alpha import reflection
 
 from conveyor_grpc.clients.settings import SettingsClient
 from conveyor_grpc.identity.access import ALLOWED
+from conveyor_grpc.identity.authority import Authority, key_pem, new_key
+from conveyor_grpc.identity.principals import Principal, Role
 from conveyor_grpc.plain_sidecar import plain_sidecar_channel
 from conveyor_sdk import PushClient, PushError, Record, Server, lookup, source, transform
 from conveyor_sdk.carrier import Offer, StreamLimits, StreamRefused, connect
 from conveyor_sdk.channels import open_channel
 from conveyor_sdk.local_token import VARIABLE, bearer, presented
-from conveyor_sdk.wire import frame_pb2, info_pb2, sink_pb2
+from conveyor_sdk.wire import frame_pb2, info_pb2, sink_pb2, state_pb2
+from conveyor_sdk.wire.state_pb2_grpc import StageStateStub
+from conveyor_sidecar.data_plane.local_callers import LocalCallers
 from conveyor_sidecar.data_plane.server import DataPlane
 from conveyor_sidecar.dead_letters import read_dead_letters
 from conveyor_sidecar.discovery import PortScanner, identify
@@ -174,6 +180,7 @@ async def test_a_scan_shows_the_token_to_no_other_program(reflects: bool) -> Non
     assert set(shown) == {""}
 
 
+@pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_sidecar_wants_the_token_for_everything_but_probes(
     router, sidecar, collected, monkeypatch: pytest.MonkeyPatch
@@ -222,6 +229,60 @@ async def test_a_peer_s_stream_needs_the_token_besides_its_ticket() -> None:
         assert plane.links == 0
     finally:
         await plane.stop(0.1)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("network_is_open", [False, True])
+async def test_a_caller_over_tls_needs_no_token_and_one_on_loopback_always(
+    network_is_open: bool,
+) -> None:
+    async def echo(data: bytes, _: object) -> bytes:
+        return data
+
+    authority, key = Authority.create(time.time()), new_key()
+    who = Principal(Role.SIDECAR, "a", "default")
+    own = [(key_pem(key), authority.issue(who, key.public_key(), "test", time.time()))]
+    server = grpc.aio.server(interceptors=[LocalCallers(TOKEN, network_is_open=network_is_open)])
+    methods = {"Echo": grpc.unary_unary_rpc_method_handler(echo)}
+    server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("A", methods),))
+    plain = server.add_insecure_port("127.0.0.1:0")
+    secured = server.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials(own))
+    await server.start()
+    try:
+        async with open_channel(f"127.0.0.1:{plain}") as channel:
+            call = channel.unary_unary("/A/Echo")(b"a")
+            assert await call.code() is grpc.StatusCode.UNAUTHENTICATED
+        async with open_channel(
+            f"127.0.0.1:{secured}",
+            {"grpc.ssl_target_name_override": "sidecar.test"},
+            credentials=grpc.ssl_channel_credentials(authority.pem),
+        ) as channel:
+            assert await channel.unary_unary("/A/Echo")(b"a") == b"a"
+    finally:
+        await server.stop(None)
+
+
+@pytest.mark.asyncio
+async def test_a_push_source_and_a_checkpoint_show_the_token(router, sidecar, collected) -> None:
+    """The transform is asked for its state, and so can say that it has none."""
+
+    @source.push
+    async def orders(ctx) -> None:
+        await ctx.emit(1)
+
+    @transform(name="same")
+    async def same(value: int) -> int:
+        return value
+
+    async with Server([orders, same, collected.service], environ=WITH_TOKEN) as server:
+        await sidecar("a", server.port, **WITH_TOKEN)
+        await router.until(lambda: "a" in router.sidecars)
+        await router.apply({"spec": {"source": "orders", "sink": "collect"}})
+        await asyncio.wait_for(collected.waiting.wait(), 20)
+        async with open_channel(router.sidecars["a"].endpoint) as channel:
+            request = state_pb2.ReadStateRequest(service="same")
+            call = StageStateStub(channel).ReadState(request, metadata=bearer(TOKEN))
+            assert await call.details() == "transform 'same' has no state"
 
 
 @pytest.mark.asyncio

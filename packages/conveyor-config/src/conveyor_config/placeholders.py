@@ -4,8 +4,9 @@
 ``$$`` a dollar. Every other dollar stays. Only values are filled in, after the document has been
 read, so that no value can change what the document says around it.
 
-In `config` there are references to secrets, too (``${env:NAME}``), which stay as they are: the
-sidecar beside the service knows their values, and whoever applies a manifest needs not.
+In `config`, `tls` and `token` there are references to secrets, too (``${env:NAME}``), which stay as
+they are: the sidecar that calls the service knows their values, and whoever applies a manifest
+needs not.
 
 Braces mean a mapping to YAML. So that ``{name: ${NAME}}`` needs no quotes, the document is read
 with characters in their place that nobody writes (``hide``); ``fill`` and ``show`` know them.
@@ -16,6 +17,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from conveyor_registry.model.secret_references import ENDLESS, Reference, join, split
+
+OF_ENDPOINTS = (("spec", "tls"), ("spec", "token"))
+"""Where references stand besides a `config`."""
 
 _BEGIN, _END = "\ue000\ue001", "\ue002"  # as long as `${` and `}`: columns stay right
 _BRACES = str.maketrans("{}", "\ue003\ue004")
@@ -85,7 +89,10 @@ def fill(value: str, environment: Mapping[str, str], *, is_config: bool = False)
         elif is_config:
             parts.append(Reference(secret[1], secret[2]))
         else:
-            raise PlaceholderError(f"${{{found[1]}}}: secrets have their place in `config` alone")
+            raise PlaceholderError(
+                f"${{{found[1]}}}: secrets have their place in `config` alone, but for the `tls` "
+                "and `token` of a service"
+            )
     return join(parts) if is_config else "".join(map(str, parts))
 
 
@@ -105,13 +112,25 @@ def _text_of(content: str, environment: Mapping[str, str]) -> str:
     return found
 
 
-def literal(data: Any, *, is_config: bool = False) -> Any:
-    """Return plain data so that a manifest with them means the same: dollars are doubled."""
+def literal(data: Any, *, is_config: bool = False, within: str = "") -> Any:
+    """Return plain data so that a manifest with them means the same: dollars are doubled.
+
+    Args:
+        data: A document, or a part of one.
+        is_config: References to secrets stand in it.
+        within: The key that it stands at.
+    """
     if isinstance(data, str):
         return _literal_config(data) if is_config else _NEEDS_DOLLAR.sub("$$", data)
     if isinstance(data, dict):
         return {
-            key: literal(value, is_config=is_config or (key == "config" and type(value) is dict))
+            key: literal(
+                value,
+                is_config=is_config
+                or (key == "config" and type(value) is dict)
+                or (within, key) in OF_ENDPOINTS,
+                within=key,
+            )
             for key, value in data.items()
         }
     if isinstance(data, list):

@@ -7,6 +7,7 @@ from conveyor_registry.model import (
     ServiceDocument,
     ServiceKind,
     ServiceTraits,
+    check_configs,
     document_of,
 )
 
@@ -80,3 +81,30 @@ def test_a_mistake_is_refused(kind: str, spec: dict[str, Any], problem: str) -> 
     """Each kind of mistake in a service document is named."""
     with pytest.raises(DocumentRefused, match=problem):
         document(kind, **spec)
+
+
+@pytest.mark.parametrize(
+    ("spec", "said"),
+    [
+        ({"endpoint": "127.0.0.1:1", "token": "${env:A}"}, []),
+        ({"endpoint": "prices:1", "tls": {}, "token": "${env:A}"}, []),
+        ({"endpoint": "prices:1"}, [(False, "endpoint", "in the clear")]),
+        ({"endpoint": "prices:1", "token": "${env:A}"}, [(True, "token", "add tls")]),
+        ({"endpoint": "prices:1", "tls": {"key": "${env:A}"}}, [(True, "tls", "belong together")]),
+        ({"tls": {}}, [(True, "tls", "with an endpoint")]),
+        ({"token": "${env:A}"}, [(True, "token", "with an endpoint")]),
+    ],
+)
+def test_the_way_to_an_endpoint(spec: dict[str, Any], said: list[tuple[bool, str, str]]) -> None:
+    """In the clear it is applied, with a warning; a token never crosses a network so."""
+    problems = check_configs(ServiceDocument.parse(document("Sink", **spec).canonical()))
+    for problem, (is_error, key, words) in zip(problems, said, strict=True):
+        assert (problem.severity == "error", problem.path) == (is_error, ("spec", key))
+        assert words in problem.message
+
+
+@pytest.mark.parametrize("token", ["hunter-2", "hunter-2${env:A}", "${env:CONVEYOR_LOCAL_TOKEN}"])
+def test_a_token_is_a_reference_and_none_to_the_sidecar_s_own(token: str) -> None:
+    with pytest.raises(DocumentRefused, match="token") as refused:
+        document("Sink", endpoint="127.0.0.1:1", token=token)
+    assert "hunter" not in str(refused.value)

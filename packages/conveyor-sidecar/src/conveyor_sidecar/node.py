@@ -232,8 +232,7 @@ class SidecarNode:
         """Make the parts and bind the ports; what can refuse to start does so here."""
         settings, sidecar_id = self._settings, self._identity.sidecar_id
         limits, security = settings.data_plane, self._security
-        bytes_max = limits.max_message_size
-        streams = StreamLimits(bytes_max) if limits.stream_carrier else None
+        streams = StreamLimits(limits.max_message_size) if limits.stream_carrier else None
         self._open_pools(stack)
         self._join_cluster(stack, channel)
         self._letters = DeadLetters(
@@ -273,7 +272,7 @@ class SidecarNode:
             self._post,
             self._addresses.listen_address,
             further_hosts=self._addresses.hosts[1:],
-            message_bytes_max=bytes_max,
+            message_bytes_max=limits.max_message_size,
             streams_max=limits.connections_max,
             streams=streams,
             security=security if self._addresses.on_network else None,
@@ -311,6 +310,7 @@ class SidecarNode:
             keepalive_ms=None,
             http2_client=limits.http2_client,
             token=partial(token_for, token=self._token),
+            pinned_only=True,
         )
         stack.push_async_callback(self._services.close)
         self._peers = ClientPool(
@@ -493,7 +493,7 @@ class SidecarNode:
 
     async def _after_scan(self) -> None:
         """Close connections that the table no longer names; ask again for what others hold."""
-        await self._local.secrets.look_again()
+        await self._local.look_again()
         await self._services.retain(self._table.routes.service_endpoints)
         await self._peers.retain(self._table.routes.peer_endpoints)
         self._local.found(self._local_processes.processes)
@@ -603,7 +603,7 @@ class SidecarNode:
             dead_letters=self._letters.held(),
             last_errors=self._local.calls.errors.told()
             | self._letters.writer.problems
-            | self._local.secrets.problems,
+            | self._local.problems,
             table_age_s=self._session.table_age_s,
         )
 

@@ -60,6 +60,7 @@ from .service import (
     ServiceDocument,
     ServiceOffer,
     ServiceSpec,
+    ServiceTls,
     ServiceTraits,
 )
 from .service_kind import DOCUMENT_KINDS, ServiceKind
@@ -113,6 +114,7 @@ __all__ = [
     "ServiceNames",
     "ServiceOffer",
     "ServiceSpec",
+    "ServiceTls",
     "ServiceTraits",
     "Severity",
     "Slow",

@@ -4,9 +4,10 @@ What for: sidecars connect to what other sidecars and documents name. Whoever ma
 must not make them speak with the machine's own sockets, with a cloud's metadata service, or with a
 resolver that fetches its answers from elsewhere.
 
-Rules kept: an address is judged by its text; nothing is resolved or connected to. Loopback stays
-possible, since whole clusters run there. What can be written in one way only is compared in that
-way: an address of IPv4 is four decimal numbers.
+Rules kept: an address is judged by its text; nothing is resolved or connected to. The sidecar that
+resolves the name of a service asks again for each of its addresses. Loopback stays possible, since
+whole clusters run there. What can be written in one way only is compared in that way: an address of
+IPv4 is four decimal numbers.
 """
 
 import ipaddress
@@ -51,12 +52,13 @@ def check_address(text: str, *, beside: bool = False) -> None:
     host, port = split_endpoint(text.replace(".:", ":"))  # a name may be written to its root
     if not port:
         raise ValueError(f"{text!r} has no port that could be connected to")
-    if reason := _reason_against(host.lower()):
+    if reason := reason_against(host.lower()):
         raise ValueError(f"{text!r} cannot be registered: {reason}")
 
 
 @lru_cache(maxsize=4_096)
-def _reason_against(host: str) -> str:
+def reason_against(host: str) -> str:
+    """Return why a name in lower case, or an address, must not be connected to; empty if it may."""
     if host in SCHEMES:
         return f"gRPC takes {host!r} for a way to find addresses, not for a host"
     if host in METADATA_NAMES:

@@ -90,6 +90,23 @@ def check_config(config: Mapping[str, str], path: Path) -> list[Problem]:
     return problems
 
 
+def check_reference(text: str) -> str:
+    """Return a text that is one reference and nothing else.
+
+    Raises:
+        ValueError: it is none; the text is not repeated, for it may be the secret itself.
+    """
+    refused: list[str] = []
+    parts = _split(text, refused)
+    if len(parts) != 1 or not isinstance(parts[0], Reference):
+        raise ValueError(
+            refused[0]
+            if refused
+            else "write ${env:NAME} or ${file:NAME}, and let the sidecars of the namespace have it"
+        )
+    return text
+
+
 TOLD = (
     "looks like a secret, and whoever may read manifests can read it; write ${env:NAME} or "
     "${file:NAME}, and let the service's sidecar have it"

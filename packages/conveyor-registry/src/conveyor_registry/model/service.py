@@ -16,6 +16,7 @@ from conveyor_registry.model.document import Absent, Config, Document
 from conveyor_registry.model.name_fields import Endpoint, Labels
 from conveyor_registry.model.names import DEFAULT_NAMESPACE
 from conveyor_registry.model.policies import BatchPolicy, ManifestPart
+from conveyor_registry.model.secret_references import check_reference
 from conveyor_registry.model.service_kind import ServiceKind
 from conveyor_registry.model.units import Count, DurationMs, Flag, Within
 
@@ -74,6 +75,43 @@ Partitions = Annotated[
 """Distinct names of partitions; numbers need no quotes."""
 
 
+SecretReference = Annotated[
+    str,
+    AfterValidator(check_reference),
+    WithJsonSchema({"type": "string", "pattern": r"^\$\{(env|file):[^{}]+\}$"}),
+]
+"""``${env:NAME}`` or ``${file:NAME}``."""
+
+_SERVER_NAME = r"^[A-Za-z0-9.-]{0,190}[A-Za-z][A-Za-z0-9.-]{0,62}$"
+
+
+def _check_server_name(text: str) -> str:
+    if re.fullmatch(_SERVER_NAME, text) is None:
+        raise ValueError(f"{text[:80]!r} is no DNS name, such as prices.example.com")
+    return text
+
+
+ServerName = Annotated[
+    str,
+    AfterValidator(_check_server_name),
+    WithJsonSchema({"type": "string", "pattern": _SERVER_NAME}),
+]
+"""A DNS name in a certificate."""
+
+
+class ServiceTls(ManifestPart):
+    """How the service at an `endpoint` proves who it is, and its callers who they are."""
+
+    ca: SecretReference | None = None
+    """Reference to the authorities that are believed, as PEM. Without it: the public ones."""
+    server_name: ServerName | None = None
+    """The name that the service's certificate must have. Without it: the host of `endpoint`."""
+    certificate: SecretReference | None = None
+    """Reference to a certificate that sidecars show to the service, as PEM. Needs `key`."""
+    key: SecretReference | None = None
+    """Reference to its key, as PEM."""
+
+
 class Match(ManifestPart):
     """How a process is recognised as this service; all given keys must hold."""
 
@@ -116,6 +154,12 @@ class ServiceSpec(ManifestPart):
     endpoint: Endpoint | None = None
     """`host:port` of a service that no sidecar finds. Any sidecar of the namespace calls it, and
     `match` is not looked at."""
+    tls: ServiceTls | None = None
+    """The `endpoint` is called over TLS; `{}` is enough for a certificate of a public authority.
+    Without it records and secrets travel in the clear."""
+    token: SecretReference | None = None
+    """Reference to a token that every call to the `endpoint` has as `authorization: Bearer`. Beyond
+    loopback it needs `tls`."""
     config: Config = Field(default_factory=dict)
     """Texts that the service is given with every call (`ctx.config` in Python): at most 256 with
     64 Ki characters in all. A stage adds to them and overrides them key by key."""

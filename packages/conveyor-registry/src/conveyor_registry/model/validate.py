@@ -9,22 +9,27 @@ processes start, and the pipeline waits as Pending with the reason. A promise th
 checked is an error: effectively-once and exactly-once need declarations to rest on.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from conveyor_registry.model.document import DOCUMENT_BYTES_MAX
 from conveyor_registry.model.graph import Graph
 from conveyor_registry.model.kinds import AnyDocument
-from conveyor_registry.model.names import nearest
+from conveyor_registry.model.names import is_loopback, nearest
 from conveyor_registry.model.pipeline import Edge, Pipeline, Stage
 from conveyor_registry.model.policies import Delivery, Order, Slow
 from conveyor_registry.model.predicate import PredicateError, parse_predicate
 from conveyor_registry.model.problem import Path, Problem
 from conveyor_registry.model.secret_references import check_config
-from conveyor_registry.model.service import ServiceDocument, ServiceTraits
+from conveyor_registry.model.service import ServiceDocument, ServiceSpec, ServiceTraits
 from conveyor_registry.model.service_kind import ServiceKind
 from conveyor_registry.model.service_names import ServiceNames
 
+NO_ENDPOINT = (
+    "this is for a service with an endpoint; one that its sidecar finds is called on loopback, "
+    "with CONVEYOR_LOCAL_TOKEN if that is set"
+)
+IN_THE_CLEAR = "records and secrets go there in the clear, also from a secured cluster; add tls"
 ORDER_IS_LOST = (
     "no order by partition is left to keep here, because the edge from {of!r} to {to!r} keeps "
     "none; write order: partition there, too, or order: key here"
@@ -57,18 +62,35 @@ def check_meaning(pipeline: Pipeline) -> list[Problem]:
 
 
 def check_configs(document: AnyDocument) -> list[Problem]:
-    """What is wrong with references to secrets in a document that somebody applies.
+    """What is wrong with the secrets of a document that somebody applies, and with their way.
 
     A document that is recorded already runs as it is.
     """
     if isinstance(document, ServiceDocument):
-        return check_config(document.spec.config, ("spec", "config"))
+        spec = document.spec
+        return [*check_config(spec.config, ("spec", "config")), *_check_way(spec)]
     stages = document.stages if isinstance(document, Pipeline) else ()
     return [
         problem
         for index, stage in enumerate(stages)
         for problem in check_config(stage.config or {}, ("spec", "stages", index, "config"))
     ]
+
+
+def _check_way(spec: ServiceSpec) -> Iterator[Problem]:
+    """What is wrong with how a service at an endpoint is called."""
+    if spec.endpoint is None:
+        for key, value in (("tls", spec.tls), ("token", spec.token)):
+            if value is not None:
+                yield Problem.error(("spec", key), NO_ENDPOINT)
+    elif spec.tls is not None:
+        if (spec.tls.certificate is None) != (spec.tls.key is None):
+            yield Problem.error(("spec", "tls"), "certificate and key belong together: give both")
+    elif not is_loopback(spec.endpoint):
+        if spec.token is not None:
+            yield Problem.error(("spec", "token"), "it would cross a network in the clear; add tls")
+        else:
+            yield Problem.warning(("spec", "endpoint"), IN_THE_CLEAR)
 
 
 def validate(

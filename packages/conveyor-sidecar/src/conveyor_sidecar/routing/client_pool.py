@@ -4,12 +4,16 @@ A channel is a connection that mends itself; opening one per call costs a handsh
 flow-control state, so both routers take theirs from here. An endpoint's channel is opened at its
 first use, shared, and closed when the routing table no longer names the endpoint (``retain``) or
 the pool closes.
+
+An endpoint may be pinned: then it is only a name here, and somebody else says at which addresses
+it is reached, and how (`services/static_endpoints.py`).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -17,7 +21,8 @@ import grpc
 import grpc.aio
 
 from conveyor_sdk.channels import open_channel
-from conveyor_sdk.local_token import bearer
+from conveyor_sdk.local_token import bearer, is_beside
+from conveyor_sidecar.owned_tasks import OwnedTasks
 from conveyor_sidecar.routing.stream_clients import StreamCall, StreamClients, grpc_call
 from conveyor_sidecar.routing.token_channel import no_token, with_token
 
@@ -32,7 +37,51 @@ _BREAK_KNOWN_S = 0.25
 _BOTH_BREAK_S = 0.05
 """When a process dies, its connections end within this time of each other."""
 
+_REPLACED_S = 30.0
+"""Calls on a channel that another one has replaced have so long to end."""
+
 _NEVER_MS = 2**31 - 1
+
+
+class NotPinnedError(RuntimeError):
+    """An endpoint must not be connected to at present."""
+
+
+@dataclass(frozen=True, slots=True)
+class Pinned:
+    """How an endpoint is reached, without asking a name server.
+
+    Attributes:
+        hosts: Its addresses, in the order in which they are tried.
+        port: The same at all of them.
+        server_name: What its server is called; with TLS it has to prove that.
+        tls: Authorities, key and chain as PEM, each if there is one; None: in the clear.
+        token: Returns what calls present; empty: nothing.
+    """
+
+    hosts: tuple[str, ...]
+    port: int
+    server_name: str
+    tls: tuple[bytes | None, bytes | None, bytes | None] | None = field(repr=False)
+    token: Callable[[], str] = field(repr=False, compare=False)
+
+    @property
+    def target(self) -> str:
+        """The addresses as gRPC takes them: in one family."""
+        if not any(":" in host for host in self.hosts):
+            return "ipv4:" + ",".join(f"{host}:{self.port}" for host in self.hosts)
+        hosts = (host if ":" in host else f"::ffff:{host}" for host in self.hosts)
+        return "ipv6:" + ",".join(f"[{host}]:{self.port}" for host in hosts)
+
+    def open(self, options: Mapping[str, int | str]) -> grpc.aio.Channel:
+        """Return a channel with these options besides."""
+        name = f"[{self.server_name}]" if ":" in self.server_name else self.server_name
+        options = {**options, "grpc.default_authority": f"{name}:{self.port}"}
+        if self.tls is None:
+            return open_channel(self.target, options)
+        options["grpc.ssl_target_name_override"] = self.server_name
+        credentials = grpc.ssl_channel_credentials(*self.tls)
+        return open_channel(self.target, options, credentials=credentials)
 
 
 class ClientPool:
@@ -45,9 +94,7 @@ class ClientPool:
         channels_max: Endpoints that may be in use at once.
         http2_client: Streams to this host take a connection of their own, without the gRPC library.
         token: Returns what every call to an endpoint presents; empty: nothing.
-
-    Attributes:
-        token: As it was given.
+        pinned_only: What is not on this host is connected to only while it is pinned.
     """
 
     def __init__(
@@ -59,6 +106,7 @@ class ClientPool:
         channels_max: int = 1_024,
         http2_client: bool = True,
         token: Callable[[str], str] = no_token,
+        pinned_only: bool = False,
     ) -> None:
         self._options: dict[str, int | str] = {
             "grpc.enable_retries": 0,
@@ -69,7 +117,10 @@ class ClientPool:
             "grpc.client_idle_timeout_ms": _NEVER_MS,
         }
         self._security = security
-        self.token = token
+        self._token = token
+        self._pinned_only = pinned_only
+        self._pinned: dict[str, Pinned | None] = {}
+        self._replaced = OwnedTasks()
         self._channels_max = channels_max
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._presented: dict[str, tuple[CallSecurity, Presented]] = {}
@@ -81,6 +132,7 @@ class ClientPool:
         """The endpoint's channel, opened now if it is the first time, or with a new certificate.
 
         Raises:
+            NotPinnedError: It must not be connected to at present.
             RuntimeError: the pool is at its bound; the table names more endpoints than is sane.
         """
         channel = self._channels.get(endpoint)
@@ -93,7 +145,37 @@ class ClientPool:
             self._channels[endpoint] = channel
         return channel
 
+    def pin(self, endpoint: str, pinned: Pinned | None) -> None:
+        """Say how an endpoint is reached from now on; None: not at all."""
+        if endpoint not in self._pinned or self._pinned[endpoint] != pinned:
+            former = self._channels.pop(endpoint, None)
+            if former is not None:
+                self._replaced.start(_close_later(former), f"former channel to {endpoint}")
+        self._pinned[endpoint] = pinned
+
+    def token(self, endpoint: str) -> str:
+        """Return what calls to an endpoint present; empty: nothing."""
+        if endpoint not in self._pinned:
+            return self._token(endpoint)
+        pinned = self._pinned[endpoint]
+        return "" if pinned is None else pinned.token()
+
+    def plain_hosts(self, endpoint: str) -> Sequence[str] | None:
+        """Return the addresses at which an endpoint may be spoken to in the clear.
+
+        None if it is not pinned, and says so itself.
+        """
+        if endpoint not in self._pinned:
+            return () if self._pinned_only and not is_beside(endpoint) else None
+        pinned = self._pinned[endpoint]
+        return () if pinned is None or pinned.tls is not None else pinned.hosts
+
     def _opened(self, endpoint: str) -> grpc.aio.Channel:
+        if endpoint in self._pinned or (self._pinned_only and not is_beside(endpoint)):
+            pinned = self._pinned.get(endpoint)
+            if pinned is None:
+                raise NotPinnedError(f"there is no way to {endpoint} at present")
+            return pinned.open(self._options)
         security = self._security(endpoint)
         if security is None:
             return open_channel(endpoint, self._options)
@@ -118,7 +200,7 @@ class ClientPool:
             RuntimeError: As for `channel`.
         """
         channel = self.channel(endpoint)
-        if self._streams is None or self._security(endpoint) is not None:
+        if self._streams is None or endpoint in self._pinned or self._security(endpoint):
             return grpc_call(channel, path)
         return self._streams.call(endpoint, channel, path, bearer(self.token(endpoint)))
 
@@ -170,6 +252,7 @@ class ClientPool:
     async def retain(self, endpoints: Iterable[str]) -> None:
         """Close every channel whose endpoint is not among these."""
         wanted = set(endpoints)
+        self._pinned = {name: one for name, one in self._pinned.items() if name in wanted}
         for endpoint in [name for name in self._channels if name not in wanted]:
             await self.discard(endpoint)
 
@@ -185,8 +268,16 @@ class ClientPool:
     async def close(self) -> None:
         """Close all of them."""
         await self.retain(())
+        await self._replaced.close()
 
     @property
     def endpoints(self) -> tuple[str, ...]:
         """Endpoints with an open channel."""
         return tuple(self._channels)
+
+
+async def _close_later(channel: grpc.aio.Channel) -> None:
+    try:
+        await asyncio.sleep(_REPLACED_S)
+    finally:
+        await channel.close()

@@ -28,6 +28,7 @@ from conveyor_sidecar.routing.services.service_calls import ServiceCalls
 from conveyor_sidecar.routing.services.service_connections import ServiceConnections
 from conveyor_sidecar.routing.services.service_watch import ServiceWatch
 from conveyor_sidecar.routing.services.source_streams import SourceStreams
+from conveyor_sidecar.routing.services.static_endpoints import StaticEndpoints
 
 logger = logging.getLogger(__name__)
 
@@ -51,12 +52,14 @@ class LocalRouter:
         self._table = table
         self._sidecar_id = sidecar_id
         self.secrets = Secrets(secrets_dir, self._secrets_changed)
+        self._statics = StaticEndpoints(pool, self.secrets.value)
         self._lines = ServiceConnections(pool, streams)
         self._watch = ServiceWatch(
             pool,
             post,
             self._lines,
             is_read=self._is_read,
+            connect=self._statics.connect,
             on_down=self._on_down,
         )
         self._replaced = ReplacedProcesses(pool, self._process_gone)
@@ -85,10 +88,29 @@ class LocalRouter:
     def update(self, services: Mapping[str, LocalService]) -> None:
         """Take over the services of a new table, which is in force already."""
         self.secrets.watch(self._table.routes.table, self._sidecar_id)
+        self._statics.update(one.static for one in services.values() if one.static is not None)
         self.calls.update()
         pushed = {name: service for name, service in services.items() if service.push}
         self.pushed.update(pushed)
         self._watch.update({name: one for name, one in services.items() if name not in pushed})
+
+    async def look_again(self) -> None:
+        """Read all secrets again."""
+        await self.secrets.look_again()
+        await self._statics.look_again()
+
+    @property
+    def problems(self) -> dict[tuple[str, str], str]:
+        """By pipeline and stage: which secret it waits for, or why its endpoint is not reached."""
+        routes = self._table.routes
+        return {
+            (pipeline.name, instance.stage): problem
+            for pipeline in routes.table.pipelines.values()
+            for instance in pipeline.instances
+            if instance.sidecar_id == self._sidecar_id
+            and (service := routes.services.get(instance.service_id)) is not None
+            and (problem := self._statics.problem(service.endpoint))
+        } | self.secrets.problems
 
     def found(self, processes: Iterable[FoundProcess]) -> None:
         """These processes answered the latest scan."""

@@ -23,6 +23,7 @@ from conveyor_sidecar.core.stage.quarantine import Quarantine
 from conveyor_sidecar.dead_letters import DeadLetterLimits
 from conveyor_sidecar.routing.services.opened_records import OpenedRecords
 from conveyor_sidecar.routing.services.secrets import text_config
+from conveyor_sidecar.routing.services.static_endpoints import StaticEndpoint
 
 logger = logging.getLogger(__name__)
 
@@ -38,7 +39,10 @@ _KINDS = {
 
 @dataclass(frozen=True, slots=True)
 class LocalService:
-    """A service beside this sidecar that the table assigns work to."""
+    """A service beside this sidecar that the table assigns work to.
+
+    One that only a document names is `static`, and its `endpoint` is the name of that.
+    """
 
     service_id: str
     endpoint: str
@@ -49,6 +53,7 @@ class LocalService:
     batch_bytes_max: int = 0
     push: bool = False
     transactional: bool = False
+    static: StaticEndpoint | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +142,7 @@ def translate(table: table_pb2.SidecarTable, before: Routes | None = None) -> Ro
             parts.append(known)
             continue
         try:
-            parts.append(_part(entry, table.sidecar_id, records))
+            parts.append(_part(entry, table.sidecar_id, records, before.services))
         except (model.DocumentRefused, model.PredicateError, KeyError) as error:
             logger.warning("pipeline %s cannot run here: %s", entry.pipeline, error)
     running = {part.pipeline.name: part.pipeline for part in parts}
@@ -164,7 +169,12 @@ def _bytes_of(entry: table_pb2.TablePipeline) -> bytes:
     return entry.SerializeToString(deterministic=True)
 
 
-def _part(entry: table_pb2.TablePipeline, sidecar_id: str, records: OpenedRecords) -> Part:
+def _part(
+    entry: table_pb2.TablePipeline,
+    sidecar_id: str,
+    records: OpenedRecords,
+    before: Mapping[str, LocalService],
+) -> Part:
     pipeline = model.Pipeline.parse(entry.manifest)
     documents = {
         (item.kind, item.name): model.ServiceDocument.parse(item.document)
@@ -192,6 +202,13 @@ def _part(entry: table_pb2.TablePipeline, sidecar_id: str, records: OpenedRecord
             miss=stage.on_miss,
             incarnation=entry.incarnation,
         )
+    services: dict[str, LocalService] = {}
+    for item in entry.instances:
+        if item.sidecar_id == sidecar_id:
+            stage = pipeline.stage(item.stage)
+            document = documents.get((stage.kind.value, stage.service))
+            static = _static(item, document, before.get(_service_id(item)))
+            services[_service_id(item)] = _service(item, stage, static)
     letters = pipeline.spec.dead_letters
     return Part(
         entry=_bytes_of(entry),
@@ -203,11 +220,7 @@ def _part(entry: table_pb2.TablePipeline, sidecar_id: str, records: OpenedRecord
             instances=tuple(_instance(item) for item in entry.instances),
             partitions=_partitions(entry, sidecar_id),
         ),
-        services={
-            _service_id(item): _service(item, pipeline.stage(item.stage))
-            for item in entry.instances
-            if item.sidecar_id == sidecar_id
-        },
+        services=services,
         stages=facts,
         dead_letters=DeadLetterLimits(letters.bytes, letters.keep_ms),
     )
@@ -320,11 +333,30 @@ def _partition(item: table_pb2.SourcePartition) -> routes.SourcePartition:
     )
 
 
-def _service(item: table_pb2.StageInstance, stage: model.Stage) -> LocalService:
+def _static(
+    item: table_pb2.StageInstance,
+    document: model.ServiceDocument | None,
+    before: LocalService | None,
+) -> StaticEndpoint | None:
+    """The way to a service that no sidecar has registered.
+
+    Address and secrets come from one document, so that no token goes to the address of another. An
+    instance that outlives its document goes on as it was.
+    """
+    if item.service_id:
+        return None
+    if document is not None and document.spec.endpoint is not None:
+        return StaticEndpoint(document.spec.endpoint, document.spec.tls, document.spec.token)
+    return (before and before.static) or StaticEndpoint(item.service_endpoint)
+
+
+def _service(
+    item: table_pb2.StageInstance, stage: model.Stage, static: StaticEndpoint | None
+) -> LocalService:
     said = item.capabilities
     return LocalService(
         service_id=_service_id(item),
-        endpoint=item.service_endpoint,
+        endpoint=item.service_endpoint if static is None else static.name,
         name=said.name or stage.service,
         kind=stage.kind,
         concurrency_max=said.concurrency_max or 1,
@@ -332,4 +364,5 @@ def _service(item: table_pb2.StageInstance, stage: model.Stage) -> LocalService:
         batch_bytes_max=said.batch_bytes_max,
         push=said.push,
         transactional=said.transactional,
+        static=static,
     )

@@ -10,10 +10,12 @@ after the last.
 from __future__ import annotations
 
 import asyncio
+import ipaddress
 import logging
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from weakref import WeakKeyDictionary
 
@@ -59,6 +61,7 @@ class StreamDialer:
         secure: Says how a stream to an endpoint is secured, and the name that the other side has to
             prove; None: it is in the clear.
         token: Returns what a stream to an endpoint presents; empty: nothing.
+        hosts: Returns the only addresses at which an endpoint may be connected to; None: its host.
         avoided_s: See `AVOIDED_S`.
 
     Attributes:
@@ -73,6 +76,7 @@ class StreamDialer:
         limits: StreamLimits | None,
         secure: Secure = in_the_clear,
         token: Callable[[str], str] = no_token,
+        hosts: Callable[[str], Sequence[str] | None] = lambda _: None,
         avoided_s: float = AVOIDED_S,
     ) -> None:
         self._purpose = purpose
@@ -80,6 +84,7 @@ class StreamDialer:
         self._limits = limits
         self._secure = secure
         self._token = token
+        self._hosts = hosts
         self._avoided_s = avoided_s
         self._taken: WeakKeyDictionary[MessageStream, tuple[str, Offer]] = WeakKeyDictionary()
         self._breaks: dict[str, list[float]] = {}
@@ -97,7 +102,7 @@ class StreamDialer:
             receive: Takes what comes on the stream.
             session: The name under which this side goes on after a break, if it does.
         """
-        if self._limits is None or self.rest_s(endpoint):
+        if self._limits is None or self.rest_s(endpoint) or self._hosts(endpoint) == ():
             return None
         try:
             offers = [Offer.parse(text) for text in await self._ask(channel)]
@@ -133,10 +138,25 @@ class StreamDialer:
     async def _connect(
         self, endpoint: str, offer: Offer, receive: Receive, session: str
     ) -> MessageStream:
+        hosts = self._hosts(endpoint)
+        if hosts is None:
+            hosts = [endpoint.rpartition(":")[0].strip("[]")]
+        elif offer.place.startswith("unix:"):  # another machine has no say in this one's sockets
+            hosts = [host for host in hosts if ipaddress.ip_address(host).is_loopback]
+        if not hosts:
+            raise StreamRefused("it is not where the service is")
+        for host in hosts[:-1]:
+            with suppress(OSError):
+                return await self._connect_at(host, endpoint, offer, receive, session)
+        return await self._connect_at(hosts[-1], endpoint, offer, receive, session)
+
+    async def _connect_at(
+        self, host: str, endpoint: str, offer: Offer, receive: Receive, session: str
+    ) -> MessageStream:
         tls, name = self._secure(endpoint) or (None, None)
         stream = await connect(
             offer,
-            endpoint.rpartition(":")[0].strip("[]"),
+            host,
             self._purpose,
             receive,
             session=session,

@@ -13,11 +13,13 @@ import math
 import grpc
 import grpc.aio
 
-from conveyor_sdk.local_token import ADVICE, VARIABLE
+from conveyor_sdk.local_token import ADVICE
 from conveyor_sidecar.routing.client_pool import ClientPool
+from conveyor_sidecar.routing.routing_table import LocalService
 from conveyor_sidecar.routing.services.call_failures import Status
 from conveyor_sidecar.routing.services.missing_method import ASK_TIMEOUT_S
 
+_OF_DOCUMENTS = "give the service's document the `token` that it wants"
 _NOT_LET_IN = frozenset(
     {
         grpc.StatusCode.UNAUTHENTICATED,
@@ -57,9 +59,9 @@ class RefusedTokens:
             known[endpoint] = min(known[endpoint], asyncio.get_running_loop().time())
         return began_s <= known.get(endpoint, -math.inf)
 
-    def reason(self, endpoint: str, status: Status) -> str:
-        """Return what people are told of such a call; without the token, if the server tells it."""
-        token = self._pool.token(endpoint)
-        details = status.details.replace(token, "***") if token else status.details
-        said = str(Status(status.code, details))
-        return said if VARIABLE in said else f"{said}; the service refuses every call: {ADVICE}"
+
+def refusal_reason(status: Status, service: LocalService, token: str) -> str:
+    """Return what people are told of such a call; without the `token`, if the server tells it."""
+    details = status.details.removesuffix(f"; {ADVICE}")
+    said = Status(status.code, (details.replace(token, "***") if token else details)[:120])
+    return f"{said}; {ADVICE if service.static is None else _OF_DOCUMENTS}"

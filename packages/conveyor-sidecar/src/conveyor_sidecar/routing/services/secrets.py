@@ -235,12 +235,17 @@ class Secrets:
         found: dict[Reference, _Found] = {}
         for reference in references:
             try:
-                found[reference] = self._value(reference), ""
+                found[reference] = self.value(reference), ""
             except NoSecretError as error:
                 found[reference] = None, str(error)
         return found
 
-    def _value(self, reference: Reference) -> str:
+    def value(self, reference: Reference) -> str:
+        """Read a secret now, in any thread.
+
+        Raises:
+            NoSecretError: It has no value.
+        """
         if reference.kind == "file":
             if self._folder is None:
                 raise NoSecretError("CONVEYOR_SECRETS_DIR is not set")

@@ -52,7 +52,7 @@ from conveyor_sidecar.core.events import (
 from conveyor_sidecar.core.stage.call_pace import late_reason
 from conveyor_sidecar.core.table import InstanceKey
 from conveyor_sidecar.errors import ProtocolError
-from conveyor_sidecar.routing.client_pool import ClientPool
+from conveyor_sidecar.routing.client_pool import ClientPool, NotPinnedError
 from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable
 from conveyor_sidecar.routing.services.busy_spells import BusySpells
 from conveyor_sidecar.routing.services.call_failures import Status, kind_of, may_be_lost
@@ -60,7 +60,7 @@ from conveyor_sidecar.routing.services.call_streams import CallStream, CallStrea
 from conveyor_sidecar.routing.services.last_errors import LastErrors
 from conveyor_sidecar.routing.services.lookups import FIND_METHOD, Lookups
 from conveyor_sidecar.routing.services.missing_method import lacks_method
-from conveyor_sidecar.routing.services.refused_token import RefusedTokens
+from conveyor_sidecar.routing.services.refused_token import RefusedTokens, refusal_reason
 from conveyor_sidecar.routing.services.secrets import (
     SecretMissing,
     service_config,
@@ -241,6 +241,8 @@ class ServiceCalls:
             except SecretMissing as error:
                 self._lacks_secret(effect, error)
                 return
+            except NotPinnedError as error:
+                event = CallFailed(effect.call_id, CallFailureKind.UNREACHABLE, str(error))
             except (ProtocolError, MalformedMessage) as error:
                 event = CallFailed(effect.call_id, CallFailureKind.GARBAGE, str(error))
             except Exception as error:
@@ -510,17 +512,18 @@ class ServiceCalls:
                     kind = CallFailureKind.UNREACHABLE
                     why = f"{service.name} does not implement {service.kind}: {status.details}"
                     self._withdraw(service.service_id, why)
-            except (grpc.aio.AioRpcError, SecretMissing):
+            except (grpc.aio.AioRpcError, SecretMissing, NotPinnedError):
                 kind = CallFailureKind.UNREACHABLE  # it has gone: ask whoever comes next
         elif status.code is grpc.StatusCode.UNAUTHENTICATED:
             endpoint, path = service.endpoint, _METHODS[service.kind]
             try:
                 header = self._header(effect, service)
                 refused = await self._refused.is_refused(endpoint, path, header, began.at_s)
-            except SecretMissing:
+            except (SecretMissing, NotPinnedError):
                 refused = True
             if refused:
-                kind, reason = CallFailureKind.UNREACHABLE, self._refused.reason(endpoint, status)
+                kind = CallFailureKind.UNREACHABLE
+                reason = refusal_reason(status, service, self._pool.token(endpoint))
         return CallFailed(effect.call_id, kind, reason, retry_after_ms=status.retry_after_ms or 0)
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
 import grpc
 import grpc.aio
@@ -45,6 +45,7 @@ class ServiceWatch:
         post: Takes the events.
         lines: Opened when a service comes up.
         is_read: Whether a source has open streams.
+        connect: Returns when a static endpoint is connected; nobody else may connect to one.
         on_down: Told of the endpoint of a service that takes nothing new.
     """
 
@@ -55,8 +56,10 @@ class ServiceWatch:
         lines: ServiceConnections,
         *,
         is_read: Callable[[str], bool] = lambda _: False,
+        connect: Callable[[str], Awaitable[None]] | None = None,
         on_down: Callable[[str], None] = lambda _: None,
     ) -> None:
+        self._connect = connect
         self._pool = pool
         self._lines = lines
         self._post = post
@@ -138,13 +141,15 @@ class ServiceWatch:
             timer.cancel()
 
     async def _watch(self, service: LocalService) -> None:
-        channel = self._pool.channel(service.endpoint)
+        connect = None if service.static is None else self._connect
         while True:
+            if connect is not None:
+                await connect(service.endpoint)
+            channel = self._pool.channel(service.endpoint)
             state = channel.get_state(try_to_connect=True)
             if state is grpc.ChannelConnectivity.SHUTDOWN:
                 # The pool closed it under us: take the one it opens instead.
                 await asyncio.sleep(0)
-                channel = self._pool.channel(service.endpoint)
                 continue
             if state is grpc.ChannelConnectivity.READY:
                 health = asyncio.create_task(self._follow_health(service, channel))
@@ -159,7 +164,8 @@ class ServiceWatch:
                 self._lines.doubt(service.endpoint)
                 continue
             self._is_down(service, "its connection broke")
-            await channel.wait_for_state_change(state)
+            if connect is None:
+                await channel.wait_for_state_change(state)
 
     async def _follow_health(self, service: LocalService, channel: grpc.aio.Channel) -> None:
         """Believe what the process says of itself, if it says anything."""

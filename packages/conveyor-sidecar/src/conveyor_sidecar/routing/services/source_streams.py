@@ -47,12 +47,13 @@ from conveyor_sidecar.core.events import (
 from conveyor_sidecar.core.table import InstanceKey
 from conveyor_sidecar.errors import ProtocolError
 from conveyor_sidecar.processor_demand import ProcessorDemand
-from conveyor_sidecar.routing.client_pool import ClientPool
+from conveyor_sidecar.routing.client_pool import ClientPool, NotPinnedError
 from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable
 from conveyor_sidecar.routing.services.call_failures import Status
 from conveyor_sidecar.routing.services.event_times import event_time_us
 from conveyor_sidecar.routing.services.gathered_batches import CheckedBatch, GatheredBatches
 from conveyor_sidecar.routing.services.missing_method import lacks_method
+from conveyor_sidecar.routing.services.refused_token import refusal_reason
 from conveyor_sidecar.routing.services.secrets import (
     SecretMissing,
     service_config,
@@ -210,10 +211,14 @@ class _Stream:
         except grpc.aio.AioRpcError as error:
             status = Status.of(error)
             reason = str(status)
+            if status.code is grpc.StatusCode.UNAUTHENTICATED:
+                reason = refusal_reason(status, service, owner._pool.token(service.endpoint))
             if not self._answered and await self._lacks_read(service, status):
                 owner._withdraw(
                     service.service_id, f"{service.name} does not implement Source.Read"
                 )
+        except NotPinnedError as error:
+            reason = str(error)
         except SecretMissing:
             await asyncio.Event().wait()  # `forget_secrets` has it opened again
         except (ProtocolError, MalformedMessage) as error:
@@ -234,11 +239,11 @@ class _Stream:
 
     async def _lacks_read(self, service: LocalService, status: Status) -> bool:
         """Whether the stream ended because the service has no such method."""
-        channel = self._owner._pool.channel(service.endpoint)
         try:
+            channel = self._owner._pool.channel(service.endpoint)
             request = source_pb2.ReadRequest(call=self._header(service)).SerializeToString()
             return await lacks_method(channel, READ_METHOD, request, status, stream=True)
-        except (grpc.aio.AioRpcError, SecretMissing):
+        except (grpc.aio.AioRpcError, SecretMissing, NotPinnedError):
             return False  # it has gone: the next stream will show
 
     def _header(self, service: LocalService) -> record_pb2.Call:

@@ -1,0 +1,254 @@
+"""The way to services that only a document names (`spec.endpoint`): address, TLS and token.
+
+Rules kept here:
+
+* A name is resolved here and nowhere else. Addresses that could not be registered are left out
+  (`conveyor_registry.model.addresses`), and gRPC is given those that are left, so that no later
+  answer of a name server can lead elsewhere. A name that has led to other machines may not lead to
+  this one's loopback.
+* Nothing is connected to before all secrets of the document are known.
+* While there is no connection, name and secrets are looked up anew; one that stands is left alone.
+  If the name server does not answer, the last addresses hold. A new token is used at once.
+* The local token is never shown: whoever may apply a document could have it sent anywhere.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import ipaddress
+import logging
+import socket
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+
+import grpc
+import grpc.aio
+
+from conveyor_registry.model import ServiceTls, is_loopback
+from conveyor_registry.model.addresses import reason_against
+from conveyor_registry.model.secret_references import Reference, split
+from conveyor_sdk.cancellation import cancellations
+from conveyor_sdk.local_token import fits_metadata
+from conveyor_sidecar.routing.client_pool import ClientPool, Pinned
+from conveyor_sidecar.routing.services.secret_files import NoSecretError
+from conveyor_sidecar.routing.services.secrets import waits_for
+
+logger = logging.getLogger(__name__)
+
+RESOLVE_S = 10.0
+_CONNECT_S = 5.0
+_ADDRESSES_MAX = 16
+_PAUSE_MIN_S, _PAUSE_MAX_S = 0.1, 1.0
+_HEALTH_METHOD = "/grpc.health.v1.Health/Check"
+
+
+@dataclass(frozen=True, slots=True)
+class StaticEndpoint:
+    """What a document says of the way to its service; secrets are references here."""
+
+    address: str
+    tls: ServiceTls | None = None
+    token: str | None = None
+
+    @property
+    def name(self) -> str:
+        """What its connection is known by: only those share one that are made alike."""
+        if self.tls is None and self.token is None:
+            return f"{self.address} (static)" if self.on_loopback else self.address
+        digest = hashlib.sha256(repr((self.tls, self.token)).encode()).hexdigest()[:12]
+        return f"{self.address} ({'static' if self.tls is None else 'TLS'} {digest})"
+
+    @property
+    def host(self) -> str:
+        """A name, or an address without brackets."""
+        return self.address.rpartition(":")[0].strip("[]")
+
+    @property
+    def on_loopback(self) -> bool:
+        """Whether its text says that it is on the sidecar's machine."""
+        return is_loopback(self.address)
+
+
+class _NoWayError(Exception):
+    """A service must not be connected to at present; the text says why."""
+
+
+@dataclass(slots=True)
+class _Way:
+    """What is known of one static endpoint."""
+
+    static: StaticEndpoint
+    token: str = field(default="", repr=False)
+    hosts: tuple[str, ...] = ()
+    problem: str = ""
+    looking: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+async def _resolve(host: str) -> Sequence[str]:
+    """Return the addresses of a name, the best first.
+
+    Raises:
+        OSError: It has none.
+    """
+    found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    return [str(address[0]) for *_, address in found]
+
+
+class StaticEndpoints:
+    """Tells a pool how static endpoints are reached.
+
+    Args:
+        pool: Channels to services.
+        secret: Returns the value of a reference, in any thread, or raises `NoSecretError`.
+    """
+
+    def __init__(self, pool: ClientPool, secret: Callable[[Reference], str]) -> None:
+        self._pool = pool
+        self._secret = secret
+        self._ways: dict[str, _Way] = {}
+
+    def update(self, wanted: Iterable[StaticEndpoint]) -> None:
+        """Take over those of a new table. None of them is connected to before `connect`."""
+        known, self._ways = self._ways, {}
+        for name, static in {one.name: one for one in wanted}.items():
+            if name in known:
+                self._ways[name] = known[name]
+                continue
+            self._ways[name] = _Way(static)
+            self._pool.pin(name, None)
+            if static.tls is None and not static.on_loopback:
+                logger.warning(
+                    "records and secrets go to the service at %s in the clear; give its document "
+                    "`tls`",
+                    static.address,
+                )
+
+    def problem(self, name: str) -> str:
+        """Return why there is no connection to an endpoint; empty if nothing is known."""
+        way = self._ways.get(name)
+        return "" if way is None else way.problem
+
+    async def connect(self, name: str) -> None:
+        """Return when the pool's channel to an endpoint is connected, however long that takes."""
+        way, pause_s = self._ways[name], _PAUSE_MIN_S
+        async with way.looking:
+            while not self._pool.connected(name):
+                try:
+                    pinned = await self._pinned(way)
+                except _NoWayError as error:
+                    pinned = None
+                    self._note(way, str(error), error.__cause__)
+                if self._pool.connected(name):
+                    break
+                self._pool.pin(name, pinned)
+                if pinned is not None and await self._reached(name, way):
+                    break
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, _PAUSE_MAX_S)
+            way.problem = ""
+
+    async def look_again(self) -> None:
+        """Read the tokens again; one that is missing for the moment stays as it was."""
+        for way in list(self._ways.values()):
+            if way.token:
+                try:
+                    way.token = await self._token(way.static)
+                except _NoWayError:
+                    continue
+
+    async def _pinned(self, way: _Way) -> Pinned:
+        """Look up everything that a connection needs."""
+        static, tls = way.static, way.static.tls
+        way.token = await self._token(static)
+        pems = None
+        if tls is not None:
+            ca, key, chain = [await self._value(one) for one in (tls.ca, tls.key, tls.certificate)]
+            pems = (ca.encode() or None, key.encode() or None, chain.encode() or None)
+        way.hosts = await self._hosts(way)
+        return Pinned(
+            hosts=way.hosts,
+            port=int(static.address.rpartition(":")[2]),
+            server_name=(tls and tls.server_name) or static.host.removesuffix("."),
+            tls=pems,
+            token=lambda: way.token,
+        )
+
+    async def _hosts(self, way: _Way) -> tuple[str, ...]:
+        """The addresses that may be connected to, the best first."""
+        host = way.static.host
+        try:
+            found: Sequence[str] = [str(ipaddress.ip_address(host))]
+        except ValueError:
+            try:
+                async with asyncio.timeout(RESOLVE_S):
+                    found = await _resolve(host)
+            except (OSError, UnicodeError) as error:
+                if way.hosts:
+                    return way.hosts
+                raise _NoWayError(
+                    f"{host} cannot be resolved: {str(error) or 'no answer'}"
+                ) from None
+        reasons = {one: _reason_against(one, way) for one in found}
+        allowed = [one for one, reason in reasons.items() if not reason]
+        if not allowed:
+            refused = "; ".join(f"{one}: {reason}" for one, reason in sorted(reasons.items()))
+            raise _NoWayError(
+                f"{host} is not connected to, for it leads to {refused}. Mend the name, or "
+                "`endpoint` in the service's document"
+            )
+        return way.hosts if set(allowed) == set(way.hosts) else tuple(allowed[:_ADDRESSES_MAX])
+
+    async def _token(self, static: StaticEndpoint) -> str:
+        token = (await self._value(static.token)).strip()
+        if static.token is not None and not fits_metadata(token):
+            raise _NoWayError(f"{static.token} is no token: that is ASCII without spaces")
+        return token
+
+    async def _value(self, written: str | None) -> str:
+        """The value of a reference; empty without one."""
+        if written is None:
+            return ""
+        (reference,) = split(written)
+        assert isinstance(reference, Reference)
+        try:
+            if value := await asyncio.to_thread(self._secret, reference):
+                return value
+            raise NoSecretError("it is empty")
+        except NoSecretError as error:
+            raise _NoWayError(waits_for((reference,))) from error
+
+    async def _reached(self, name: str, way: _Way) -> bool:
+        """Connect by a call, since only the status of a call says why there is no connection."""
+        method: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes]
+        method = self._pool.channel(name).unary_unary(_HEALTH_METHOD)
+        try:
+            await method(b"", timeout=_CONNECT_S)
+        except grpc.aio.AioRpcError as error:
+            if not self._pool.connected(name):
+                cause = (error.details() or "").rpartition("last error: ")[2][:512]
+                if "Failed to create security handshaker" in cause:
+                    cause = "`ca`, `certificate` or `key` is no PEM, or the key is another one's"
+                self._note(way, f"no connection to {way.static.address}: {cause}")
+        except asyncio.CancelledError:
+            if cancellations():
+                raise  # else the channel was closed under the call
+        return self._pool.connected(name)
+
+    def _note(self, way: _Way, problem: str, cause: BaseException | None = None) -> None:
+        """Say it once, until there is something else to say."""
+        if problem != way.problem:
+            because = "" if cause is None else f": {cause}"
+            logger.warning("service at %s: %s%s", way.static.address, problem, because)
+        way.problem = problem
+
+
+def _reason_against(address: str, way: _Way) -> str:
+    """Why an address of an endpoint must not be connected to; empty if it may."""
+    if reason := reason_against(address):
+        return reason
+    on_loopback = ipaddress.ip_address(address).is_loopback
+    if way.static.on_loopback:
+        return "" if on_loopback else "it is not on this machine"
+    was_elsewhere = way.hosts and not any(ipaddress.ip_address(a).is_loopback for a in way.hosts)
+    return "it is this machine, and was another one" if on_loopback and was_elsewhere else ""
