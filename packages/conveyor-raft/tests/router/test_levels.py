@@ -121,6 +121,16 @@ def test_later_names_are_names_that_exist():
     assert {name.partition("=")[0] for name in levels.RECORD_FIELDS} <= fields
 
 
+@pytest.mark.parametrize(
+    ("spec", "level"),
+    [({"config": {"tls": "a"}}, 1), ({"tls": {}}, 2), ({"token": "${env:A}"}, 2)],
+)
+def test_the_way_to_an_endpoint_is_recorded_once_all_routers_can_read_it(spec, level):
+    document = json.dumps({"spec": {"endpoint": "a:1", **spec}}).encode()
+    put = C.PutManifest(document_kind="Sink", name="a", document=document, digest="d")
+    assert level_of(put, RouterState()) == level
+
+
 def test_a_quota_is_recorded_once_all_routers_can_read_it():
     """What was there before stays readable for earlier releases."""
     document = {"document": b"{}", "digest": "d"}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -24,10 +25,20 @@ def level_of(command: RouterCommand, state: RouterState) -> int:
         return max([levels.COMMANDS[command.kind], *(level_of(o, state) for o in command.commands)])
     later = levels.later_fields(levels.COMMAND_FIELDS, command.kind)
     level = max(levels.COMMANDS[command.kind], levels.level_of_fields(command, later))
+    if isinstance(command, c.PutManifest):
+        return max(level, _of_document(command.document))
     count = _PARTITIONS.get(type(command))
     if count is not None and count(command, state) > levels.FIRST_PARTITIONS_MAX:
         return max(level, levels.MANY_PARTITIONS)
     return level
+
+
+def _of_document(document: bytes) -> int:
+    try:
+        spec = json.loads(document)["spec"]
+        return max(level for key, level in levels.SERVICE_KEYS.items() if key in spec)
+    except (ValueError, LookupError, TypeError):  # it has none of these keys
+        return levels.FIRST
 
 
 def _of_stage(command: c.AssignSourcePartitions, state: RouterState) -> int:
