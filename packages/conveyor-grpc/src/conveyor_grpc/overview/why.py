@@ -249,6 +249,7 @@ def _deserted(stage: StageStatus) -> Finding | None:
         f"stage {stage.stage} waits for its service {stage.service_name}, which does not answer",
         (
             f"{total.deserted} of {len(stage.instances)} instances are without it",
+            *([f"last error: {total.last_error}"] if total.last_error else []),
             *_held(stage),
         ),
         blocks=True,
