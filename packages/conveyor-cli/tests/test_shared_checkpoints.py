@@ -144,3 +144,33 @@ def test_a_damaged_part_is_named(tmp_path: Path) -> None:
     assert not asyncio.run(shelf.newest(9)), "the next one shares nothing with it"
     with pytest.raises(CommandFailed, match=f"{part.name} is missing"), read(name, states=True):
         pass
+
+
+@pytest.mark.parametrize("run", ["{here}/precious", "../precious", "a/b", "a\0", "a" * 4_096])
+def test_what_a_checkpoint_names_never_leads_out(tmp_path: Path, run: str) -> None:
+    """Whoever can write to a bucket can write no file of those who restore from it."""
+    precious = tmp_path / "precious"
+    precious.write_text("mine")
+    forged = Run.model_construct(name=run.format(here=tmp_path), entries=0, size=0, parts=[])
+    for place in (str(tmp_path / "folder"), (tmp_path / "bucket").as_uri()):
+        name = asyncio.run(write(shelf_of(place, PIPELINE), 0, [forged]))
+        with (
+            pytest.raises(CommandFailed, match=r"runs\.0\.name") as failed,
+            read(name, states=True),
+        ):
+            pass
+        assert failed.value.exit_code == ExitCode.REFUSED
+    assert precious.read_text() == "mine"
+
+
+@pytest.mark.parametrize(
+    "key", ["../outside/{key}", "{here}/outside/{key}", "a/../../outside/{key}", "a\0", "a" * 4_096]
+)
+def test_the_name_of_a_checkpoint_never_leads_out_of_its_bucket(tmp_path: Path, key: str) -> None:
+    """Though there is one where it points."""
+    outside = asyncio.run(write(shelf_of((tmp_path / "outside").as_uri(), PIPELINE), 0, []))
+    (tmp_path / "bucket" / "a").mkdir(parents=True)
+    key = key.format(here=tmp_path, key=outside.partition("#")[2])
+    with pytest.raises(CommandFailed) as failed, read(f"{(tmp_path / 'bucket').as_uri()}#{key}"):
+        pass
+    assert failed.value.exit_code == ExitCode.NOT_FOUND

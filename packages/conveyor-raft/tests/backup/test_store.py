@@ -167,3 +167,33 @@ def test_a_disk_that_refuses_leaves_nothing(tmp_path: Path) -> None:
         check=True,
     )
     assert done.stdout == "write True []\nupload True []\n"
+
+
+@pytest.mark.parametrize("link", [Path.hardlink_to, Path.symlink_to])
+def test_nothing_is_written_through_a_link(
+    store: BackupStore, tmp_path: Path, link: Callable[[Path, Path], None]
+) -> None:
+    """Where a backup will be, or what is half written of one."""
+    precious, header = tmp_path / "precious", header_of()
+    precious.write_text("mine")
+    store.directory.mkdir()
+    for name in (f"{header.backup_id}.backup", f"{header.backup_id}.tmp", "upload-1.tmp"):
+        link(store.directory / name, precious)
+    data = store.write(header, io.BytesIO(STATE)).path.read_bytes()
+    upload = store.spool(len(data), "1")
+    upload.append(data)
+    assert upload.finish().header == header
+    assert precious.read_bytes() == b"mine"
+
+
+def test_a_hard_link_to_another_file_is_no_backup(store: BackupStore, tmp_path: Path) -> None:
+    """Nothing of the file is told, and it stays when the link is deleted."""
+    precious = tmp_path / "precious"
+    precious.write_text("hunter2" * 100)
+    store.directory.mkdir()
+    (store.directory / "link.backup").hardlink_to(precious)
+    with pytest.raises(BackupDamaged) as refusal:
+        store.get("link")
+    assert "hunter2" not in f"{refusal.value} {store.list()}"
+    store.delete("link")
+    assert precious.read_text() == "hunter2" * 100

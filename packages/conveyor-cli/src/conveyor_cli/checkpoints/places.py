@@ -29,7 +29,7 @@ from conveyor_cli.checkpoints.shared import (
 from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_control.backups.archive import Archive
 from conveyor_control.errors import StoreError, UnreadableObject
-from conveyor_control.store.base import ControlStore
+from conveyor_control.store.base import ControlStore, check_object
 from conveyor_control.store.urls import open_store
 
 T = TypeVar("T")
@@ -158,10 +158,14 @@ def _is_shared(path: Path) -> bool:
 async def _fetched(name: str, folder: Path, *, states: bool) -> AnyCheckpoint:
     url, _, place = name.partition("#")
     pipeline, _, moment = place.rpartition("/")
-    if pipeline and moment.isdecimal():
-        return await _numbered(name, Archive(_store(url), pipeline), moment, folder)
     if not moment:
         raise UnreadableObject(f"{name} names no checkpoint, but where some are")
+    try:
+        check_object(f"{pipeline}/{moment}", b"")
+    except ValueError as error:
+        raise UnreadableObject(f"{name!r:.200} names no checkpoint: {error}") from None
+    if pipeline and moment.isdecimal():
+        return await _numbered(name, Archive(_store(url), pipeline), moment, folder)
     shelf = shelf_of(url, pipeline)
     found = await shelf.read(moment)
     if states:

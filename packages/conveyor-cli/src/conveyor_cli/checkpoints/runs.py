@@ -22,6 +22,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pydantic import Field
+
 from conveyor_cli.checkpoints.file import CheckpointError, SavedPart
 from conveyor_control.errors import UnreadableObject
 from conveyor_control.store.base import ControlStore
@@ -42,7 +44,8 @@ Line = Sequence[Any]
 class Run(SavedPart):
     """Where a run is."""
 
-    name: str
+    name: str = Field(pattern=r"^[0-9a-f]{1,64}$")
+    """Files are named by it, so it leads nowhere, whoever has written the checkpoint."""
     entries: int
     size: int
     """In bytes, as it is stored."""

@@ -129,7 +129,7 @@ def write_backup(path: Path, header: BackupHeader, source: BinaryIO) -> BackupFi
     encoded = header.model_dump_json().encode()
     temporary = path.with_suffix(".tmp")
     try:
-        with temporary.open("wb") as file:
+        with open_anew(temporary) as file:
             digest = hashlib.sha256()
             for part in (_HEAD.pack(_MAGIC, FORMAT_VERSION, len(encoded)), encoded):
                 digest.update(part)
@@ -147,6 +147,16 @@ def write_backup(path: Path, header: BackupHeader, source: BinaryIO) -> BackupFi
         with suppress(OSError):
             temporary.unlink(missing_ok=True)
         raise BackupFailed(f"cannot write the backup {path}: {error}; nothing was kept") from error
+
+
+def open_anew(path: Path) -> BinaryIO:
+    """Open a new file for writing; a link that has its name goes, and what it leads to stays.
+
+    Raises:
+        OSError: the disk refused.
+    """
+    path.unlink(missing_ok=True)
+    return path.open("xb")
 
 
 def keep_backup(temporary: Path, path: Path) -> BackupFile:

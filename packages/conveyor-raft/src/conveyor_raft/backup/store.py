@@ -20,6 +20,7 @@ from conveyor_raft.backup.format import (
     BackupFile,
     BackupHeader,
     keep_backup,
+    open_anew,
     read_backup,
     read_header,
     write_backup,
@@ -139,7 +140,7 @@ class Upload:
         self._place = place
         self._have = 0
         try:
-            self._file = path.open("wb")
+            self._file = open_anew(path)
         except OSError as error:
             raise BackupFailed(f"cannot write {path}: {error}; nothing was kept") from error
 
