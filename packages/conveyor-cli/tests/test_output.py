@@ -46,6 +46,15 @@ def test_texts_of_others_cannot_move_the_cursor() -> None:
     assert cell("").plain == "-"
 
 
+@pytest.mark.parametrize("odd", ["\x00", "\x1b[2J", "\x9b2J", "\u202e", "\u200f", "\u2067"])
+def test_a_label_cannot_turn_the_line_round(odd: str) -> None:
+    """In no form of output; programs read it as it is."""
+    data = {"labels": {"owner": f"ann{odd}"}}
+    as_json, as_yaml = dumped(data, "json"), dumped(data, "yaml")
+    assert odd[0] not in as_json + as_yaml + shown(odd)
+    assert json.loads(as_json) == yaml.safe_load(as_yaml) == data
+
+
 def test_states_are_coloured() -> None:
     """By what they mean."""
     assert cell("Running").style == "green"

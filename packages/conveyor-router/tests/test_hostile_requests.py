@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import gzip
+import json
 from typing import Any
 
 import grpc
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from conveyor_grpc.errors import InvalidRequestError
+from conveyor_grpc.errors import InvalidRequestError, status_of
 from conveyor_grpc.wire import admin_pb2, sidecar_pb2
 from conveyor_grpc.wire.admin_pb2_grpc import RouterAdminStub
 from conveyor_router.metrics import RouterCollector
@@ -54,10 +55,11 @@ async def test_an_address_that_leads_elsewhere_is_not_registered(
     assert not state.manifests
 
 
-async def test_what_is_large_once_unpacked_is_refused(cluster: Any) -> None:
-    """Two hundred mebibytes in two hundred kibibytes."""
-    request = admin_pb2.ApplyRequest(documents=[bytes(20 * MIB)])
-    assert len(gzip.compress(request.SerializeToString())) < MIB // 10
+@pytest.mark.parametrize("mebibytes", [20, pytest.param(200, marks=pytest.mark.long)])
+async def test_what_is_large_once_unpacked_is_refused(cluster: Any, mebibytes: int) -> None:
+    """Each mebibyte comes as a kibibyte."""
+    request = admin_pb2.ApplyRequest(documents=[bytes(mebibytes * MIB)])
+    assert len(gzip.compress(request.SerializeToString())) < mebibytes * 1_100
     async with grpc.aio.insecure_channel(
         cluster.leader.address, [("grpc.max_send_message_length", -1)]
     ) as channel:
@@ -76,8 +78,31 @@ async def test_labels_are_bounded(cluster: Any, labels: dict[str, str]) -> None:
     description = info_pb2.ServiceDescription(name="s", kind=info_pb2.KIND_SINK, labels=labels)
     with pytest.raises(InvalidRequestError, match="labels"):
         await cluster.registry.register("s", description, "h:1")
-    with pytest.raises(InvalidRequestError, match="labels"):
+    with pytest.raises(InvalidRequestError, match="labels") as refusal:
         await cluster.register("a", labels=labels)
+    assert status_of(refusal.value) is grpc.StatusCode.INVALID_ARGUMENT
+    (answer,) = (
+        await cluster.admin.apply([labelled(cluster, dict(list(labels.items())[:65]))])
+    ).documents
+    assert answer.outcome == admin_pb2.APPLY_OUTCOME_REFUSED
+
+
+def labelled(cluster: Any, labels: dict[str, str]) -> bytes:
+    document = json.loads(cluster.transform("mid"))
+    document["metadata"]["labels"] = labels
+    return json.dumps(document).encode()
+
+
+@pytest.mark.parametrize("odd", ["\x00", "\x1b", "\u202e", "\u200f"])
+async def test_what_cannot_be_seen_in_a_label_is_named(cluster: Any, odd: str) -> None:
+    """In its name it is refused. In its value it is not: a manifest that was good stays so."""
+    (answer,) = (await cluster.admin.apply([labelled(cluster, {f"a{odd}b": ""})])).documents
+    assert answer.outcome == admin_pb2.APPLY_OUTCOME_REFUSED
+    labels = {"owner": f"ann{odd}", "note": "שלום,\n\tdear\u00a0Ann"}
+    (answer,) = (await cluster.admin.apply([labelled(cluster, labels)])).documents
+    assert answer.outcome == admin_pb2.APPLY_OUTCOME_CREATED
+    (warning,) = answer.problems
+    assert f"label owner has U+{ord(odd):04X}" in warning.message
 
 
 async def test_metrics_have_no_words_of_users(cluster: Any) -> None:

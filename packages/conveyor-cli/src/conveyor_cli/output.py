@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 
 SCHEMA_VERSION = 1
 WIDE = 100_000
+_HIDING = re.compile(r"[\x80-\x9f\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
+"""What JSON and YAML may leave as it is, and a terminal obeys: controls, and marks of direction."""
 
 
 def console_for_output() -> Console:
@@ -120,10 +123,17 @@ def print_data(data: dict[str, Any], form: OutputFormat, *, compact: bool = Fals
 
 
 def dumped(data: Any, form: OutputFormat, *, compact: bool = False) -> str:
-    """Data as text; ``compact`` is one line of JSON."""
+    """Data as text; ``compact`` is one line of JSON. What controls or hides is escaped."""
+    text = _dumped(data, form, compact=compact, in_ascii=False)
+    if text.isascii() or not _HIDING.search(text):
+        return text
+    return _dumped(data, form, compact=compact, in_ascii=True)
+
+
+def _dumped(data: Any, form: OutputFormat, *, compact: bool, in_ascii: bool) -> str:
     if form == "json":
-        return json.dumps(data, indent=None if compact else 2, ensure_ascii=False)
+        return json.dumps(data, indent=None if compact else 2, ensure_ascii=in_ascii)
     import yaml  # noqa: PLC0415 - takes longer than most tables
 
-    text = yaml.safe_dump(data, sort_keys=False, allow_unicode=True, width=100)
+    text = yaml.safe_dump(data, sort_keys=False, allow_unicode=not in_ascii, width=100)
     return f"---\n{text}".rstrip() if compact else text.rstrip()

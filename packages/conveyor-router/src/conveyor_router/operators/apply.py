@@ -18,9 +18,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, cast
+from unicodedata import category
 
 from conveyor_grpc.convert.problems import problem_message
 from conveyor_grpc.errors import ConflictError, InvalidRequestError, RefusedError
@@ -219,6 +220,7 @@ async def _parse(documents: Sequence[bytes]) -> list[_Candidate]:
                 check_address(document.spec.endpoint)
             except ValueError as error:
                 candidate.problems.append(model.Problem.error(("spec", "endpoint"), str(error)))
+        candidate.problems.extend(_unseen_in_labels(document.metadata.labels))
         candidate.answer.kind = document.kind
         candidate.answer.namespace = document.namespace
         candidate.answer.name = document.name
@@ -230,6 +232,18 @@ async def _parse(documents: Sequence[bytes]) -> list[_Candidate]:
                 )
             )
     return candidates
+
+
+def _unseen_in_labels(labels: Mapping[str, str]) -> Iterator[model.Problem]:
+    """Warn of controls and marks of direction; releases have taken them, so they are no error."""
+    for key, value in labels.items():
+        unseen = [one for one in value if category(one) in {"Cc", "Cf"} and one not in "\n\t"]
+        if unseen:
+            yield model.Problem.warning(
+                ("metadata", "labels", key),
+                f"label {key} has U+{ord(unseen[0]):04X}, which nobody sees and which may change"
+                " how the text beside it is shown; remove it unless it is meant",
+            )
 
 
 async def _judge(candidates: Sequence[_Candidate], state: RouterState) -> None:
