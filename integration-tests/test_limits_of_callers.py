@@ -6,18 +6,19 @@ import asyncio
 import statistics
 import time
 from collections.abc import AsyncIterator, Awaitable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import grpc
 import pytest
 import pytest_asyncio
 from harness.secured_router import SecuredRouter, secured_router
-from harness.unfinished_calls import Unfinished
+from harness.unfinished_calls import Unfinished, reset_at_once
 
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import BusyError, InvalidRequestError, TooLargeError, status_of
 from conveyor_grpc.identity.principals import Principal, Role
+from conveyor_grpc.server import HANDSHAKE_MAX_S
 from conveyor_grpc.wire import admin_pb2, sidecar_pb2
 from conveyor_grpc.wire.admin_pb2_grpc import RouterAdminStub
 from conveyor_grpc.wire.sidecar_pb2_grpc import SidecarServiceStub
@@ -27,13 +28,17 @@ ANN, EVE = Principal(Role.OPERATOR, "ann"), Principal(Role.READER, "eve")
 BOB = Principal(Role.OPERATOR, "bob")
 """Has sent nothing before."""
 APPLY = "/conveyor.control.v1.RouterAdmin/Apply"
+SIDECARS = "/conveyor.control.v1.SidecarService"
 MIB = 1 << 20
 SIZES = [
     pytest.param(0.1, id="a tenth"),
     pytest.param(1.0, id="whole", marks=pytest.mark.long),
 ]
 """Of the attacks."""
-UNNOTICED_S = 0.05
+UNNOTICED_S, FLOODED_S = 0.05, 0.1
+"""The 99th percentile of what others wait: beside slow calls, and in a flood."""
+BESIDE_OTHER_TESTS = 5
+"""So much longer it may take in the small attacks, which share the machine with other tests."""
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -65,28 +70,87 @@ async def unnoticed_by_others(router: SecuredRouter) -> AsyncIterator[None]:
         assert (await admin.cluster_status()).term == term
 
 
+def without_processor_s(router: SecuredRouter) -> float:
+    """Return for how long the router's loop and this one have waited for a processor, if known."""
+    files = [Path(f"/proc/{process}/schedstat") for process in (router.process.pid, "self")]
+    return sum(int(one.read_text().split()[1]) for one in files if one.exists()) / 1e9
+
+
+@asynccontextmanager
+async def answered_meanwhile(router: SecuredRouter, bound_s: float) -> AsyncIterator[None]:
+    """Have somebody else call every 10 ms meanwhile, for a second at least, answered or not.
+
+    99 in 100 of his calls have to be answered within a time. What other work on the machine adds
+    to it does not count.
+    """
+    async with router.channel(Principal(Role.READER, f"probe-{time.monotonic_ns()}")) as channel:
+        admin, over = RouterAdminClient(channel, timeout_s=30), asyncio.Event()
+        await admin.list("Pipeline")
+
+        async def call_s() -> float:
+            began = time.perf_counter() - without_processor_s(router)
+            await admin.list("Pipeline")
+            return time.perf_counter() - without_processor_s(router) - began
+
+        async def probe() -> list[float]:
+            calls = []
+            while not over.is_set() or len(calls) < 100:
+                calls.append(asyncio.create_task(call_s()))
+                await asyncio.sleep(0.01)
+            return sorted(await asyncio.gather(*calls))
+
+        probing = asyncio.create_task(probe())
+        try:
+            yield
+        finally:
+            over.set()
+            took_s = await probing
+        assert took_s[len(took_s) * 99 // 100 - 1] < bound_s
+
+
 async def ended(calls: list[Awaitable[object]]) -> list[object]:
     return list(await asyncio.gather(*calls, return_exceptions=True))
 
 
-async def test_a_caller_with_too_many_streams_is_told_to_wait(router: SecuredRouter) -> None:
-    """He alone: the hundred that he has go on."""
-    async with unnoticed_by_others(router), router.channel(ANN) as channel:
-        streams = [
-            channel.stream_any(
+@pytest.mark.parametrize(
+    ("count", "bound_s"),
+    [
+        (130, BESIDE_OTHER_TESTS * UNNOTICED_S),
+        pytest.param(400, UNNOTICED_S, marks=pytest.mark.long),
+    ],
+)
+async def test_a_caller_with_too_many_streams_is_told_to_wait(
+    router: SecuredRouter, count: int, bound_s: float
+) -> None:
+    """He alone: the hundred that he has go on, while he asks for the others once more."""
+    async with (
+        unnoticed_by_others(router),
+        router.channel(Principal(Role.OPERATOR, f"ann-{count}")) as channel,
+        AsyncExitStack() as streams,
+    ):
+
+        async def first_event(after_s: float = 0.0) -> object:
+            await asyncio.sleep(after_s)
+            stream = channel.stream_any(
                 lambda one: RouterAdminStub(one).WatchEvents,
                 admin_pb2.WatchEventsRequest(),
                 silence_s=30,
             )
-            for _ in range(130)
-        ]
-        first = await ended([anext(one) for one in streams])
+            streams.push_async_callback(stream.aclose)
+            return await anext(stream)
+
+        first = await ended([first_event() for _ in range(count)])
         refused = [one for one in first if isinstance(one, BusyError)]
-        assert len(refused) == 30
-        assert "operator ann has 100 streams under way at this router" in refused[0].message
-        assert refused[0].retry_after_s == 1.0
-        for one in streams:
-            await one.aclose()
+        assert len(refused) == count - 100
+        assert sum(isinstance(one, admin_pb2.Event) for one in first) == 100
+        assert {one.retry_after_s for one in refused} == {1.0}
+        async with answered_meanwhile(router, bound_s):
+            again = await ended([first_event(at / len(refused)) for at in range(len(refused))])
+        for one in again:
+            assert isinstance(one, BusyError)
+            assert f"operator ann-{count} has 100 streams under way at this router" in one.message
+            assert isinstance(one.__cause__, grpc.aio.AioRpcError)
+            assert one.__cause__.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
 
 
 async def test_half_sent_messages_cost_their_sender_alone(router: SecuredRouter) -> None:
@@ -118,32 +182,44 @@ async def test_half_sent_messages_cost_their_sender_alone(router: SecuredRouter)
 async def test_calls_that_are_taken_back_at_once_keep_nobody_waiting(
     router: SecuredRouter, size: float
 ) -> None:
-    """Twenty thousand on one connection."""
+    """Twenty thousand on one connection, before he has confirmed the router's settings or after."""
+    flood = reset_at_once(APPLY, int(20_000 * size))
+    bound_s = FLOODED_S if size == 1 else BESIDE_OTHER_TESTS * FLOODED_S
     async with unnoticed_by_others(router):
-        sender = await Unfinished.connect(router.address, router.credentials(ANN))
-        await sender.reset_at_once(APPLY, int(20_000 * size))
-        async with router.channel(EVE) as channel:
-            await usual_s(RouterAdminClient(channel))
-        sender.close()
+        for confirms in (False, True):
+            sender = await Unfinished.connect(router.address, router.credentials(ANN))
+            if confirms:
+                await sender.send(b"")
+            async with answered_meanwhile(router, bound_s):
+                await sender.send(flood)
+            sender.close()
     assert "Traceback" not in router.log.read_text()
 
 
 async def test_what_would_be_much_work_is_refused_before_it_is_done(
     router: SecuredRouter,
 ) -> None:
-    """Two million empty documents in eight megabytes, groups in groups, and no message at all."""
+    """Two million empty texts or messages, 350,000 entries of a map, groups in groups, garbage."""
     document = admin_pb2.ApplyRequest(documents=[b""]).SerializeToString()
+    stage = sidecar_pb2.SidecarHeartbeatRequest(stages=[{}]).SerializeToString()
+    labels = sidecar_pb2.RegisterSidecarRequest(labels={f"{at:x}": "" for at in range(350_000)})
+    too_many = TooLargeError, "more than 200,000 elements"
+    router.forget_peak()
     before = router.memory_bytes
     async with unnoticed_by_others(router), router.channel(BOB) as channel:
-        for data, kind, words in (
-            (document * 2_000_000, TooLargeError, "more than 200,000 elements"),
-            (b"\x0b" * 1_000, InvalidRequestError, "cannot be read"),
-            (b"\xff" * 100, InvalidRequestError, "cannot be read"),
+        for method, data, kind, words in (
+            (APPLY, document * 2_000_000, *too_many),
+            (f"{SIDECARS}/Heartbeat", stage * 2_000_000, *too_many),
+            (f"{SIDECARS}/RegisterSidecar", labels.SerializeToString(), *too_many),
+            (APPLY, b"\x0b" * 1_000, InvalidRequestError, "cannot be read"),
+            (APPLY, b"\xff" * 100, InvalidRequestError, "cannot be read"),
         ):
             with pytest.raises(kind, match=words) as refusal:
-                await channel.call_any(lambda one: one.unary_unary(APPLY), data, timeout_s=20)
+                await channel.call_any(
+                    lambda one, method=method: one.unary_unary(method), data, timeout_s=20
+                )
             assert status_of(refusal.value) is grpc.StatusCode.INVALID_ARGUMENT
-    assert router.memory_bytes - before < 256 * MIB
+    assert router.peak_bytes - before < 64 * MIB
 
 
 @pytest.mark.parametrize("size", SIZES)
@@ -154,7 +230,8 @@ async def test_who_connects_and_says_nothing_is_cut_off(router: SecuredRouter, s
         host, _, port = router.address.rpartition(":")
         silent = [await asyncio.open_connection(host, int(port)) for _ in range(int(2_000 * size))]
         assert router.memory_bytes - before < 64 * MIB
-        async with asyncio.timeout(30):
+        bound_s = BESIDE_OTHER_TESTS * FLOODED_S
+        async with asyncio.timeout(HANDSHAKE_MAX_S + 5), answered_meanwhile(router, bound_s):
             assert {await reader.read() for reader, _ in silent} == {b""}
         for _, writer in silent:
             writer.close()

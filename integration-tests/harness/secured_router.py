@@ -74,8 +74,20 @@ class SecuredRouter:
     @property
     def memory_bytes(self) -> int:
         """What the process that answers callers has in memory."""
+        return self._bytes("VmRSS:")
+
+    @property
+    def peak_bytes(self) -> int:
+        """The most that it has had since `forget_peak`."""
+        return self._bytes("VmHWM:")
+
+    def forget_peak(self) -> None:
+        """Let what it has at the moment be the most so far."""
+        Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
+
+    def _bytes(self, figure: str) -> int:
         for line in Path(f"/proc/{self.process.pid}/status").read_text().splitlines():
-            if line.startswith("VmRSS:"):
+            if line.startswith(figure):
                 return int(line.split()[1]) * 1024
         raise AssertionError("the router has ended")
 

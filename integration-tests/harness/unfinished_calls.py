@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections import defaultdict
+from contextlib import suppress
 
 from hpack import Decoder, Encoder
 
@@ -38,6 +39,7 @@ class Unfinished:
         self._first_window = 65_535
         self._more: defaultdict[int, int] = defaultdict(int)
         self._decoder = Decoder()
+        self._pinged = False
         self.refused: dict[int, str] = {}
         """Streams that the server has ended, with gRPC's status."""
         self.sent = 0
@@ -82,16 +84,13 @@ class Unfinished:
             await self._writer.drain()
             await self._take_frame()
 
-    async def reset_at_once(self, method: str, streams: int) -> None:
-        """Begin calls, and take each back in the same moment."""
-        encoder = Encoder()
-        for number in range(1, 2 * streams, 2):
-            block = encoder.encode(_request(method))
-            self._writer.write(frame(Kind.HEADERS, Flag.END_HEADERS, number, block))
-            self._writer.write(reset(number, ErrorCode.CANCEL))
-            if number % 100 == 1:
-                await self._writer.drain()
-        await self._writer.drain()
+    async def send(self, frames: bytes) -> None:
+        """Send frames; return when the server has read them all, or has hung up."""
+        self._writer.write(frames + frame(Kind.PING, 0, 0, bytes(8)))
+        self._pinged = True
+        with suppress(ConnectionError, asyncio.IncompleteReadError):
+            while self._pinged:
+                await self._take_frame()
 
     async def _take_frame(self) -> None:
         upper, lower, kind, flags, stream = HEAD.unpack(await self._reader.readexactly(HEAD_BYTES))
@@ -110,6 +109,8 @@ class Unfinished:
             self._writer.write(frame(Kind.SETTINGS, Flag.ACK, 0))
         elif kind == Kind.PING and not flags & Flag.ACK:
             self._writer.write(frame(Kind.PING, Flag.ACK, 0, payload))
+        elif kind == Kind.PING:
+            self._pinged = False
         elif kind == Kind.HEADERS:
             said = dict(self._decoder.decode(payload))
             if "grpc-status" in said:
@@ -118,6 +119,18 @@ class Unfinished:
     def close(self) -> None:
         """End the connection at once, whatever the server still wants."""
         self._writer.transport.abort()
+
+
+def reset_at_once(method: str, streams: int) -> bytes:
+    """Return the frames that begin calls, and take each back in the same moment."""
+    encoder, frames = Encoder(), []
+    for number in range(1, 2 * streams, 2):
+        block = encoder.encode(_request(method))
+        frames += (
+            frame(Kind.HEADERS, Flag.END_HEADERS, number, block),
+            reset(number, ErrorCode.CANCEL),
+        )
+    return b"".join(frames)
 
 
 def _request(method: str) -> dict[str, str]:

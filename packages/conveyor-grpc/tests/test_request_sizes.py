@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 from conveyor_grpc.errors import InvalidRequestError, TooLargeError
-from conveyor_grpc.request_sizes import bounded_parser
+from conveyor_grpc.request_sizes import FIELDS_MAX, UNSUSPICIOUS_BYTES, bounded_parser
 from conveyor_grpc.wire.admin_pb2 import ApplyRequest
-from conveyor_grpc.wire.sidecar_pb2 import RegisterSidecarRequest
+from conveyor_grpc.wire.dead_letters_pb2 import LetterSelection
+from conveyor_grpc.wire.sidecar_pb2 import RegisterSidecarRequest, SidecarHeartbeatRequest
 from conveyor_sdk.wire.info_pb2 import ServiceDescription
 
 parse_apply: Any = bounded_parser(ApplyRequest.FromString)
@@ -43,3 +44,45 @@ def test_what_is_no_message_is_said_to_be_none(data: bytes) -> None:
     """Cut off, of another form, or with groups in groups in groups."""
     with pytest.raises(InvalidRequestError, match="cannot be read"):
         parse_apply(data)
+    large = ApplyRequest(documents=[bytes(UNSUSPICIOUS_BYTES)]).SerializeToString()
+    with pytest.raises(InvalidRequestError, match="cannot be read"):
+        parse_apply(large + data)
+
+
+def test_what_is_refused_was_never_parsed() -> None:
+    """Two million empty stages would be 400 MiB then."""
+    parsed = []
+
+    def parse(data: bytes) -> SidecarHeartbeatRequest:
+        parsed.append(len(data))
+        return SidecarHeartbeatRequest.FromString(data)
+
+    bounded: Any = bounded_parser(parse)
+    with pytest.raises(TooLargeError, match="one is stages"):
+        bounded(SidecarHeartbeatRequest(stages=[{}]).SerializeToString() * 2_000_000)
+    assert not any(parsed)
+
+
+def test_packed_numbers_count_each_and_other_fields_have_a_bound_too() -> None:
+    """Else the counting would be what keeps the others waiting."""
+    parse: Any = bounded_parser(LetterSelection.FromString)
+    assert parse(LetterSelection(numbers=[1 << 60] * 200_000).SerializeToString())
+    with pytest.raises(TooLargeError, match="one is numbers"):
+        parse(LetterSelection(numbers=[1 << 60] * 200_001).SerializeToString())
+    with pytest.raises(TooLargeError, match="fields"):
+        parse_apply(ApplyRequest(dry_run=True).SerializeToString() * (FIELDS_MAX + 1))
+
+
+def test_a_large_request_with_fields_of_every_form_is_read() -> None:
+    """Those of a later release among them."""
+    stage = {
+        "pipeline": "p" * 400,
+        "records_in": 1 << 63,
+        "watermark": {"event_time": {"nanos": 1}},
+    }
+    request = SidecarHeartbeatRequest(load=0.5, stages=[stage | {"released": ["a"]}] * 1_024)
+    later = b"\xfd\x07abcd" + b"\xfb\x07\x08\x01\xfc\x07"  # four bytes, and a group
+    parse: Any = bounded_parser(SidecarHeartbeatRequest.FromString)
+    found = parse(later + request.SerializeToString())
+    found.DiscardUnknownFields()
+    assert found == request

@@ -298,6 +298,10 @@ def from_detail(detail: errors_pb2.ErrorDetail) -> ControlError:
     return _CLASS_OF.get(detail.code, InternalError).from_detail(detail)
 
 
+_REFUSED_STREAM = "RST_STREAM with error code 7)"
+"""How gRPC tells of HTTP/2's REFUSED_STREAM, which promises that nothing of the call was done."""
+
+
 def from_rpc_error(error: grpc.aio.AioRpcError, endpoint: str) -> ControlError:
     """Translate what a call raised into the exception that the server meant.
 
@@ -317,6 +321,11 @@ def from_rpc_error(error: grpc.aio.AioRpcError, endpoint: str) -> ControlError:
         return UnreachableError(
             f"{endpoint} speaks gRPC but is no Conveyor router, or one of another version (a router"
             " has a port for clients and another one for Raft: this may be the wrong one)"
+        )
+    if error.code() is grpc.StatusCode.UNAVAILABLE and _REFUSED_STREAM in (error.details() or ""):
+        return BusyError(
+            f"{endpoint} takes no more calls on one connection; go on after 1 s, with fewer",
+            retry_after_s=1.0,
         )
     message = f"{endpoint}: {error.code().name}: {error.details() or 'no details'}"
     return _BARE.get(error.code(), UnknownOutcomeError)(message)

@@ -38,6 +38,9 @@ HANDSHAKE_MAX_S = 10
 """For so long a new connection may take to say what it is; gRPC's own figure is two minutes."""
 UNREAD_STAYS_SMALL = [("grpc.http2.bdp_probe", 0)]
 """gRPC takes 64 KiB of a message that nobody reads yet, and never learns to take more."""
+STREAMS_PER_CONNECTION = [("grpc.max_concurrent_streams", 256)]
+"""More than one caller may have under way; a client lets further calls wait. One that is taken back
+counts until Python has dealt with it, so gRPC itself refuses a flood of such, at little cost."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +118,7 @@ class Server:
             if self._limited is not None:
                 self._limited.statistics = self.statistics
                 outermost.append(self._limited)
-                arguments += UNREAD_STAYS_SMALL
+                arguments += UNREAD_STAYS_SMALL + STREAMS_PER_CONNECTION
             self._server = make_server(arguments, interceptors=[*outermost, *own, *self._extra])
             health_pb2_grpc.add_HealthServicer_to_server(self._health, self._server)
         return self._server
