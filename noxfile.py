@@ -48,6 +48,8 @@ RELEASED = "integration-tests/test_released.py"
 APART = ("-p", "no:cacheprovider")
 # What `unit` does in full: tests marked `long`, and a hundred examples of each property.
 QUICK = ("-m", "not long", "--hypothesis-profile", "quick")
+# Only files with the hash that the lock says, and only wheels: installing runs nobody's code.
+INSTALL_LOCKED = ("pip", "install", "--require-hashes", "--only-binary", ":all:", "--requirement")
 # What has a simulator and planted bugs, by the word that picks it on the command line.
 SUITES = {
     "raft": "conveyor_raft",
@@ -136,7 +138,7 @@ def install_locked(session: nox.Session) -> None:
         "--output-file",
         str(requirements),
     )
-    uv(session, "pip", "install", "--require-hashes", "--requirement", str(requirements))
+    uv(session, *INSTALL_LOCKED, str(requirements))
 
 
 def build_wheels(session: nox.Session) -> list[str]:
@@ -256,7 +258,7 @@ def run_kubernetes(session: nox.Session) -> None:
         requirements = str(Path(session.create_tmp()) / "kubernetes.txt")
         export = ("export", "--locked", "--only-group", "kubernetes")
         uv(session, *export, "--output-file", requirements)
-        uv(session, "pip", "install", "--require-hashes", "--requirement", requirements)
+        uv(session, *INSTALL_LOCKED, requirements)
         run_tests(session, "-o", "cache_dir=.pytest_cache/deploy", "deploy/tests", *session.posargs)
 
 
@@ -267,7 +269,7 @@ def install_browser(session: nox.Session) -> None:
     """
     requirements = str(Path(session.create_tmp()) / "browser.txt")
     uv(session, "export", "--locked", "--only-group", "browser", "--output-file", requirements)
-    uv(session, "pip", "install", "--require-hashes", "--requirement", requirements)
+    uv(session, *INSTALL_LOCKED, requirements)
     if any(map(shutil.which, BROWSERS)) or not shutil.which("apt-get") or os.geteuid() != 0:
         return
     install = ("apt-get", "-qq", "install", "--yes", "--no-install-recommends", "chromium")
