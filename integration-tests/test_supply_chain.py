@@ -114,7 +114,7 @@ def compared_secrets(code: str) -> list[int]:
 
 
 def test_secrets_are_compared_in_constant_time() -> None:
-    """Tickets and proofs by `compare_digest`; join tokens and passes are checked as signatures."""
+    """Tickets, proofs and the local token by `compare_digest`; join tokens and passes sign."""
     assert compared_secrets("a.encode() == self.ticket.encode()\nself._proof(b) != c") == [1, 2]
     shipped = {path: path.read_text() for path in ROOT.glob("packages/*/src/**/*.py")}
     found = {
@@ -125,7 +125,7 @@ def test_secrets_are_compared_in_constant_time() -> None:
     }
     assert not found
     careful = {path.name for path, code in shipped.items() if "compare_digest(" in code}
-    assert careful >= {"handshake.py", "packets.py", "row_offer.py"}
+    assert careful >= {"handshake.py", "local_token.py", "packets.py", "row_offer.py"}
 
 
 def tracked(*folders: str) -> list[str]:

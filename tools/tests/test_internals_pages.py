@@ -58,6 +58,13 @@ def test_every_name_in_brackets_has_a_place(page: Path) -> None:
     assert set(re.findall(r"\[([^\]]+)\](?!\()", prose)) == set(places(page))
 
 
+def test_every_security_scenario_has_a_test() -> None:
+    """By its number."""
+    text = (ROOT / "docs/internals/security-scenarios.md").read_text()
+    numbers = re.findall(r"^\| S(\d+) \|.*::test_", text, re.MULTILINE)
+    assert set(map(int, numbers)) == set(range(1, 26))
+
+
 def test_every_case_of_the_crash_matrix_that_is_named_exists() -> None:
     """By the name that replays it."""
     text = (ROOT / "docs/internals/data-plane.md").read_text()
