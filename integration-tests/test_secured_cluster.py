@@ -1,29 +1,41 @@
-"""The commands of docs/security.md, typed on machines of their own, make a cluster in which nobody
-reads or does what is not for him.
+"""The commands of the README and of docs/security.md, typed on machines of their own, make a
+cluster in which nobody reads or does what is not for him.
 """
 
 from __future__ import annotations
 
+import asyncio
+import json
 import re
 import socket
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 
+import pyarrow as pa
 import pytest
 from harness import namespaces
 from harness.apps import app
-from harness.namespaces import Host, network
-from harness.typed_pages import ROOT, Shell, alike
+from harness.namespaces import Host
+from harness.typed_machines import PLACES, TOKEN, Machines, typed_machines
+from harness.typed_pages import ROOT, section
 
+from conveyor_control.cluster_server import ClusterServer
+from conveyor_control.errors import ScanError
+from conveyor_control.kv.base import InMemoryKv
+from conveyor_control.members import NodeId
+from conveyor_control.peer_channels import ADDRESS_KEY, PeerChannels
+from conveyor_control.scan.arrow_tables import ArrowTables
+from conveyor_control.scan.client import remote_scan_client
+from conveyor_control.scan.query_handler import QueryHandlerSlot
+from conveyor_control.scan.service import RemoteScanService
+from conveyor_control.tls import ClusterTls
 from conveyor_grpc.identity.files import Cluster, IdentityFiles, write_whole
 from conveyor_grpc.identity.principals import Principal, Role
 from conveyor_raft.testing.certificates import Authority
 
-PLACES = ("one", "two", "three", "four", "five", "six", "seven", "eight")
-TOKEN = "conveyor-join-1."
 COUNT = 500
 PIPELINE = """
 apiVersion: conveyor/v1
@@ -31,6 +43,10 @@ kind: Pipeline
 metadata: {name: sample}
 spec: {source: numbers, steps: [label], sink: append}
 """
+SOURCE = f"PORT=50051 NUMBERS_COUNT={COUNT} {' '.join(app('numbers_source'))} 2> source.log &"
+SINK = f"PORT=50052 APPEND_OUTPUT=written {' '.join(app('append_sink'))} 2> sink.log &"
+MARKER = b'"offset"'
+"""Every record has it, as it travels."""
 _EVERYTHING = socket.htons(3)
 
 
@@ -40,42 +56,10 @@ def possible() -> None:
         pytest.skip(reason)
 
 
-class Machines:
-    """One shell on each machine of the page."""
-
-    def __init__(self, hosts: dict[str, Host], shells: dict[str, Shell]) -> None:
-        self.hosts = hosts
-        self.shells = shells
-        self.token = ""
-
-    def type(self, place: str, command: str) -> list[str]:
-        """Type a command on a machine, with the token that was shown last; return what it says."""
-        typed = command.replace("10.0.0.", "10.77.0.").replace(f"{TOKEN}…", self.token)
-        said = self.shells[place].run(typed)
-        self.token = next((line for line in said if line.startswith(TOKEN)), self.token)
-        return said
-
-    def type_page(self, page: str) -> None:
-        """Type all commands of a page, and compare what they say."""
-        for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
-            for place, command, shown in re.findall(
-                r"^(\w+)\$ (.*)\n((?:(?!\w+\$ ).*\n)*)", block, re.MULTILINE
-            ):
-                said = self.type(place, command)
-                wanted = shown.replace("10.0.0.", "10.77.0.").splitlines()
-                assert alike(wanted, said), "\n".join([command, *said, "", "not", *wanted])
-
-
 @pytest.fixture
 def machines(tmp_path: Path) -> Iterator[Machines]:
-    with network(len(PLACES)) as hosts, ExitStack() as stack:
-        shells = {}
-        for place, host in zip(PLACES, hosts, strict=True):
-            folder = tmp_path / place
-            folder.mkdir()
-            shell = shells[place] = Shell(folder, {"HOME": str(folder)}, host.command("bash"))
-            stack.callback(shell.close)
-        yield Machines(dict(zip(PLACES, hosts, strict=True)), shells)
+    with typed_machines(tmp_path) as made:
+        yield made
 
 
 @contextmanager
@@ -137,7 +121,7 @@ def test_a_cluster_secures_itself(machines: Machines, tmp_path: Path) -> None:
     assert output.exists(), machines.type("one", "conveyor why sample; conveyor status")
     assert set(output.read_text().splitlines()) == expected
     assert len(seen) > 10_000
-    for plain in (b"a 123", b"numbers", b"sample", b"RegisterSidecar"):
+    for plain in (MARKER, b"a 123", b"numbers", b"sample", b"RegisterSidecar"):
         assert plain not in seen
 
     stranger = "env HOME=/nonexistent conveyor -e 10.0.0.1:50051 --timeout 2 get pipelines 2>&1"
@@ -151,6 +135,119 @@ def test_a_cluster_secures_itself(machines: Machines, tmp_path: Path) -> None:
     worker = "conveyor get sidecars | grep -qE '[0-9a-f]{12}-2 ' && echo there && break"
     said = machines.type("one", f"for _ in {{1..60}}; do {worker}; sleep 0.5; done")
     assert said == ["there"], machines.type("five", "cat sidecar.log")
+
+
+def until_completed(machines: Machines, count: int = 1) -> None:
+    """Wait until so many pipelines have ended."""
+    ended = f"[ $(conveyor get pipelines | grep -c Completed) = {count} ] && echo ended && break"
+    said = machines.type("one", f"for _ in {{1..120}}; do {ended}; sleep 0.5; done")
+    assert said == ["ended"], machines.type("one", "conveyor get pipelines; conveyor status")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_the_readme_makes_a_secured_cluster_of_five_namespaces(
+    machines: Machines, tmp_path: Path
+) -> None:
+    """Nothing is said about security; each namespace has a machine, a sidecar and a pipeline."""
+    part = section("README.md", "On several machines")
+    assert not re.search("INSECURE|SECURITY|--tls", part)
+    routers, sidecar = re.findall(r"```console\n.*?```", part, re.DOTALL)
+    machines.type_page(routers)
+    names = dict(zip(PLACES[3:], ("shop", "bank", "mail", "fleet", "lab"), strict=True))
+    for place, name in names.items():
+        machines.type(place, SOURCE)
+        machines.type(place, SINK)
+        machines.type_page(sidecar.replace("four$", f"{place}$").replace("shop", name))
+        pipeline = PIPELINE.replace("steps: [label], ", "")
+        (tmp_path / f"{name}.yaml").write_text(
+            pipeline.replace("sample", f"sample, namespace: {name}")
+        )
+        machines.type("one", f"conveyor apply -f ../{name}.yaml")
+    until_completed(machines, len(names))
+
+    expected = sorted(f"{part} {n}" for part in "ab" for n in range(COUNT))
+    for place in names:
+        assert sorted(set((tmp_path / place / "written").read_text().splitlines())) == expected
+    listed = json.loads("".join(machines.type("one", "conveyor get sidecars -o json")))["items"]
+    assert {one["namespace"]: one["endpoint"] for one in listed} == {
+        name: f"{machines.hosts[place].address}:9091" for place, name in names.items()
+    }
+    members = "conveyor raft members -e 10.0.0.1:50052 --identity data/identity | grep -c voter"
+    assert machines.type("one", members) == ["3"]
+    stranger = "conveyor -e 10.0.0.1:50051 --timeout 2 get pipelines 2>&1"
+    assert "cannot be reached" in " ".join(machines.type("four", stranger))
+    scanned = json.loads("".join(machines.type("one", "conveyor scan dead_letters -o json")))
+    assert (scanned["rows"], scanned["missing"]) == ([], [])
+
+
+@pytest.mark.long
+@pytest.mark.timeout(200)
+def test_nodes_scan_each_other_with_the_certificates_that_routers_have(
+    machines: Machines, tmp_path: Path
+) -> None:
+    """One has made the authority, the other has joined by a token; nobody else gets a row."""
+    machines.type_page(section("README.md", "On several machines").partition("\nSo does")[0])
+    rows = pa.table({"n": range(500_000)})  # so many that they get a connection of their own
+
+    def identity(place: str) -> ClusterTls:
+        files = IdentityFiles.within(tmp_path / place / "data" / "identity")
+        return ClusterTls.from_files(files.certificate, files.key, files.authorities, "conveyor")
+
+    async def scanned(reader: ClusterTls) -> pa.Table:
+        tls, slot = identity("two"), QueryHandlerSlot(ArrowTables({"t": lambda: rows}))
+        server = ClusterServer(RemoteScanService(slot, tls).add_to, tls=tls)
+        known, channels = InMemoryKv(NodeId(1)), PeerChannels(reader)
+        known.seed(NodeId(2), ADDRESS_KEY, await server.start("127.0.0.1:0"))
+        try:
+            stream = await remote_scan_client(channels, known, NodeId(2), "t")
+            assert stream is not None
+            async with stream:
+                return pa.Table.from_batches([batch async for batch in stream], stream.schema)
+        finally:
+            await channels.close()
+            await server.stop()
+
+    assert asyncio.run(scanned(identity("one"))).equals(rows)
+    other = Authority("other")
+    foreign = other.issue_node(1)
+    believed = (tmp_path / "one" / "data" / "identity" / "authorities.pem").read_bytes()
+    stranger = ClusterTls.from_pem(
+        foreign.certificate, foreign.key, believed + other.pem, "conveyor"
+    )
+    with pytest.raises(ScanError, match="node 2"):
+        asyncio.run(scanned(stranger))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(200)
+@pytest.mark.parametrize("secured", [True, False], ids=["secured", "open"])
+@pytest.mark.parametrize("streams", ["true", "false"])
+def test_records_are_seen_on_the_network_only_where_it_is_open(
+    machines: Machines, tmp_path: Path, streams: str, *, secured: bool
+) -> None:
+    """Over either carrier; the open cluster shows that the capture would find them."""
+    for place in ("one", "four", "five"):
+        machines.type(place, "export CONVEYOR_ENDPOINT=10.0.0.1:50051 " + ("" if secured else OPEN))
+    machines.type("one", re.sub(r" --peers \S+", "", ROUTER.format(n=1)))
+    if secured:
+        machines.type("one", "until conveyor login --data-dir data > /dev/null; do sleep 0.5; done")
+        machines.type("one", "conveyor token create --sidecar --uses 2")
+    machines.type("four", SOURCE)
+    machines.type("five", SINK)
+    (tmp_path / "plain.yaml").write_text(PIPELINE.replace("steps: [label], ", ""))
+    with captured(machines.hosts["five"]) as seen:
+        for place in ("four", "five"):
+            join = f"CONVEYOR_JOIN={TOKEN}… " if secured else ""
+            machines.type(place, f"{join}CONVEYOR_DATA_PLANE__STREAM_CARRIER={streams} {SIDECAR}")
+        machines.type("one", "until conveyor apply -f ../plain.yaml; do sleep 0.5; done")
+        until_completed(machines)
+    assert len(set((tmp_path / "five" / "written").read_text().splitlines())) == 2 * COUNT
+    log = (tmp_path / "four" / "sidecar.log").read_text()
+    assert ("10.77.0.5:9091 is reached over the stream carrier" in log) == (streams == "true")
+    assert len(seen) > 10_000
+    for plain in (MARKER, b"numbers", b"sample"):
+        assert (plain in seen) == (not secured), plain
 
 
 ROUTER = (
