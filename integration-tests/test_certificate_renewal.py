@@ -34,7 +34,10 @@ HOLDERS = {
     "six": ".config/conveyor/identity",
 }
 """Where each machine has its certificate; on the last one an operator works."""
-THREE_ROUTERS = "until conveyor status | grep -c follower | grep -q 2; do sleep 0.5; done"
+THREE_ROUTERS = (
+    "for _ in {1..90}; do conveyor status 2>&1 | grep -c follower | grep -x 2 && break; sleep 0.5;"
+    " done"
+)
 
 
 class Cluster:
@@ -53,7 +56,7 @@ class Cluster:
         self.type("one", "conveyor token create --router --uses 2")
         for number in (2, 3):
             self.type(ROUTERS[number - 1], ROUTER.format(n=number, join=f"--join {TOKEN}…"))
-        self.type("one", THREE_ROUTERS)
+        assert self.type("one", THREE_ROUTERS) == ["2"]
         self.type("one", "conveyor token create --sidecar --uses 2")
         told = " ".join(f"{name}={value}" for name, value in self.flow.environment.items())
         for place, service in SIDECARS.items():
@@ -89,7 +92,7 @@ class Cluster:
             self.type(place, "kill $ROUTER; wait $ROUTER")
             files = f"CONVEYOR_SECURITY__CA=../{authorities} CONVEYOR_SECURITY__CA_KEY=../{key} "
             self.type(place, files + ROUTER.format(n=number, join=""))
-            self.type("six", THREE_ROUTERS)
+            assert self.type("six", THREE_ROUTERS) == ["2"]
 
     async def ends_well(self, place: str = "six") -> None:
         async def completed() -> bool:
@@ -156,7 +159,7 @@ async def test_an_authority_that_was_stolen_is_dropped_at_once(cluster: Cluster)
         cluster.type(place, files + ROUTER.format(n=number, join=""))
     started = "cmp -s data/identity/authority-key.pem ../new/ca-key.pem"
     cluster.type("one", f"until {started}; do sleep 0.2; done; conveyor login --data-dir data")
-    cluster.type("one", THREE_ROUTERS)
+    assert cluster.type("one", THREE_ROUTERS) == ["2"]
     refused = " ".join(cluster.type("six", "conveyor --timeout 2 get pipelines"))
     assert "cannot be reached" in refused
     assert cluster.read("six", "certificate")[0].not_valid_after_utc.timestamp() > time.time()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import shutil
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -127,8 +128,7 @@ class Routers:
 
         await eventually(attempt, f"router {number} to lead")
 
-    async def join(self, number: int) -> None:
-        """Start a router with an empty directory and a token, and wait until it votes."""
+    async def token(self) -> JoinToken:
         authority = x509.load_pem_x509_certificate(self.first.issuer.pem)
         token = JoinToken.create(authority, "conveyor", ())
         async with self.channel(ANN) as channel:
@@ -136,7 +136,11 @@ class Routers:
             await eventually(
                 lambda: create(token, "router", namespace="", uses=1, lifetime_s=600), "a token"
             )
-        token = token.at(tuple(self.settings[one].listen_addr for one in self.running))
+        return token.at(tuple(self.settings[one].listen_addr for one in self.running))
+
+    async def join(self, number: int, token: JoinToken | None = None) -> None:
+        """Start a router with an empty directory and a token, and wait until it votes."""
+        token = token or await self.token()
         shutil.rmtree(self._folder / str(number), ignore_errors=True)
         listen_addr, raft_addr = free_addresses(2)
         self.settings[number] = RouterSettings(
@@ -309,3 +313,16 @@ async def test_after_a_lost_majority_the_lost_are_revoked_and_others_join(router
     for number in (3, 4):
         await routers.join(number)
     await routers.until_all_say(UNAUTHENTICATED, 1)
+
+
+async def test_a_router_joins_though_another_new_one_does_not_answer_yet(
+    routers: Routers, caplog: pytest.LogCaptureFixture
+) -> None:
+    """As when two are started at once: its use of the token cannot be counted meanwhile."""
+    caplog.set_level(logging.INFO, "conveyor_router.identity")
+    token = await routers.token()
+    await routers.change(add=[Member(NodeId(9), *free_addresses(2))])
+    async with asyncio.TaskGroup() as group:
+        group.create_task(routers.join(4, token))
+        await wait_until(lambda: "waits for its certificate" in caplog.text, "it to be put off")
+        await routers.change(remove=[9])

@@ -25,13 +25,13 @@ from pathlib import Path
 
 from conveyor_config import ConfigError, RouterSettings, is_loopback
 from conveyor_grpc.clients.identity import join_cluster
-from conveyor_grpc.errors import ControlError
+from conveyor_grpc.errors import ControlError, RefusedError
 from conveyor_grpc.identity.authority import Authority, request_for
 from conveyor_grpc.identity.credentials import Credentials, IdentityError, Newcomers, own_key
 from conveyor_grpc.identity.files import Cluster, IdentityFiles, keep_private, write_whole
-from conveyor_grpc.identity.join_tokens import read_token
+from conveyor_grpc.identity.join_tokens import JoinToken, read_token
 from conveyor_grpc.identity.principals import Principal, Role
-from conveyor_grpc.wire.identity_pb2 import JoinRequest
+from conveyor_grpc.wire.identity_pb2 import JoinRequest, JoinResponse
 from conveyor_raft.config import TlsConfig
 
 _log = logging.getLogger(__name__)
@@ -40,6 +40,7 @@ FOLDER = "identity"
 """Within the data directory."""
 LOOK_S = 60.0
 JOIN_TIMEOUT_S = 30.0
+JOIN_RETRY_S = 0.5
 
 
 def is_secured(settings: RouterSettings) -> bool:
@@ -193,7 +194,7 @@ async def _join(settings: RouterSettings, files: IdentityFiles, joining: Path) -
         )
     request = JoinRequest(request=request_for(own_key(files)), name=str(settings.node_id))
     try:
-        answer = await join_cluster(token, request, timeout_s=JOIN_TIMEOUT_S)
+        answer = await _admitted(token, request)
     except ControlError as error:
         raise ValueError(f"{error}") from error
     authority = Authority.load(answer.authorities, answer.authority_key)
@@ -202,6 +203,26 @@ async def _join(settings: RouterSettings, files: IdentityFiles, joining: Path) -
     write_whole(files.authorities, answer.authorities)
     write_whole(_path(files.authority_key), answer.authority_key, private=True)
     return authority
+
+
+async def _admitted(token: JoinToken, request: JoinRequest) -> JoinResponse:
+    """Ask until the leader can count a use of the token: it cannot while a member has not answered
+    it yet, such as one that joins at the same moment.
+
+    Raises:
+        ControlError: as `join_cluster`; `RefusedError` if that has lasted for `JOIN_TIMEOUT_S`.
+    """
+    ends_s, said = time.monotonic() + JOIN_TIMEOUT_S, ""
+    while True:
+        try:
+            return await join_cluster(token, request, timeout_s=JOIN_TIMEOUT_S)
+        except RefusedError as error:
+            if time.monotonic() >= ends_s:
+                raise
+            if said != str(error):
+                said = str(error)
+                _log.info("this router waits for its certificate: %s", said)
+        await asyncio.sleep(JOIN_RETRY_S)
 
 
 def _issue(
