@@ -261,6 +261,16 @@ def test_an_older_producer_is_fenced() -> None:
     assert not bench.got(CallService)
 
 
+def test_a_producer_stays_fenced_when_its_successor_has_left() -> None:
+    """With a new, empty lane it would believe that what it had sent was lost. Seed 2501."""
+    bench = sink()
+    bench.hello("src>k", link="zombie", boot="old")
+    bench.hello("src>k", terms=(3, 1))
+    bench.hear("in", LaneMessage(ends=[End(1, 0, "the consumer was reassigned")]))
+    answer = bench.hello("src>k", link="zombie", boot="old")
+    assert (answer.status, answer.newer_term) == (LaneStatus.FENCED, 3)
+
+
 def test_a_producer_that_the_table_replaced_is_fenced_at_its_next_frame() -> None:
     """It need not say hello again to learn it; its lane gives its credit back."""
     bench = sink()

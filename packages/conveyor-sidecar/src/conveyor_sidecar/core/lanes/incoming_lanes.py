@@ -77,6 +77,8 @@ class IncomingLanes:
         self._owner = owner
         self._records_max = context.records_max(owner.stage)
         self._lanes: dict[_Place, LaneConsumer] = {}
+        self._terms: dict[_Place, int] = {}
+        """The newest producer that has had a lane there: the table may not know of it yet."""
         self._changed: dict[LaneConsumer, None] = {}
         self._short: dict[LaneConsumer, None] = {}
         """Those that others leave too little room, the longest waiting first."""
@@ -119,10 +121,10 @@ class IncomingLanes:
     ) -> tuple[LaneConsumer | None, LaneAccept]:
         """Open or resume a lane that belongs here; return it with the answer for its producer."""
         place = _Place(name.edge, name.producer.number)
+        newest = self._terms[place] = max(opening.producer.term, self._terms.get(place, 0))
+        if opening.producer.term < newest:
+            return None, LaneAccept(opening.lane, LaneStatus.FENCED, newer_term=newest)
         lane = self._lanes.get(place)
-        if lane is not None and opening.producer.term < lane.producer_term:
-            answer = LaneAccept(opening.lane, LaneStatus.FENCED, newer_term=lane.producer_term)
-            return None, answer
         if lane is not None and (lane.boot_id, lane.number) != (boot_id, opening.lane):
             if lane.boot_id == boot_id and opening.lane < lane.number:
                 return None, LaneAccept(opening.lane, LaneStatus.NOT_MINE)
