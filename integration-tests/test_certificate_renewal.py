@@ -10,12 +10,15 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 from cryptography import x509
-from harness import namespaces
+from harness import namespaces, wall_clock
 from harness.apps import app
-from harness.steady_flow import PIPELINE, SteadyFlow
-from harness.typed_machines import TOKEN, Machines, typed_machines
+from harness.steady_flow import PARTITIONS, PIPELINE, SteadyFlow
+from harness.typed_machines import PLACES, TOKEN, Machines, typed_machines
+
+from conveyor_cli.processes import wait_until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.long, pytest.mark.timeout(400)]
+DAY_S = 86_400
 LIFE_S = 30
 """Raft looks at its files every ten seconds, and has to find the new ones in time."""
 ROUTERS = ("one", "two", "three")
@@ -67,6 +70,34 @@ class Cluster:
         self.type("six", f"conveyor login --name ann {TOKEN}…")
         (self._directory / "steady.yaml").write_text(PIPELINE)
         self.type("six", "conveyor apply -f ../steady.yaml")
+
+    def shared_clock(self, *places: str) -> wall_clock.WallClock:
+        """Return the wall clock of all that is started on these machines from now on."""
+        library = wall_clock.build(self._directory)
+        if isinstance(library, str):
+            pytest.skip(library)
+        clock = wall_clock.WallClock(library, self._directory / "clock")
+        for place in places:
+            for name, value in clock.environment.items():
+                self.type(place, f"export {name}={value}")
+        return clock
+
+    def switch_off(self, *places: str) -> None:
+        for place in places:
+            process = "$ROUTER" if place in ROUTERS else "$SIDECAR"
+            self.type(place, f"kill -9 {process}; wait {process}")
+
+    def start_routers(self, settings: str = "") -> None:
+        """All at once; the first one's operator logs in anew."""
+        for number, place in enumerate(ROUTERS, 1):
+            self.type(place, settings + ROUTER.format(n=number, join=""))
+        self.type("one", "until conveyor login --data-dir data 2> /dev/null; do sleep 0.5; done")
+        assert self.type("one", THREE_ROUTERS) == ["2"]
+
+    async def logs(self, place: str, words: str) -> None:
+        """Wait until a sidecar has said something."""
+        log = self._directory / place / "sidecar.log"
+        await wait_until(lambda: words in log.read_text(), words, timeout_seconds=60)
 
     def read(self, place: str, name: str) -> list[x509.Certificate]:
         path = self._directory / place / HOLDERS[place] / f"{name}.pem"
@@ -169,3 +200,141 @@ async def test_an_authority_that_was_stolen_is_dropped_at_once(cluster: Cluster)
         cluster.type(place, SIDECAR)
     await cluster.flow.goes_on()
     await cluster.ends_well("one")
+
+
+async def test_a_cluster_is_started_after_a_long_weekend(cluster: Cluster) -> None:
+    """Routers need nothing; sidecars and people are told that they need tokens. A proxy for the
+    web, where nobody listens, is in nobody's way.
+    """
+    clock = cluster.shared_clock(*PLACES)
+    for place in PLACES:
+        cluster.type(place, "export {HTTPS_PROXY,https_proxy}=http://127.0.0.1:1")
+    cluster.start(streams="true", life_s=3 * DAY_S)
+    await cluster.flow.goes_on()
+    cluster.switch_off(*ROUTERS, *SIDECARS)
+    clock.shift(4 * DAY_S)
+    cluster.start_routers()
+    assert "`conveyor login` gets a new one" in " ".join(cluster.type("six", "conveyor status"))
+    cluster.type("four", SIDECAR.replace(f"CONVEYOR_JOIN={TOKEN}…", "") + "; wait $SIDECAR")
+    await cluster.logs("four", "Set CONVEYOR_JOIN")
+    cluster.type("one", "conveyor token create --sidecar --uses 2")
+    for place in SIDECARS:
+        cluster.type(place, SIDECAR)
+    await cluster.flow.goes_on()
+    await cluster.ends_well("one")
+
+
+async def test_a_sidecar_whose_certificate_expires_while_it_runs_joins_again(
+    cluster: Cluster,
+) -> None:
+    """The routers were away for too long. One has its token in a file, and needs no restart, nor
+    does its further process; the other has none, and says so.
+    """
+    clock = cluster.shared_clock(*PLACES)
+    cluster.start(streams="true", life_s=3 * DAY_S)
+    await cluster.flow.goes_on()
+    cluster.type("four", "kill $SIDECAR; wait $SIDECAR")
+    cluster.type("four", "WORKERS=2 " + SIDECAR.replace(f"{TOKEN}…", "@../token"))
+    cluster.type("five", "kill $SIDECAR; wait $SIDECAR")
+    cluster.type("five", SIDECAR.replace(f"CONVEYOR_JOIN={TOKEN}…", ""))
+    await cluster.flow.goes_on()
+    healthy = (
+        "for _ in {1..60}; do conveyor get sidecars | grep -c Healthy | grep -x 3 && break;"
+        " sleep 0.5; done"
+    )
+    assert cluster.type("one", healthy) == ["3"]
+    cluster.switch_off(*ROUTERS)
+    clock.shift(4 * DAY_S)
+    cluster.start_routers()
+    await cluster.logs("five", "Set CONVEYOR_JOIN")
+    cluster.type("one", "conveyor token create --sidecar --uses 2")
+    cluster.type("one", f"echo {TOKEN}… > ../token")
+    cluster.switch_off("five")
+    cluster.type("five", SIDECAR)
+    await cluster.logs("four", "this sidecar needs a new certificate")
+    issued = "find data -name certificate.pem -newer ../token | wc -l"
+    await wait_until(
+        lambda: cluster.type("four", issued) == ["2"], "two certificates", timeout_seconds=90
+    )
+    await cluster.logs("four", '-2","event":"heartbeat works again')
+    assert cluster.type("one", healthy) == ["3"]
+    # Partitions have moved, and begin at their committed positions: each has to catch up before
+    # the source ends, which counts as sent what its last run has reached.
+    await asyncio.sleep(3)
+    seen = set(cluster.flow.written)
+    await wait_until(
+        lambda: {line[0] for line in set(cluster.flow.written) - seen} == set(PARTITIONS),
+        "new records of each partition",
+        timeout_seconds=60,
+    )
+    await cluster.ends_well("one")
+
+
+async def test_an_authority_that_has_expired_is_replaced(cluster: Cluster) -> None:
+    """A router says how; the pipeline goes on where it was."""
+    clock = cluster.shared_clock(*PLACES)
+    cluster.start(streams="true", life_s=3 * DAY_S)
+    await cluster.flow.goes_on()
+    cluster.switch_off(*ROUTERS, *SIDECARS)
+    clock.shift(3_660 * DAY_S)
+    cluster.type("one", ROUTER.format(n=1, join="") + "; wait $ROUTER")
+    (said,) = cluster.type("one", "tail -n 1 router.log")
+    assert "the authority has expired" in said
+    assert "conveyor authority FOLDER" in said
+    cluster.type("one", "conveyor authority ../new")
+    cluster.start_routers(
+        "CONVEYOR_SECURITY__CA=../new/ca.pem CONVEYOR_SECURITY__CA_KEY=../new/ca-key.pem "
+    )
+    cluster.type("one", "conveyor token create --sidecar --uses 2")
+    for place in SIDECARS:
+        cluster.type(place, SIDECAR)
+    await cluster.flow.goes_on()
+    await cluster.ends_well("one")
+
+
+async def test_an_authority_that_was_taken_out_too_early_is_put_back(cluster: Cluster) -> None:
+    """Sidecars name authorities as a cause, and come back without a restart."""
+    cluster.start(streams="true", life_s=3 * DAY_S)
+    await cluster.flow.goes_on()
+    cluster.type("one", "conveyor authority ../new; cp data/identity/authority-key.pem ../old.key")
+    cluster.type("one", "cat data/identity/authorities.pem ../new/ca.pem > ../old-new.pem")
+    cluster.switch_off(*ROUTERS)
+    files = "CONVEYOR_SECURITY__CA=../{} CONVEYOR_SECURITY__CA_KEY=../{} "
+    for number, place in enumerate(ROUTERS, 1):
+        new = files.format("new/ca.pem", "new/ca-key.pem")
+        cluster.type(place, new + ROUTER.format(n=number, join=""))
+        cluster.type(place, "until cmp -s {data/identity/authority,../new/ca}-key.pem; do :; done")
+    await cluster.logs("four", "compare its authorities")
+    cluster.switch_off(*ROUTERS)
+    for number, place in enumerate(ROUTERS, 1):
+        both = files.format("old-new.pem", "old.key")
+        cluster.type(place, both + ROUTER.format(n=number, join=""))
+    assert cluster.type("six", THREE_ROUTERS) == ["2"]
+    await cluster.flow.goes_on()
+    await cluster.ends_well()
+
+
+async def test_a_newcomer_with_a_wrong_clock_is_told_to_look_at_it(cluster: Cluster) -> None:
+    """An hour behind or ahead; the attempts do not use the token up."""
+    clock = cluster.shared_clock("two")
+    cluster.type("one", "export CERTIFICATE_SECONDS=3600; " + ROUTER.format(n=1, join=""))
+    cluster.type("one", "until conveyor login --data-dir data 2> /dev/null; do sleep 0.5; done")
+    cluster.type("one", "conveyor token create --reader")
+    for seconds, words in ((-3_600, "clocks differ"), (3_600, "clocks differ"), (0, "you are")):
+        clock.shift(seconds)
+        assert words in " ".join(cluster.type("two", f"conveyor login {TOKEN}…"))
+
+
+async def test_a_sidecar_and_a_router_come_back_at_other_addresses(cluster: Cluster) -> None:
+    """Certificates have no addresses. A router that has joined by a token needs `--peers` then."""
+    cluster.start(streams="true", life_s=3 * DAY_S)
+    await cluster.flow.goes_on()
+    cluster.switch_off("three", "five")
+    for place, n in (("three", 3), ("five", 5)):
+        cluster.type(place, f"ip a del 10.0.0.{n}/24 dev eth0; ip a add 10.0.0.{n}0/24 dev eth0")
+    moved = ROUTER.format(n=3, join="--peers 10.0.0.1:50052,10.0.0.2:50052")
+    cluster.type("three", moved.replace("10.0.0.3", "10.0.0.30"))
+    cluster.type("five", SIDECAR)
+    assert cluster.type("six", THREE_ROUTERS) == ["2"]
+    await cluster.flow.goes_on()
+    await cluster.ends_well()

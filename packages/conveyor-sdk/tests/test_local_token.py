@@ -94,6 +94,12 @@ def test_what_is_no_token_opens_nothing_and_is_not_repeated(
         PushClient("orders")
 
 
+@pytest.mark.parametrize("form", ["{}", " {} \n", "{}\r\n", "\ufeff{}\r\n"])
+def test_what_an_editor_adds_to_a_file_is_not_of_the_token(form: str, tmp_path: Path) -> None:
+    (tmp_path / "token").write_bytes(form.format(TOKEN).encode())
+    assert read_local_token(f"@{tmp_path / 'token'}") == TOKEN
+
+
 def test_the_token_stays_on_its_machine() -> None:
     """These are texts; nothing is connected to."""
     for beside in ("127.0.0.1:9091", "[::1]:9091", "localhost:9091", "unix:/run/a.sock"):

@@ -85,7 +85,7 @@ async def stay_logged_in(channel: LeaderChannel) -> None:
 
     try:
         await renew_certificate(IdentityClient(channel), known.credentials)
-    except (ControlError, OSError) as error:
+    except (ControlError, OSError, ValueError) as error:
         _log.info("the certificate was not renewed: %s", error)
 
 

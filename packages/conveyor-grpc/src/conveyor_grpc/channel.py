@@ -387,9 +387,10 @@ class LeaderChannel:
             return
         if self._leader == address:
             self._leader = None
-        raise UnreachableError(
-            f"router {address} cannot be reached; routers known: {', '.join(self.endpoints)}"
-        )
+        said = f"router {address} cannot be reached; routers known: {', '.join(self.endpoints)}"
+        if self._security is not None:  # gRPC does not tell a failed handshake from a closed port
+            said += "; if it runs, compare its authorities and its clock with those here"
+        raise UnreachableError(said)
 
     async def _shake_hands(self, channel: grpc.aio.Channel, address: str, timeout_s: float) -> None:
         """Give a router time to shake hands, if its host is there at all."""

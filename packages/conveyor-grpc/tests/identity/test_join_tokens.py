@@ -24,6 +24,8 @@ def test_a_token_is_read_as_it_was_written(tmp_path) -> None:
     assert JoinToken.parse(f" {str(made)[:40]}\r\n  {str(made)[40:]} \n") == made
     (tmp_path / "token").write_text(f"{made}\n")
     assert read_token(f"@{tmp_path / 'token'}") == made
+    (tmp_path / "token").write_text(f"{made}\r\n", encoding="utf-8-sig")
+    assert read_token(f" @{tmp_path / 'token'}\n") == made
     assert len(str(made)) < 160
 
 

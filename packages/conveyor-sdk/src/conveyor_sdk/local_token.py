@@ -55,7 +55,7 @@ def read_local_token(setting: str | None) -> str:
     if setting.startswith("@"):
         where = f"the file that {VARIABLE} names"
         try:
-            with Path(setting[1:]).open(encoding="ascii", errors="replace") as file:
+            with Path(setting[1:]).open(encoding="utf-8-sig", errors="replace") as file:
                 token = file.read(2 * LENGTH_MAX)
         except OSError as error:
             raise TokenError(f"{where} cannot be read: {error.strerror}") from None

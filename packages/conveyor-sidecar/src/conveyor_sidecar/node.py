@@ -191,7 +191,9 @@ class SidecarNode:
                 asyncio.create_task(self._session.run(), name="cluster session"),
             ]
             if security is not None:
-                tasks.append(asyncio.create_task(security.keep_new(channel), name="certificate"))
+                anew = self._find_identity if self._identity.worker.number == 1 else None
+                renewing = security.keep_new(channel, anew)
+                tasks.append(asyncio.create_task(renewing, name="certificate"))
             stack.push_async_callback(_end, tasks)
             stack.callback(self._stop_pump)
             await self._wait(stopping, tasks)
@@ -209,17 +211,7 @@ class SidecarNode:
         """Get this sidecar's certificate, if it shall have one."""
         if not (self._settings.wants_certificate or self._directory.identity.is_dir()):
             return None
-        from conveyor_sidecar.own_identity import own_identity  # noqa: PLC0415 - cryptography
-
-        others = {
-            number: self._directory.worker(number).identity
-            for number in self._identity.worker.others
-        }
-        finding = asyncio.create_task(
-            own_identity(
-                self._settings, self._directory.identity, self._identity.sidecar_id, others
-            )
-        )
+        finding = asyncio.create_task(self._find_identity())
         await self._wait(stopping, [finding])
         if not finding.done():
             await _end([finding])
@@ -227,6 +219,18 @@ class SidecarNode:
         security = finding.result()
         self._addresses.secured = security is not None
         return security
+
+    async def _find_identity(self) -> PeerSecurity | None:
+        """See that this process and the further ones have certificates that are valid."""
+        from conveyor_sidecar.own_identity import own_identity  # noqa: PLC0415 - cryptography
+
+        others = {
+            number: self._directory.worker(number).identity
+            for number in self._identity.worker.others
+        }
+        return await own_identity(
+            self._settings, self._directory.identity, self._identity.sidecar_id, others
+        )
 
     async def _assemble(self, stack: AsyncExitStack, channel: LeaderChannel) -> None:
         """Make the parts and bind the ports; what can refuse to start does so here."""

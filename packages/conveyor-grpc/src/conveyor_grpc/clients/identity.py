@@ -105,6 +105,7 @@ async def renew_certificate(client: IdentityClient, credentials: Credentials) ->
     Raises:
         ControlError: no router answers, or none renews it.
         OSError: the files cannot be written.
+        ValueError: its key is none of P-256, so it comes from elsewhere.
     """
     answer = await client.renew(request_for(load_key(credentials.newest().key_pem)))
     files = credentials.files
@@ -132,7 +133,10 @@ async def join_cluster(
                     # Whoever holds no valid token does not get as far as to hear that.
                     raise UnauthenticatedError(
                         f"{router} does not take this join token: it has expired or was deleted,"
-                        " or a router of another cluster, or one without certificates, is there"
+                        " or a router of another cluster, or one without certificates, is there,"
+                        " or the two clocks differ by more than five minutes (here it is"
+                        f" {time.strftime('%Y-%m-%d %H:%M', time.gmtime())} UTC). Compare them, or"
+                        " ask for another token (conveyor token create)"
                     ) from error
             raise
 

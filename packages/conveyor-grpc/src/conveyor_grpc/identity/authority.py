@@ -3,8 +3,8 @@
 What for: nobody should have to make certificates by hand. The first router of a cluster makes an
 authority; every router has it, so any of them can renew a certificate.
 
-Rules kept: an authority signs for processes and people, never for another authority; all keys are
-P-256, which every release of gRPC speaks; a key leaves the process that made it only if that
+Rules kept: an authority signs for processes and people, never for another authority; keys made here
+are P-256, which every release of gRPC speaks; a key leaves the process that made it only if that
 process writes it down (requests carry public keys). Times are seconds of the wall clock.
 """
 
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from conveyor_grpc.identity.principals import Principal
@@ -30,6 +30,7 @@ SKEW_S = 300.0
 """By so much clocks may differ: a new certificate is valid since then."""
 _AUTHORITY_LIFETIME_S = 10 * 365 * 86_400.0
 _CURVE = ec.SECP256R1()
+_RSA_BITS_MIN = 2_048
 _CONSTRAINTS = x509.BasicConstraints.oid
 
 
@@ -69,6 +70,11 @@ class Authority:
         return self.certificate.public_bytes(serialization.Encoding.PEM)
 
     @property
+    def expires_at(self) -> float:
+        """When it ends, and with it all that it has issued."""
+        return self.certificate.not_valid_after_utc.timestamp()
+
+    @property
     def key_pem(self) -> bytes:
         """Its key: whoever has it can be anybody in the cluster."""
         return key_pem(self.key)
@@ -82,11 +88,18 @@ class Authority:
         *,
         lifetime_s: float = LIFETIME_S,
     ) -> bytes:
-        """Return a certificate for somebody, as PEM."""
+        """Return a certificate for somebody, as PEM; raise `ValueError` if this has expired."""
+        if now >= self.expires_at:
+            raise ValueError(
+                f"the authority has expired on {self.certificate.not_valid_after_utc:%Y-%m-%d}, if"
+                " this machine's clock is right. Make another one (conveyor authority FOLDER), and"
+                " restart all routers with it as security.ca and security.ca_key; sidecars and"
+                " people need new tokens then"
+            )
         names = [x509.DNSName(name) for name in principal.dns_names(trust_domain)]
         uri = x509.UniformResourceIdentifier(principal.uri(trust_domain))
         purposes = [ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]
-        ends = min(now + lifetime_s, self.certificate.not_valid_after_utc.timestamp())
+        ends = min(now + lifetime_s, self.expires_at)
         builder = (
             _builder(principal.name[:64], self.certificate.subject, public_key, now - SKEW_S, ends)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -153,13 +166,29 @@ def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 def load_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     """Read a private key; raise `ValueError` if it is none that can be used here."""
-    try:
-        key = serialization.load_pem_private_key(pem, password=None)
-    except TypeError as error:
-        raise ValueError("the key has a password") from error
+    key = _private_key(pem)
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.curve.name != _CURVE.name:
         raise ValueError("the key is not one of P-256 (openssl ecparam -name prime256v1 -genkey)")
     return key
+
+
+def load_any_key(pem: bytes) -> ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey:
+    """Read the key of a certificate that may come from elsewhere; raise `ValueError` if it is none
+    with which gRPC connects.
+    """
+    key = _private_key(pem)
+    if isinstance(key, rsa.RSAPrivateKey) and key.key_size >= _RSA_BITS_MIN:
+        return key
+    if isinstance(key, ec.EllipticCurvePrivateKey) and key.curve.name == _CURVE.name:
+        return key
+    raise ValueError(f"it has to be one of P-256, or of RSA with at least {_RSA_BITS_MIN} bits")
+
+
+def _private_key(pem: bytes) -> object:
+    try:
+        return serialization.load_pem_private_key(pem, password=None)
+    except TypeError as error:
+        raise ValueError("the key has a password") from error
 
 
 def request_for(key: ec.EllipticCurvePrivateKey) -> bytes:

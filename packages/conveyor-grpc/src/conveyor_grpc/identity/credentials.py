@@ -30,10 +30,10 @@ import grpc
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from conveyor_grpc.identity.authority import key_pem, load_key, new_key
+from conveyor_grpc.identity.authority import key_pem, load_any_key, load_key, new_key
 from conveyor_grpc.identity.files import IdentityFiles, keep_private, write_whole
 from conveyor_grpc.identity.principals import Principal, Role, principal_in
-from conveyor_raft.transport.certificates import PeerCertificate
+from conveyor_raft.transport.certificates import PeerCertificate, plain_pem
 from conveyor_raft.transport.tls_identity import (
     AuthContext,
     check_secured,
@@ -111,13 +111,14 @@ class Identity:
         if reason := keep_private(files.key):
             raise IdentityError(reason)
         try:
-            key = load_key(key_pem)
+            key = load_any_key(key_pem)
         except ValueError as error:
             raise IdentityError(f"the key {files.key}: {error}") from error
         if key.public_key() != certificate.chain[0].public_key():
             raise IdentityError(f"the key {files.key} is not that of {files.certificate}")
         if reason := certificate.distrusted(authorities, now):
             raise IdentityError(f"the certificate {files.certificate} cannot be used: {reason}")
+        chain_pem, key_pem, authorities_pem = map(plain_pem, (chain_pem, key_pem, authorities_pem))
         return cls(principal, certificate, authorities, chain_pem, key_pem, authorities_pem)
 
 
@@ -184,6 +185,11 @@ class Credentials:
         certificate = self.newest().certificate
         life_s = certificate.expires_at - certificate.valid_from
         return self._wall() > certificate.valid_from + RENEWED_AFTER * life_s
+
+    @property
+    def has_expired(self) -> bool:
+        """Whether it is too late for a renewal: nobody takes this certificate any more."""
+        return self._wall() >= self.newest().certificate.expires_at
 
     def require(self, principal: Principal) -> None:
         """Raise unless the files are those of a principal.

@@ -150,7 +150,8 @@ def read_token(text: str) -> JoinToken:
         ValueError: it is none.
         OSError: the file cannot be read.
     """
-    return JoinToken.parse(Path(text[1:]).read_text() if text.startswith("@") else text)
+    text = text.strip()
+    return JoinToken.parse(Path(text[1:]).read_text("utf-8-sig") if text.startswith("@") else text)
 
 
 def anchor_pem(token_id: str, public_key: bytes, now: float) -> bytes:

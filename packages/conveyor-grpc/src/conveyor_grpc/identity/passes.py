@@ -18,9 +18,9 @@ from typing import Any, NamedTuple
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 
-from conveyor_grpc.identity.authority import load_key
+from conveyor_grpc.identity.authority import load_any_key
 from conveyor_grpc.identity.credentials import Caller, Credentials
 
 PASS_S = 12 * 3_600.0
@@ -28,6 +28,7 @@ PASS_S = 12 * 3_600.0
 PASS_CHARACTERS_MAX = 16_384
 _PURPOSE = b"conveyor dashboard pass\n"
 _SIGNED_WITH = ec.ECDSA(hashes.SHA256())
+_RSA_SIGNED_WITH = (padding.PKCS1v15(), hashes.SHA256())
 
 
 class Bearer(NamedTuple):
@@ -42,7 +43,11 @@ def make_pass(credentials: Credentials, *, life_s: float = PASS_S) -> str:
     own = credentials.newest()
     chain = [one.public_bytes(serialization.Encoding.DER) for one in own.certificate.chain]
     said = json.dumps({"chain": [*map(_text, chain)], "until": round(time.time() + life_s)})
-    signature = load_key(own.key_pem).sign(_PURPOSE + said.encode(), _SIGNED_WITH)
+    key, signed = load_any_key(own.key_pem), _PURPOSE + said.encode()
+    if isinstance(key, rsa.RSAPrivateKey):
+        signature = key.sign(signed, *_RSA_SIGNED_WITH)
+    else:
+        signature = key.sign(signed, _SIGNED_WITH)
     return f"{_text(said.encode())}.{_text(signature)}"
 
 
@@ -61,10 +66,13 @@ def bearer_of(text: str, credentials: Credentials) -> Bearer:
         raise ValueError("the pass has ended")
     caller = credentials.proved(chain)
     key = caller.certificate.chain[0].public_key()
-    if not isinstance(key, ec.EllipticCurvePublicKey):
-        raise ValueError("the pass was signed with a key of another kind")
     try:
-        key.verify(signature, _PURPOSE + said, _SIGNED_WITH)
+        if isinstance(key, ec.EllipticCurvePublicKey):
+            key.verify(signature, _PURPOSE + said, _SIGNED_WITH)
+        elif isinstance(key, rsa.RSAPublicKey):
+            key.verify(signature, _PURPOSE + said, *_RSA_SIGNED_WITH)
+        else:
+            raise ValueError("the pass was signed with a key of another kind")
     except InvalidSignature:
         raise ValueError("the pass was not signed by whom it names") from None
     return Bearer(caller, min(until, caller.certificate.expires_at))

@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from conveyor_grpc.identity.authority import Authority, key_pem, new_key, root_certificate
 from conveyor_grpc.identity.call_security import CallSecurity, Presented
 from conveyor_grpc.identity.principals import Principal, Role, router_name
+from conveyor_raft.transport.certificates import plain_pem
 
 POD_TOKEN = "kubernetes"  # noqa: S105 - a name
 """In the place of a join token's number."""
@@ -30,5 +31,5 @@ def pod_security(authorities_pem: bytes, trust_domain: str, now: float) -> CallS
     issuer = Authority(pod_anchor(now), _KNOWN_KEY)
     newcomer = Principal(Role.NEWCOMER, POD_TOKEN)
     chain = issuer.issue(newcomer, key.public_key(), trust_domain, now, lifetime_s=_LIFETIME_S)
-    presented = Presented(authorities_pem, key_pem(key), chain)
+    presented = Presented(plain_pem(authorities_pem), key_pem(key), chain)
     return CallSecurity(router_name(trust_domain), lambda: presented)

@@ -33,6 +33,16 @@ _NODE_ID = re.compile(r"[1-9][0-9]{0,18}")
 _SEGMENT = re.compile(r"[A-Za-z0-9._-]+")
 _URI_MAX = 2_048
 _CHAIN_MAX = 8
+_BLOCK = re.compile(rb"-----BEGIN [A-Z0-9 ]+-----.*?-----END [A-Z0-9 ]+-----", re.DOTALL)
+
+
+def plain_pem(text: bytes) -> bytes:
+    """Return the blocks of a PEM text alone, each on lines of its own.
+
+    Editors and `cat` leave what one TLS library reads and the next does not: a byte order mark,
+    comments, CRLF, no end of line behind a block.
+    """
+    return b"".join(block.replace(b"\r\n", b"\n") + b"\n" for block in _BLOCK.findall(text))
 
 
 def uri_of(trust_domain: str, node_id: int | str) -> str:

@@ -37,6 +37,7 @@ from conveyor_raft.transport.tls_identity import (
     AuthContext,
     TlsIdentity,
     certificates_in,
+    load_pair,
     self_renewing,
 )
 
@@ -132,7 +133,7 @@ class Credentials:
         """Return what a listener presents and demands until the next renewal.
 
         Raises:
-            OSError: the files changed meanwhile, and cannot be used.
+            OSError: this machine cannot do it now.
         """
         context = self._context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_REQUIRED
@@ -142,7 +143,7 @@ class Credentials:
         """Return what is presented to one node, and the name that it must have proved.
 
         Raises:
-            OSError: the files changed meanwhile, and cannot be used.
+            OSError: this machine cannot do it now.
         """
         name = dns_name_of(self._config.trust_domain, to)
         return self._context(ssl.PROTOCOL_TLS_CLIENT), name
@@ -150,7 +151,7 @@ class Credentials:
     def _context(self, side: int) -> ssl.SSLContext:
         context = ssl.SSLContext(side)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.load_cert_chain(self._config.certificate, self._config.key)
+        load_pair(context, self._identity.chain_pem, self._identity.key_pem)
         context.load_verify_locations(cadata=self._identity.authorities_pem.decode())
         return context
 
@@ -210,7 +211,7 @@ class Credentials:
         context.set_alpn_protocols(["h2"])
         config = self._config
         try:
-            context.load_cert_chain(config.certificate, config.key)
+            load_pair(context, self._identity.chain_pem, self._identity.key_pem)
             context.load_verify_locations(cadata=self._identity.authorities_pem.decode())
             async with asyncio.timeout(_IDENTIFY_SECONDS):
                 _, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=context)

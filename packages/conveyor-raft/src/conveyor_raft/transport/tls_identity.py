@@ -32,6 +32,7 @@ from conveyor_raft.transport.certificates import (
     PeerCertificate,
     dns_name_of,
     is_of_another,
+    plain_pem,
     uri_of,
 )
 from conveyor_raft.transport.channels import open_channel
@@ -98,6 +99,7 @@ class TlsIdentity:
                 f" {config.ca}: {reason}; renew it, or correct the authorities"
             )
         domain = config.trust_domain
+        chain_pem, key_pem, authorities_pem = map(plain_pem, (chain_pem, key_pem, authorities_pem))
         return cls(domain, chain_pem, key_pem, authorities_pem, certificate, authorities)
 
     def server_configuration(self) -> grpc.ServerCertificateConfiguration:

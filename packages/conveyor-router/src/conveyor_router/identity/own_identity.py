@@ -95,7 +95,7 @@ class OwnIdentity:
                 continue
             try:
                 await asyncio.to_thread(self.renew)
-            except (OSError, IdentityError) as error:
+            except (OSError, IdentityError, ValueError) as error:
                 _log.warning("the certificate cannot be renewed, and is tried again: %s", error)
 
     def renew(self) -> None:
@@ -103,6 +103,7 @@ class OwnIdentity:
 
         Raises:
             OSError: the data directory cannot be written.
+            ValueError: the authority has expired.
         """
         assert self.authority is not None
         credentials = self.credentials

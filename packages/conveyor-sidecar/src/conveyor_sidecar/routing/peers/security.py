@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 
 from conveyor_config import is_loopback
@@ -20,6 +21,7 @@ from conveyor_grpc.errors import ControlError
 from conveyor_grpc.identity.call_security import CallSecurity
 from conveyor_grpc.identity.credentials import Credentials
 from conveyor_sdk.carrier import MessageStream, StreamRefused
+from conveyor_sidecar.errors import SidecarError
 
 LOOK_S = 60.0
 _EXPIRED_S = 1.0
@@ -91,16 +93,30 @@ class PeerSecurity:
         until.callback(asyncio.get_running_loop().call_later(left_s, look).cancel)
         stream.when_closed(lambda _: until.close())
 
-    async def keep_new(self, channel: LeaderChannel) -> None:
-        """Renew the certificate in time, for as long as the sidecar lives."""
+    async def keep_new(
+        self, channel: LeaderChannel, anew: Callable[[], Awaitable[object]] | None = None
+    ) -> None:
+        """Renew the certificate in time, for as long as the sidecar lives.
+
+        Args:
+            channel: To the routers.
+            anew: Gets a certificate as at the start, when this one has expired, or raises
+                `SidecarError` with the remedy. None: another process does that for this one.
+        """
         client, said = IdentityClient(channel), ""
         while True:
             await asyncio.sleep(LOOK_S)
             try:
-                if self._renewed and self.credentials.is_old:
+                if anew is not None and self.credentials.has_expired:
+                    await anew()
+                    self.credentials.refresh()
+                    said = ""
+                elif self._renewed and self.credentials.is_old:
                     await renew_certificate(client, self.credentials)
                     said = ""
-            except (ControlError, OSError) as error:
+            except SidecarError as error:
+                _log.error("%s", error)
+            except (ControlError, OSError, ValueError) as error:
                 if said != str(error):
                     said = str(error)
                     _log.warning("the certificate is not renewed yet, and is tried again: %s", said)
