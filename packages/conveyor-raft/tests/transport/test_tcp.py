@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from pathlib import Path
@@ -17,7 +18,7 @@ from conveyor_raft.testing.certificates import Authority
 from conveyor_raft.transport.codec import encode_greeting
 from conveyor_raft.transport.credentials import Credentials
 from conveyor_raft.transport.grpc import GrpcTransport
-from conveyor_raft.transport.tcp import SendingConnection, connect
+from conveyor_raft.transport.tcp import SendingConnection, TcpListener, connect
 from conveyor_raft.wire import raft_pb2 as pb
 from conveyor_raft.wire import raft_pb2_grpc
 
@@ -180,3 +181,19 @@ async def test_a_node_that_offers_nothing_is_served_by_the_stream(
     await pair.arrives()
     assert pair.tcp is None
     await pair.close()
+
+
+@pytest.mark.parametrize("turns", range(5))
+async def test_a_connection_that_comes_while_the_listener_closes_is_ended(turns: int) -> None:
+    """Whichever turn of the loop it has reached on its way from the socket to its protocol."""
+    listener = TcpListener()
+    await listener.start("127.0.0.1", 1)
+    offer = listener.offer(listener.admit(pb.Greeting(), lambda *_: None))
+    assert offer is not None
+    with socket.create_connection(("127.0.0.1", offer.port)) as other:
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        listener.close()
+        other.setblocking(False)
+        with suppress(ConnectionResetError):
+            assert not await asyncio.wait_for(asyncio.get_running_loop().sock_recv(other, 1), 0.9)

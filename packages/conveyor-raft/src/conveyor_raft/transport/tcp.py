@@ -314,8 +314,13 @@ class TcpListener:
     def _stop_listening(self) -> None:
         server, self._server = self._server, None
         if server is not None:
-            server.close()
-            disown_port(self._port)
+            # asyncio takes a turn to make a transport for what it has accepted, and leaves the
+            # connection open for ever if the server is closed meanwhile.
+            loop = server.get_loop()
+            for listening in server.sockets:
+                loop.remove_reader(listening.fileno())
+            loop.call_soon(server.close)
+            loop.call_soon(disown_port, self._port)
 
 
 def _prepare(transport: asyncio.Transport) -> int:
