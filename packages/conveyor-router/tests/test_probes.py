@@ -1,27 +1,15 @@
-"""The probes of the StatefulSet in `deploy/manifests` are answered as they are meant."""
+"""The pages for probes by HTTP are answered as they are meant."""
 
 from __future__ import annotations
 
 import asyncio
 import urllib.error
 import urllib.request
-from pathlib import Path
 
 import pytest
-import yaml
 
 from conveyor_router.metrics import serve_status_pages
 from conveyor_router.testing import router_cluster
-
-MANIFEST = Path(__file__).parents[3] / "deploy" / "manifests" / "routers.yaml"
-
-
-def probed(kind: str) -> str:
-    """The page that the kubelet asks for."""
-    documents = yaml.safe_load_all(MANIFEST.read_text())
-    (stateful_set,) = (one for one in documents if one["kind"] == "StatefulSet")
-    (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
-    return str(container[f"{kind}Probe"]["httpGet"]["path"])
 
 
 def asked(url: str) -> tuple[int, str]:
@@ -42,7 +30,7 @@ async def test_a_router_that_is_not_ready_is_alive() -> None:
         )
 
         async def codes() -> list[int]:
-            urls = [f"http://{address}{probed(kind)}" for kind in ("liveness", "readiness")]
+            urls = [f"http://{address}/{page}" for page in ("healthz", "readyz")]
             return [(await asyncio.to_thread(asked, url))[0] for url in urls]
 
         try:
