@@ -117,8 +117,8 @@ def test_a_cut_reaches_the_unix_socket_that_carries_the_records(tmp_path: Path) 
 
 
 def test_the_quick_matrix_has_every_step_and_every_harm() -> None:
-    """Twenty of four hundred and thirty-two: every step, and every harm to every target."""
-    assert (len(CASES), len(QUICK)) == (432, 20)
+    """Twenty-one of five hundred and four: every step, and every harm to every target."""
+    assert (len(CASES), len(QUICK)) == (504, 21)
     assert len(set(QUICK)) == len(QUICK)
     assert {(case.harm, case.target) for case in QUICK} == {
         (case.harm, case.target) for case in CASES

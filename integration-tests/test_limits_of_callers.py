@@ -6,7 +6,7 @@ import asyncio
 import statistics
 import time
 from collections.abc import AsyncIterator, Awaitable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 
 import grpc
@@ -188,11 +188,11 @@ async def test_calls_that_are_taken_back_at_once_keep_nobody_waiting(
     async with unnoticed_by_others(router):
         for confirms in (False, True):
             sender = await Unfinished.connect(router.address, router.credentials(ANN))
-            if confirms:
-                await sender.send(b"")
-            async with answered_meanwhile(router, bound_s):
-                await sender.send(flood)
-            sender.close()
+            with closing(sender):
+                if confirms:
+                    await sender.send(b"")
+                async with answered_meanwhile(router, bound_s):
+                    await sender.send(flood)
     assert "Traceback" not in router.log.read_text()
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from pathlib import Path
 
@@ -35,7 +36,9 @@ async def test_a_hundred_sidecars_at_once(tmp_path: Path) -> None:
             assert entries < SIDECARS / 2
             assert len(await deployment.registered()) == 2 * SIDECARS
 
-            watches = await crowd.watches()
+            async with asyncio.timeout(10):  # who was answered late waits a moment
+                while "none" in (watches := await crowd.watches()):
+                    await asyncio.sleep(0.1)
             assert set(watches) == set(cluster.router_addresses)
             assert max(watches.values()) < SIDECARS * 2 / 3
 

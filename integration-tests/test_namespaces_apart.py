@@ -123,6 +123,7 @@ async def said(channel: LeaderChannel, rpc: Rpc, request: Any) -> str:
             )
     except ControlError as error:
         heard = f"{type(error).__name__}: {error}"
+    heard = re.sub(r"vitals_question: \d+\n", "", heard)  # every tenth heartbeat, whatever it says
     return re.sub(r"\d+", "#", heard)
 
 
