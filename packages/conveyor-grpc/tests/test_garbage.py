@@ -2,8 +2,12 @@
 
 import asyncio
 import gc
+import time
 import weakref
 
+import pytest
+
+from conveyor_grpc import garbage
 from conveyor_grpc.garbage import collect_by_the_clock
 
 
@@ -46,3 +50,31 @@ def test_where_all_takes_too_long_only_new_objects_are_looked_at() -> None:
         assert not asyncio.run(gone(0, old=True))
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize(("works", "wanted"), [(False, [2, 2, 2, 2]), (True, [2, 1, 1, 2])])
+def test_a_look_that_is_slow_once_is_not_the_last_at_all_objects(
+    works: bool, wanted: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Least of all one that has only waited, as for a processor on a busy machine."""
+    generations: list[int] = []
+
+    def collect(generation: int = 2) -> None:
+        generations.append(generation)
+        clock = time.thread_time if works else time.monotonic
+        end_s = clock() + (0.05 if len(generations) == 1 else 0)
+        while clock() < end_s:
+            if not works:
+                time.sleep(0.05)
+
+    async def look() -> None:
+        looking = asyncio.create_task(collect_by_the_clock(each_s=0))
+        while len(generations) < len(wanted):
+            await asyncio.sleep(0)
+        looking.cancel()
+
+    with monkeypatch.context() as patched:
+        patched.setattr(garbage, "SHORT_LOOKS", 2)
+        patched.setattr(gc, "collect", collect)
+        asyncio.run(look())
+    assert generations[: len(wanted)] == wanted
