@@ -1,4 +1,4 @@
-"""The shop of docs/services.md, as somebody builds it who follows the page."""
+"""The shop of the pages about services, as somebody builds it who follows them."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-PAGE = Path(__file__).parents[3] / "docs" / "services.md"
+DOCS = Path(__file__).parents[3] / "docs"
+PAGES = "".join((DOCS / f"{name}.md").read_text() for name in ("services", "exactly-once", "state"))
 
 
-def test_the_page_can_be_followed(tmp_path: Path) -> None:
-    """Its files are written part by part; its command passes, and its source reads its folder."""
-    for name, text in re.findall(r"```python (\S+)\n(.*?)```", PAGE.read_text(), re.DOTALL):
+def test_the_pages_can_be_followed(tmp_path: Path) -> None:
+    """Their files are written part by part; the command passes, and the source reads its folder."""
+    for name, text in re.findall(r"```python (\S+)\n(.*?)```", PAGES, re.DOTALL):
         with (tmp_path / name).open("a") as file:
             file.write(text)
     (tmp_path / "orders").mkdir()
@@ -56,7 +57,7 @@ def test_the_page_can_be_followed(tmp_path: Path) -> None:
         "    assert file.suffix == '.json'\n"
         "    assert file.read_text().count('total') == 2\n"
     )
-    (command,) = re.findall(r"^\$ python (.*)$", PAGE.read_text(), re.MULTILINE)
+    (command,) = re.findall(r"^\$ python (.*)$", PAGES, re.MULTILINE)
     done = subprocess.run(
         [sys.executable, *command.split(), "test_source.py", "-p", "no:cacheprovider"],
         cwd=tmp_path,
