@@ -129,6 +129,10 @@ class DatabaseTransform(DatabaseService, Transform):
             raise self.refused(str(error)) from error
         return function
 
+    def abandon(self) -> None:
+        """Know nothing of earlier calls; see `Database.abandon`."""
+        self._given_out.clear()
+
     async def describe(self) -> info_pb2.ServiceDescription:
         """Return what `Describe` says of it."""
         description = await super().describe()

@@ -203,6 +203,13 @@ class Database(ABC):
     def close(self) -> None:
         """Close the connections that nobody uses; the next transaction opens one."""
 
+    def abandon(self) -> None:
+        """Know nothing but what is committed, as the process after one that was killed.
+
+        For tests (`conveyor_sdk.testing`), while no transaction is open.
+        """
+        self.close()
+
     def flush(self) -> None:  # noqa: B027 - most have it there at once
         """Have everything that is committed in its table, for those who read it by other means."""
 

@@ -112,7 +112,10 @@ class DeltaDatabase(Database):
             self._turn.release()
 
     def close(self) -> None:
-        """See `Database`; nothing stays open."""
+        """See `Database`; nothing stays open, and the table is read anew."""
+        with self._turn:
+            self._table = None
+            self._known.clear()
 
     def written(self, stage: str) -> Notes:
         """Return what holds for a stage, as of the table that was read."""

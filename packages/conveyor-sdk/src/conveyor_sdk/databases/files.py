@@ -190,6 +190,10 @@ class FileDatabase(Database):
         """See `Database`."""
         self._notes.close()
 
+    def abandon(self) -> None:
+        """See `Database`."""
+        self._notes.abandon()
+
 
 class FileTransaction(SqlTransaction):
     """See `Transaction`; what it notes stands in the SQLite file."""

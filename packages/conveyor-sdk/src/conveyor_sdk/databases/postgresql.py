@@ -125,6 +125,11 @@ class PostgresDatabase(Database):
         for connection in idle:
             connection.close()
 
+    def abandon(self) -> None:
+        """See `Database`."""
+        self.close()
+        self._stages.clear()
+
     def _take(self) -> psycopg.Connection:
         with self._lock:
             if self._idle:

@@ -105,6 +105,10 @@ class SqliteDatabase(Database):
     def close(self) -> None:
         """See `Database`."""
         self.flush()
+        self.abandon()
+
+    def abandon(self) -> None:
+        """See `Database`."""
         with self._lock:
             self._disconnect()
 
