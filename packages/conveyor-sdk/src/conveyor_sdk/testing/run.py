@@ -1,0 +1,114 @@
+"""One run of a pipeline: whose records come next, and what comes after the last of them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from time import time_ns
+
+from conveyor_sdk.calls import CalledService
+from conveyor_sdk.carrier import Frame, Origin, from_records
+from conveyor_sdk.carrier.columns import write_u32
+from conveyor_sdk.carrier.end_of_input import end_of_input
+from conveyor_sdk.database_service import flush_databases
+from conveyor_sdk.sources import Source
+from conveyor_sdk.testing.results import PIPELINE, PipelineRun
+from conveyor_sdk.testing.scenario import Scenario
+from conveyor_sdk.testing.source_reader import SourceReader
+from conveyor_sdk.testing.stages import Stages
+from conveyor_sdk.testing.virtual_time import VirtualTime, tick_at
+from conveyor_sdk.workers import Workers
+
+
+class Run:
+    """Plays the part of all sidecars, one batch at a time."""
+
+    def __init__(
+        self, sources: Sequence[Source], stages: Sequence[CalledService], scenario: Scenario
+    ) -> None:
+        self._result = result = PipelineRun(seed=scenario.seed)
+        self._scenario = scenario
+        self._services = stages
+        self._workers = workers = Workers([*sources, *stages])
+        self._readers = [
+            SourceReader(one, scenario, workers, result, f"{one.name}/" if len(sources) > 1 else "")
+            for one in sources
+        ]
+        self._time = VirtualTime(self._readers, scenario)
+        self._stages = Stages(stages, scenario, workers, self._time, result)
+        self._chance = scenario.chance("batches")
+
+    async def to_end(self) -> PipelineRun:
+        """Return what has become of all records."""
+        async with AsyncExitStack() as afterwards:
+            afterwards.callback(flush_databases, self._services)
+            afterwards.callback(self._workers.close)
+            for reader in self._readers:
+                afterwards.push_async_callback(reader.close)
+            for stage in self._services:
+                if (await stage.describe()).hears_of_end:
+                    self._stages.ends[stage] = None
+            while await self._step():
+                pass
+            if self._scenario.records is None and not self._scenario.tick_us:
+                await self._end()
+        return self._result
+
+    async def _step(self) -> bool:
+        """Carry what arrives next, records or a tick; return whether there was anything."""
+        waiting = {}
+        for reader in self._readers:
+            if (arrival := await reader.next_arrival()) is not None:
+                waiting[reader] = arrival
+        first = min(waiting.values(), default=None)
+        self._time.advance()
+        tick = self._time.next_tick(first)
+        if tick is not None and (first is None or tick <= first):
+            await self._until_ended(tick_at(tick))
+            self._time.ticked(tick)
+        elif waiting:
+            reader = min(waiting, key=waiting.__getitem__)
+            await self._batch(reader, None if tick is None else tick - 1)
+        return tick is not None or first is not None
+
+    async def _batch(self, reader: SourceReader, until: int | None) -> None:
+        """Carry the next records of a source; after a crash in other batches, until all have ended.
+
+        Meanwhile the watermark stays, as it does while records are sent again in a cluster.
+        """
+        lost: set[int] = set()
+        while True:
+            most = self._scenario.batch
+            count = most if self._scenario.seed is None else self._chance.randint(1, most)
+            arrivals = await reader.take(count, until)
+            bodies = [one.body for one in arrivals]
+            lengths, offsets = write_u32(map(len, bodies)), [one.offset for one in arrivals]
+            frame = from_records(b"".join(bodies), lengths, reader.origin, offsets)
+            if await self._stages.carry(frame):
+                await reader.ended(arrivals)
+                lost -= {one.number for one in arrivals}
+            else:
+                reader.put_back(arrivals)
+                lost |= {one.number for one in arrivals}
+            if not lost:
+                return
+
+    async def _end(self) -> None:
+        """Let each transform that wants to hear of the end give out what it has left."""
+        stages, body = self._stages, end_of_input(self._time.watermark)
+        for place, stage in enumerate(self._services):
+            if stage not in stages.ends:
+                continue
+            # The state may be that of an earlier run, whose end was another one.
+            origin = Origin(PIPELINE, stage.name, "0", term=time_ns())
+            number, stages.gave = 0, True
+            while stages.gave:
+                stages.gave = False
+                frame = from_records(body, write_u32([len(body)]), origin, [number])
+                await self._until_ended(frame, place)
+                number += 1
+            del stages.ends[stage]
+
+    async def _until_ended(self, frame: Frame, place: int = 0) -> None:
+        while not await self._stages.carry(frame, place):
+            pass

@@ -1,0 +1,266 @@
+"""Reads a source as a sidecar does: its partitions, one after the other, as far as there is credit.
+
+The records get the moments at which they arrive. One arrives when its source has come to its event
+time, or later by the disorder; none arrives before the event time of one that was read before it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from collections import deque
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from itertools import accumulate, pairwise
+from typing import NamedTuple
+
+from conveyor_sdk.carrier import Origin, SourceRecords, split_read_response
+from conveyor_sdk.carrier.columns import read_u32
+from conveyor_sdk.context import context_of
+from conveyor_sdk.errors import SdkError
+from conveyor_sdk.source_stream import SourceStream
+from conveyor_sdk.sources import Source
+from conveyor_sdk.testing.results import PIPELINE, DeadLetter, PipelineRun
+from conveyor_sdk.testing.scenario import Scenario
+from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2
+from conveyor_sdk.workers import Workers
+
+MESSAGES_MAX = 16
+EARLIEST = -(2**63)
+"""When records arrive as long as their source has named no event time."""
+
+
+@dataclass(slots=True)
+class _SourceBatch:
+    """One that the source has sent: how many of its records are open, and the position after it."""
+
+    open: int
+    position: bytes
+
+
+class Arrival(NamedTuple):
+    """A record on its way into the pipeline; they are in order as they are.
+
+    Attributes:
+        at: When it arrives, in microseconds of Unix time.
+        number: Among those of its source.
+        offset: As a frame has it.
+        body: As an element of a frame's body.
+        event_time: In microseconds of Unix time, if it has one.
+        batch: With which it came.
+    """
+
+    at: int
+    number: int
+    offset: int
+    body: bytes
+    event_time: int | None
+    batch: _SourceBatch
+
+
+class _OpenPartition:
+    """The stream of one partition."""
+
+    def __init__(self, stream_of: Source, scenario: Scenario, workers: Workers, name: str) -> None:
+        self.name = name
+        self.read = 0
+        self.is_read = False
+        """Nothing more comes, or is asked for."""
+        self.batches: deque[_SourceBatch] = deque()  # as many as the disorder spans
+        self.requests: asyncio.Queue[source_pb2.ReadRequest | None] = asyncio.Queue(MESSAGES_MAX)
+        self.answers: asyncio.Queue[bytes] = asyncio.Queue(MESSAGES_MAX)
+        context = context_of(scenario.call(stream_of.name, 1))
+        stream = SourceStream(stream_of, context, self.answers.put, workers.run)
+        self._serving = asyncio.create_task(stream.run(self._asked()))
+
+    async def _asked(self) -> AsyncIterator[source_pb2.ReadRequest]:
+        while (request := await self.requests.get()) is not None:
+            yield request
+
+    async def close(self) -> None:
+        await self.requests.put(None)
+        while not self._serving.done():  # a writer may still wait for room
+            if not self.answers.empty():
+                self.answers.get_nowait()
+            await asyncio.sleep(0)
+        await self._serving
+
+
+class SourceReader:
+    """The records of one source, in the order of their arrival.
+
+    Args:
+        source: To read.
+        scenario: Of the run.
+        workers: Run what the source does when records have ended.
+        result: Gets what was read, and the positions.
+        prefix: Of the names of its partitions in `result`, and in `Scenario.resume`.
+
+    Attributes:
+        reached: The latest event time that has ended; None while that says nothing of the others.
+        last_arrival: Of the records that have ended.
+        is_finished: It has nothing more, ever.
+    """
+
+    def __init__(
+        self, source: Source, scenario: Scenario, workers: Workers, result: PipelineRun, prefix: str
+    ) -> None:
+        self.reached: int | None = None
+        self.last_arrival: int | None = None
+        self.is_finished = False
+        self._source = source
+        self._scenario = scenario
+        self._workers = workers
+        self._result = result
+        self._prefix = prefix
+        self._chance = scenario.chance(f"disorder of {source.name}")
+        self._unopened: list[str] | None = None
+        self._partition: _OpenPartition | None = None
+        self._waiting: list[Arrival] = []
+        """A heap."""
+        self._count = 0
+        self._latest = EARLIEST
+        """Event time among those that were read."""
+
+    @property
+    def origin(self) -> Origin:
+        """Of the records that were taken last."""
+        assert self._partition is not None
+        term = 0 if self._source.stable_offsets else 1
+        return Origin(PIPELINE, self._source.name, self._partition.name, term=term)
+
+    async def next_arrival(self) -> int | None:
+        """Return when the next record arrives; None: none does. All that were taken have ended."""
+        if self._unopened is None:
+            self._unopened = list(await self._source.partition_names())
+        while not await self._fill():
+            await self.close()
+            if self._left() == 0 or not self._unopened:
+                self.is_finished = self._source.bounded and self._left() != 0
+                return None
+            await self._open(self._unopened.pop(0))
+        return self._waiting[0].at
+
+    async def take(self, count: int, until: int | None) -> list[Arrival]:
+        """Return the next records of one partition: so many at most, none later than `until`."""
+        taken: list[Arrival] = []
+        # Where a seed is to repeat the run, nothing may depend on how the source has batched them.
+        reads_on = self._scenario.seed is not None
+        while len(taken) < count and (await self._fill() if reads_on else self._has_next()):
+            if until is not None and self._waiting[0].at > until:
+                break
+            taken.append(heapq.heappop(self._waiting))
+        return taken
+
+    def put_back(self, arrivals: Sequence[Arrival]) -> None:
+        """Have records that were taken come again."""
+        for arrival in arrivals:
+            heapq.heappush(self._waiting, arrival)
+
+    async def ended(self, arrivals: Sequence[Arrival]) -> None:
+        """Take note of records that have ended."""
+        times = [one.event_time for one in arrivals if one.event_time is not None]
+        if times and not (self._source.bounded and self._unopened):  # those hold the watermark
+            self.reached = max(times if self.reached is None else [self.reached, *times])
+        self.last_arrival = arrivals[-1].at
+        for arrival in arrivals:
+            arrival.batch.open -= 1
+        await self._commit()
+
+    async def close(self) -> None:
+        """End the stream that is open."""
+        partition, self._partition = self._partition, None
+        if partition is not None:
+            await partition.close()
+
+    def _left(self) -> int | None:
+        """Return how many more records are asked for; None: all."""
+        records = self._scenario.records
+        return None if records is None else max(0, records - self._count)
+
+    async def _open(self, name: str) -> None:
+        resume, position = self._scenario.resume.get(self._prefix + name), b""
+        if self._source.stable_offsets and isinstance(resume, int):
+            position = resume.to_bytes(8, "big")
+        elif resume is not None:
+            position = self._source.positions.encode(resume)
+        self._latest = EARLIEST
+        self._partition = _OpenPartition(self._source, self._scenario, self._workers, name)
+        opening = source_pb2.OpenPartition(partition=name, resume=position, assignment_term=1)
+        await self._partition.requests.put(source_pb2.ReadRequest(open=opening))
+
+    def _has_next(self) -> bool:
+        """Whether a record waits before which none can arrive that is still to be read."""
+        assert self._partition is not None
+        return bool(self._waiting) and (
+            self._partition.is_read or self._waiting[0].at <= self._latest
+        )
+
+    async def _fill(self) -> bool:
+        """Read until the open partition's next record is known; return whether there is one."""
+        partition = self._partition
+        if partition is None:
+            return False
+        while not self._has_next() and not partition.is_read:
+            more = min(self._scenario.batch, self._left() or self._scenario.batch)
+            credit = record_pb2.Credit(records_limit=partition.read + more, bytes_limit=2**63)
+            await partition.requests.put(source_pb2.ReadRequest(credit=credit))
+            answer = split_read_response(await partition.answers.get())
+            if answer.failure is not None:
+                self._result.source_failures[self._prefix + partition.name] = answer.failure.reason
+            if answer.batch is not None:
+                self._add(partition, answer.batch)
+                await self._commit()
+            partition.is_read = answer.batch is None or self._left() == 0
+        return self._has_next()
+
+    def _add(self, partition: _OpenPartition, batch: SourceRecords) -> None:
+        records = closed_pb2.RecordRun.FromString(batch.body).records
+        stable = self._source.stable_offsets
+        for unsent in batch.oversize:
+            if unsent.reason:
+                letter = DeadLetter(self._source.name, b"", unsent.reason, unsent.detail, 0)
+                self._result.dead_letters.append(letter)
+            else:
+                self._result.oversize.append(unsent)
+        if batch.oversize and batch.oversize[-1].before == len(records):
+            position = batch.oversize[-1].position
+        else:
+            position = (batch.offsets[-1] + 1).to_bytes(8, "big") if stable else batch.positions[-1]
+        sent = _SourceBatch(len(records), position)
+        partition.batches.append(sent)
+        bounds = pairwise(accumulate(read_u32(batch.lengths), initial=0))
+        for place, (record, (start, end)) in enumerate(zip(records, bounds, strict=True)):
+            time = record.event_time.ToMicroseconds() if record.HasField("event_time") else None
+            number = self._count + place
+            offset = batch.offsets[place] if stable else number
+            arrival = Arrival(
+                self._arrival(time), number, offset, batch.body[start:end], time, sent
+            )
+            heapq.heappush(self._waiting, arrival)
+        self._result.records_read += len(records)
+        self._count += len(records) + len(batch.oversize)
+        partition.read += len(records) + len(batch.oversize)
+
+    def _arrival(self, event_time: int | None) -> int:
+        """Return when the record arrives that was read last."""
+        disorder = self._scenario.disorder_us
+        if event_time is not None:
+            self._latest = max(self._latest, event_time)
+        elif disorder or self._scenario.tick_us:
+            raise SdkError(
+                f"a record of source {self._source.name} has no event time, by which disorder and"
+                " tick go: yield Record(value, event_time=...)"
+            )
+        return self._latest + (self._chance.randrange(disorder) if disorder else 0)
+
+    async def _commit(self) -> None:
+        """Tell the source up to where all has ended."""
+        partition = self._partition
+        assert partition is not None
+        while partition.batches and not partition.batches[0].open:
+            position = partition.batches.popleft().position
+            decoded = self._source.positions.decode(position)
+            self._result.positions[self._prefix + partition.name] = decoded
+            ended = source_pb2.Ended(partition=partition.name, position=position)
+            await partition.requests.put(source_pb2.ReadRequest(ended=ended))

@@ -1,0 +1,194 @@
+"""Carries records through the transforms to the sink, as their sidecars would.
+
+The codec and the serialized requests are those of a cluster. What fails is tried again, and becomes
+a dead letter in the end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from conveyor_sdk.calls import CalledService
+from conveyor_sdk.carrier import (
+    Frame,
+    derive,
+    encode_call,
+    service_request,
+    split_transform_response,
+)
+from conveyor_sdk.codec import decode_json
+from conveyor_sdk.database_service import DatabaseService
+from conveyor_sdk.errors import CodecError
+from conveyor_sdk.record_requests import SinkRequest, TransformRequest
+from conveyor_sdk.testing.crashes import Crashed, Crashes
+from conveyor_sdk.testing.repeats import FirstAnswers
+from conveyor_sdk.testing.results import DeadLetter, PipelineRun
+from conveyor_sdk.testing.scenario import Scenario
+from conveyor_sdk.testing.virtual_time import VirtualTime
+from conveyor_sdk.transforms import Transform
+from conveyor_sdk.wire import closed_pb2, record_pb2, sink_pb2
+from conveyor_sdk.workers import Workers
+
+BUSY_TRIES_MAX = 100
+
+
+class Stages:
+    """The transforms and the sink of a run.
+
+    Attributes:
+        ends: Who will hear of the end, and until when each has given out its windows.
+        gave: Something came of the last record that has told of the end.
+    """
+
+    def __init__(
+        self,
+        stages: Sequence[CalledService],
+        scenario: Scenario,
+        workers: Workers,
+        time: VirtualTime,
+        result: PipelineRun,
+    ) -> None:
+        self.ends: dict[CalledService, int | None] = {}
+        self.gave = False
+        self._stages = stages
+        self._scenario = scenario
+        self._workers = workers
+        self._time = time
+        self._result = result
+        self._crashes = Crashes(stages, scenario)
+        self._first_answers = FirstAnswers()
+        self._given_out: dict[CalledService, int] = {}
+        """As `ends`, with the records that are on their way."""
+        self._under_way = PipelineRun()
+        """What has become of those so far."""
+
+    async def carry(self, frame: Frame, place: int = 0) -> bool:
+        """Carry records through the stages from `place` on.
+
+        Returns:
+            Whether they have ended. After a crash none has, and all have to come again.
+        """
+        self._given_out, self._under_way = {}, PipelineRun()
+        try:
+            await self._through(place, frame)
+        except Crashed:
+            self._result.crashes += 1
+            return False
+        self._crashes.ended()
+        self.ends |= {one: until for one, until in self._given_out.items() if one in self.ends}
+        self._result.filtered += self._under_way.filtered
+        self._result.written += self._under_way.written
+        self._result.dead_letters += self._under_way.dead_letters
+        return True
+
+    async def _through(self, place: int, frame: Frame, attempt: int = 1) -> None:
+        """Carry a frame through the stages from `place` on, the first for the `attempt`th time."""
+        if not frame.count:
+            return
+        if place == len(self._stages):
+            self._written(frame)
+            return
+        stage, attempts = self._stages[place], self._scenario.attempts
+        busy = 0
+        while frame.count:
+            if isinstance(stage, Transform):
+                failures, outputs = await self._transform(stage, frame, attempt)
+                await self._through(place + 1, outputs)
+            else:
+                failures = await self._sink(stage, frame, attempt)
+            if attempt >= min(2, attempts):  # who failed together has come together again
+                for index in (failure.index for failure in failures if failure.shared):
+                    await self._through(place, frame.select([index]), min(attempt + 1, attempts))
+                failures = [failure for failure in failures if not failure.shared]
+            again = self._sort_out(stage, frame, failures, attempt, busy)
+            if all(f.kind == record_pb2.FAILURE_KIND_BUSY for f in failures):
+                busy += 1
+            else:
+                attempt += 1
+            frame = frame.select(again)
+
+    async def _transform(
+        self, stage: Transform, frame: Frame, attempt: int
+    ) -> tuple[Sequence[record_pb2.Failure], Frame]:
+        remembers = isinstance(stage, DatabaseService)
+        answered = await self._crashes.answer(stage, partial(self._call, stage, frame, attempt))
+        if self._scenario.duplicate and remembers:
+            answered = await self._call(stage, frame, attempt)
+        answer = split_transform_response(answered)
+        if self._scenario.crashes and not remembers:
+            self._first_answers.compare(stage.name, frame, answer)
+            for part in frame.split((frame.count + 1) // 2, len(frame.body)):
+                again = split_transform_response(await self._call(stage, part, attempt))
+                self._first_answers.compare(stage.name, part, again)
+        if answer.given_out_us is not None:
+            self._given_out[stage] = answer.given_out_us
+        outputs = derive(frame, answer.body, answer.lengths, answer.parents, stage.name)
+        if frame.origins[0].stage == stage.name:  # it is told of the end
+            self.gave = bool(outputs.count)
+        else:
+            ended = len(set(answer.parents)) + len(answer.failures)
+            self._under_way.filtered += frame.count - ended
+        return answer.failures, outputs
+
+    async def _sink(
+        self, stage: CalledService, frame: Frame, attempt: int
+    ) -> Sequence[record_pb2.Failure]:
+        written = await self._crashes.answer(stage, partial(self._call, stage, frame, attempt))
+        if self._scenario.duplicate:
+            written = await self._call(stage, frame, attempt)
+        failures = sink_pb2.SinkResponse.FromString(written).failures
+        failed = {failure.index for failure in failures}
+        self._written(frame.select([i for i in range(frame.count) if i not in failed]))
+        return failures
+
+    def _sort_out(
+        self,
+        stage: CalledService,
+        frame: Frame,
+        failures: Sequence[record_pb2.Failure],
+        attempt: int,
+        busy: int,
+    ) -> list[int]:
+        """Return which records to try again; the other failures become dead letters."""
+        again: list[int] = []
+        records = _payloads(frame)
+        for failure in failures:
+            is_busy = failure.kind == record_pb2.FAILURE_KIND_BUSY
+            retried = busy < BUSY_TRIES_MAX if is_busy else attempt < self._scenario.attempts
+            if failure.kind != record_pb2.FAILURE_KIND_REJECT and retried:
+                again.append(failure.index)
+                continue
+            self._under_way.dead_letters.append(
+                DeadLetter(
+                    stage.name, records[failure.index], failure.reason, failure.detail, attempt
+                )
+            )
+        return again
+
+    async def _call(self, stage: CalledService, frame: Frame, attempt: int) -> bytes:
+        message = self._scenario.call(stage.name, attempt)
+        watermark = self._watermark(stage)
+        if watermark is not None:
+            message.watermark.FromMicroseconds(watermark)
+        data = service_request(encode_call(message), [frame.body], frame.lineage(), 1)
+        kind = TransformRequest if isinstance(stage, Transform) else SinkRequest
+        return await self._workers.answer(stage, partial(stage.answer, kind.parse(data)))
+
+    def _watermark(self, stage: CalledService) -> int | None:
+        """Return that of a stage: what those before it have yet to give out is not late here."""
+        before = self._stages[: self._stages.index(stage)]
+        times = [self._time.watermark, *[self.ends[one] for one in before if one in self.ends]]
+        known = [time for time in times if time is not None]
+        return min(known) if len(known) == len(times) else None
+
+    def _written(self, frame: Frame) -> None:
+        for payload in _payloads(frame):
+            try:
+                self._under_way.written.append(decode_json(payload))
+            except CodecError:
+                self._under_way.written.append(payload)
+
+
+def _payloads(frame: Frame) -> list[bytes]:
+    return [record.payload for record in closed_pb2.RecordRun.FromString(frame.body).records]
