@@ -45,6 +45,12 @@ spec:
                 - at-least-once
                 - effectively-once
                 - exactly-once
+              maxOutage:
+                type: string
+                description: 'With `exactly-once`: the longest outage of a sink or its target after which the pipeline is
+                  to go on by itself; 1h without it. A target that commits in two phases has to keep what is prepared for
+                  longer. Range: 1s to 365d.'
+                pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
               enabled:
                 type: boolean
                 description: 'With `false` the pipeline drains and stops. It goes on from its positions when it is enabled

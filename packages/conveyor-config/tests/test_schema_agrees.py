@@ -77,6 +77,7 @@ DOCUMENTS: dict[str, dict[str, Any]] = {
         "stages": STAGES,
         "edges": EDGES,
         "deadLetters": {"keep": "7d", "bytes": "1GiB"},
+        "maxOutage": "2h",
     },
     "Source": {
         "match": {"port": 50053, "grpcService": "acme.Orders", "labels": {"a": "b"}},
@@ -93,7 +94,7 @@ DOCUMENTS: dict[str, dict[str, Any]] = {
         "timeout": "30s",
         "batch": {"records": 10},
     },
-    "Sink": {"declares": {"idempotent": True, "transactional": True}},
+    "Sink": {"declares": {"idempotent": True, "transactional": True, "preparedTimeout": "1d"}},
     "Namespace": {
         "quota": {"pipelines": 1, "sidecars": 1, "services": 1, "groups": 1, "documents": "1MiB"}
     },

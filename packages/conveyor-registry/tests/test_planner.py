@@ -825,3 +825,23 @@ def test_an_unreadable_document_waits_for_the_release_that_can(world):
     assert phase is PENDING
     assert reason.startswith("this release cannot read the document")
     assert world.phase()[0] is RUNNING
+
+
+@pytest.mark.parametrize("by_document", [False, True])
+def test_a_time_out_that_is_told_after_the_apply_holds_the_pipeline_up(world, by_document):
+    spec = {"delivery": "exactly-once", "source": "src", "sink": "out"}
+    world.pipeline(**spec)
+    world.sidecar("a", "source:src", stable_offsets=True)
+    if by_document:
+        world.document("Sink", "out", declares={"transactional": True, "preparedTimeout": "1m"})
+        world.sidecar("b", "sink:out", described=False)
+    else:
+        world.sidecar("b", "sink:out", transactional=True, prepared_timeout_ms=60_000)
+    world.settle()
+    phase, reason = world.phase()
+    assert phase is PipelinePhase.PENDING
+    assert "gives up prepared rows after 1m" in reason
+    assert not world.readers()
+    world.pipeline(update=True, maxOutage="30s", **spec)
+    world.settle()
+    assert world.phase() == (PipelinePhase.RUNNING, "")

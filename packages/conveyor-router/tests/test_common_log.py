@@ -98,3 +98,21 @@ async def test_a_source_with_many_partitions_waits_for_all_routers(three: Any, o
     assert "register_sidecar" in str(refused)
     assert not [one for one in registered if isinstance(one, BaseException)]
     assert set((await three.leader.state()).sidecars) == {"s0", "s1", "s2"}
+
+
+async def test_what_not_all_can_read_of_a_service_is_recorded_later(
+    three: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It is registered all the same, and its sidecar knows that it has to come again."""
+    monkeypatch.setattr("conveyor_router.common_log.FRESH_S", -1.0)
+    sink = three.local("a", "sink", "out")
+    sink.description.prepared_timeout.FromSeconds(60)
+    request = sidecar_pb2.RegisterSidecarRequest(
+        sidecar_id="a", boot_id="b", endpoint="a:9091", services=[sink]
+    )
+    for level, timeout_ms in ((0, 0), (levels.NEWEST, 60_000)):
+        monkeypatch.setattr(levels, "NEWEST", level)
+        answer = await three.sidecars.register_sidecar(request)
+        assert answer.incomplete == (not level)
+        (record,) = (await three.leader.state()).services.values()
+        assert record.prepared_timeout_ms == timeout_ms

@@ -150,6 +150,30 @@ def test_exactly_once_needs_sinks_that_remember_what_they_have_written(
     assert validate(pipeline, offers, []) == []
 
 
+def test_what_is_prepared_outlasts_the_longest_outage(flights: dict[str, Any]) -> None:
+    """By the shortest time of all instances. A pipeline that promises less is not asked."""
+    offers = [one._replace(transactional=one.kind is ServiceKind.SINK) for one in OFFERS]
+    offers += [
+        ServiceTraits(ServiceKind.SINK, "warehouse", transactional=True, prepared_timeout_ms=ms)
+        for ms in (900_000, 86_400_000)
+    ]
+
+    def messages(**spec: str) -> list[str]:
+        pipeline = Pipeline.of(flights | {"spec": flights["spec"] | spec})
+        return [problem.message for problem in validate(pipeline, offers, [])]
+
+    (message,) = messages(delivery="exactly-once")
+    assert "after 15m" in message
+    assert "outage of 1h (maxOutage by default)" in message
+    assert "set maxOutage below 15m" in message
+    assert len(messages(delivery="exactly-once", maxOutage="15m")) == 1
+    assert messages(delivery="exactly-once", maxOutage="14m") == []
+    assert messages(delivery="at-least-once") == []
+    assert messages(delivery="at-least-once", maxOutage="1d") == [
+        "has no effect without delivery: exactly-once"
+    ]
+
+
 def test_exactly_once_loses_nothing_on_purpose(flights: dict[str, Any]) -> None:
     """Even where the author would allow it."""
     flights["spec"]["delivery"] = "exactly-once"

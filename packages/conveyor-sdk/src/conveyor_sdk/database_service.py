@@ -72,6 +72,8 @@ class DatabaseService(CalledService):
         """Return what `Describe` says of it."""
         description = await super().describe()
         description.transactional = True
+        if self.database.prepared_timeout is not None:
+            description.prepared_timeout.FromTimedelta(self.database.prepared_timeout)
         return description
 
 

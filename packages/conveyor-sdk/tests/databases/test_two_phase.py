@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import shutil
+import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import product
@@ -33,8 +35,13 @@ class Killed(BaseException):
     """Ends a call where it stands, as the death of its process does: nothing is tidied up."""
 
 
-def exporting(files: StagedFiles, decisions: Any, name: str = "files") -> Sink:
-    @sink(database=TwoPhaseDatabase(name, files, decisions))
+class TellingFiles(StagedFiles):
+    def committed(self, token: str) -> bool:
+        return (self._folder / f"{token}.rows").exists()
+
+
+def exporting(files: StagedFiles, decisions: Any, name: str = "files", **more: Any) -> Sink:
+    @sink(database=TwoPhaseDatabase(name, files, decisions, **more))
     def export(word: str, db: PendingRows) -> None:
         db.write(word)
         if word == "bad":
@@ -134,6 +141,61 @@ def test_records_wait_until_what_was_decided_is_committed(
     assert sorted(files.rows()) == numbers(2)
 
 
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_rows_that_the_target_has_given_up_are_written_again(
+    target: Any, tmp_path: Path, call_of: Any, is_killed: bool
+) -> None:
+    """Whether the call that has prepared them lives to see it or not."""
+    files = TellingFiles(tmp_path / "files")
+
+    def time_out() -> None:
+        (token,) = files.prepared()
+        files.abort(token)
+        if is_killed:
+            raise Killed
+
+    export = exporting(files, target.database)
+    assert not failures_of(export, call_of([0]))
+    files.reach = once_at("decided", time_out)
+    assert len(failures_of(export, call_of([1, 2]))) == 2
+    assert not failures_of(export, call_of([3]))
+    assert not failures_of(export, call_of(range(4)))
+    assert sorted(files.rows()) == numbers(4)
+
+
+@pytest.mark.parametrize("committed", [False, True])
+def test_records_wait_for_an_operator_where_the_target_cannot_tell(
+    target: Any, files: StagedFiles, call_of: Any, committed: bool
+) -> None:
+    """A token that is gone after its time was committed just before a crash, or given up."""
+    export = exporting(files, target.database, prepared_timeout="1ms")
+    files.reach = once_at("committed" if committed else "decided", raising(Killed()))
+    assert failures_of(export, call_of(range(2)))
+    for token in files.prepared():
+        files.abort(token)
+    time.sleep(0.002)
+    (failure,) = failures_of(export, call_of([2]))
+    assert failure.kind == record_pb2.FAILURE_KIND_BUSY
+    (token,) = re.findall("may have given up ([a-z0-9-]+)", failure.reason)
+    operators = TwoPhaseDatabase("files", files, target.database)
+    with pytest.raises(ValueError, match="no open decision"):
+        operators.resolve("another", committed=committed)
+    operators.resolve(token, committed=committed)
+    assert not failures_of(export, call_of(range(3)))
+    assert sorted(files.rows()) == numbers(3)
+
+
+def test_within_its_time_a_token_that_is_gone_was_committed(
+    target: Any, files: StagedFiles, call_of: Any
+) -> None:
+    export = exporting(files, target.database, prepared_timeout="2h")
+    assert asyncio.run(export.describe()).prepared_timeout.ToSeconds() == 7_200
+    files.reach = once_at("committed", raising(Killed()))
+    assert failures_of(export, call_of(range(2)))
+    assert not failures_of(export, call_of(range(3)))
+    assert sorted(files.rows()) == numbers(3)
+
+
 def test_what_the_target_refuses_is_aborted_at_once(
     target: Any, files: StagedFiles, call_of: Any
 ) -> None:
@@ -223,6 +285,9 @@ def test_what_cannot_work_is_refused_at_once(files: StagedFiles, tmp_path: Path)
         TwoPhaseDatabase("files", tmp_path, decisions)
     with pytest.raises(DefinitionError, match="not a FileDatabase"):
         TwoPhaseDatabase("files", files, FileDatabase(tmp_path / "folder"))
+    for wrong in ("soon", 60):
+        with pytest.raises(DefinitionError, match="prepared_timeout of files is a duration"):
+            TwoPhaseDatabase("files", files, decisions, prepared_timeout=wrong)
     declare = transform(name="count", database=TwoPhaseDatabase("files", files, decisions))
     with pytest.raises(DefinitionError, match="sinks"):
         declare(lambda word, db: word)

@@ -505,8 +505,9 @@ class SidecarNode:
         patience_s = _CONFLICT_HEARTBEATS * self._settings.heartbeat_interval_secs
         if self._local.pushed.forget_unwanted(self._ingress.connected):
             self._session.register_soon()
-        if self._registrar.conflicts and self._registrar.age_s > patience_s:
-            self._session.register_soon()  # whoever holds our services may have left
+        lacking = self._registrar.conflicts or self._registrar.is_incomplete
+        if lacking and self._registrar.age_s > patience_s:
+            self._session.register_soon()  # what was in the way may be gone
 
     def _on_registered(self, response: sidecar_pb2.RegisterSidecarResponse) -> None:
         """The first time: make the engine, with the limits that the cluster hands out."""

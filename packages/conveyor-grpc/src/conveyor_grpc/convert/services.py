@@ -103,6 +103,7 @@ def offer_of(
         bounded=description.bounded,
         idempotent=description.idempotent,
         transactional=description.transactional,
+        prepared_timeout_ms=description.prepared_timeout.ToMilliseconds(),
         push=description.push,
         concurrency_max=description.concurrency_max,
         batch_records_max=description.batch_records_max,
@@ -156,6 +157,8 @@ def description_message(record: ServiceRecord) -> info_pb2.ServiceDescription:
     )
     if record.call_timeout_ms:
         message.call_timeout.FromMilliseconds(record.call_timeout_ms)
+    if record.prepared_timeout_ms:
+        message.prepared_timeout.FromMilliseconds(record.prepared_timeout_ms)
     return message
 
 

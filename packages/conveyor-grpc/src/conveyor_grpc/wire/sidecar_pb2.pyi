@@ -334,10 +334,13 @@ class RegisterSidecarResponse(_message.Message):
     CONFLICTS_FIELD_NUMBER: _builtins.int
     MEMBER_ADDRESSES_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    INCOMPLETE_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """the table at this revision or later knows of this registration"""
     cluster_id: _builtins.str
     """sidecars of other clusters get no lanes"""
+    incomplete: _builtins.bool
+    """without what not all routers are known to read: register again after a while"""
     @_builtins.property
     def lease(self) -> _duration_pb2.Duration: ...
     @_builtins.property
@@ -362,10 +365,11 @@ class RegisterSidecarResponse(_message.Message):
         conflicts: _abc.Iterable[Global___ServiceConflict] | None = ...,
         member_addresses: _abc.Iterable[_builtins.str] | None = ...,
         cluster_id: _builtins.str = ...,
+        incomplete: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["buffer", b"buffer", "heartbeat_interval", b"heartbeat_interval", "lease", b"lease"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["buffer", b"buffer", "cluster_id", b"cluster_id", "conflicts", b"conflicts", "heartbeat_interval", b"heartbeat_interval", "lease", b"lease", "member_addresses", b"member_addresses", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["buffer", b"buffer", "cluster_id", b"cluster_id", "conflicts", b"conflicts", "heartbeat_interval", b"heartbeat_interval", "incomplete", b"incomplete", "lease", b"lease", "member_addresses", b"member_addresses", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -70,6 +70,8 @@ COMMANDS: Mapping[str, int] = {
 
 COMMAND_FIELDS: Mapping[str, int] = {
     "register_sidecar.worker_of": 2,
+    "register_sidecar.services.prepared_timeout_ms": 2,
+    "register_service.prepared_timeout_ms": 2,
     "put_manifest.document_kind=Namespace": 2,
     "delete_manifest.document_kind=Namespace": 2,
 }
@@ -89,7 +91,11 @@ document would give its stages to whatever else has the service's name."""
 TABLES: Mapping[str, int] = {"waiting_parts": 2, "join_tokens": 2, "revoked": 2}
 """Tables of the state that the first release does not have."""
 
-RECORD_FIELDS: Mapping[str, int] = {"sidecars.worker_of": 2, "manifests.kind=Namespace": 2}
+RECORD_FIELDS: Mapping[str, int] = {
+    "sidecars.worker_of": 2,
+    "manifests.kind=Namespace": 2,
+    "services.prepared_timeout_ms": 2,
+}
 """Fields that came after their record, by table: ``sidecars.labels``."""
 
 NEWEST = max(

@@ -102,6 +102,7 @@ class ServiceOffer(Part):
     bounded: bool = False
     idempotent: bool = False
     transactional: bool = False
+    prepared_timeout_ms: Count = 0
     push: bool = False
     concurrency_max: Count = 0
     batch_records_max: Count = 0

@@ -97,6 +97,8 @@ class ServiceRecord:
     bounded: bool = False
     idempotent: bool = False
     transactional: bool = False
+    prepared_timeout_ms: int = 0
+    """Sinks: after so long their target gives up what is prepared; 0: never."""
     push: bool = False
     """Sources: records are handed to the sidecar; there are no partitions to read."""
     concurrency_max: int = 0

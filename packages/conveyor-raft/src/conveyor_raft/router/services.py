@@ -60,6 +60,7 @@ def record_of(
         bounded=offer.bounded,
         idempotent=offer.idempotent,
         transactional=offer.transactional,
+        prepared_timeout_ms=offer.prepared_timeout_ms,
         push=offer.push,
         concurrency_max=offer.concurrency_max,
         batch_records_max=offer.batch_records_max,

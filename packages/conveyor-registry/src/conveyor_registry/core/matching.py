@@ -150,6 +150,8 @@ def effective(record: ServiceRecord, document: ServiceDocument | None) -> Servic
         stable_offsets=declares.stable_offsets,
         bounded=declares.bounded,
         idempotent=declares.idempotent,
+        transactional=bool(declares.transactional),
+        prepared_timeout_ms=declares.prepared_timeout_ms or 0,
     )
 
 
@@ -408,4 +410,5 @@ def _offer(record: ServiceRecord, stage: Stage) -> ServiceTraits:
         bounded=record.bounded,
         idempotent=record.idempotent,
         transactional=record.transactional,
+        prepared_timeout_ms=record.prepared_timeout_ms,
     )

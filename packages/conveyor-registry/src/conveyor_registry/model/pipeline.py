@@ -43,6 +43,7 @@ EDGES_MAX = 1_024
 PARALLELISM_MAX = 1_024
 PREDICATE_LENGTH_MAX = 4_096
 DEAD_LETTER_AFTER_DEFAULT_MS = 600_000
+MAX_OUTAGE_DEFAULT_MS = 3_600_000
 SHORT_KEYS = ("source", "steps", "sink")
 _KIND_KEYS = tuple((kind, kind.lower()) for kind in ServiceKind)
 """By which key a stage names a service of each kind."""
@@ -250,6 +251,10 @@ class PipelineSpec(ManifestPart):
     """`at-least-once`: a record may come again after a failure. `effectively-once`: its effect does
     not, because sources and sinks declare what that needs. `exactly-once`: sinks commit it
     together with the note that it is written, and write no record again."""
+    max_outage_ms: Annotated[DurationMs, Within("1s", "365d")] | None = None
+    """With `exactly-once`: the longest outage of a sink or its target after which the pipeline is
+    to go on by itself; 1h without it. A target that commits in two phases has to keep what is
+    prepared for longer."""
     enabled: Flag = True
     """With `false` the pipeline drains and stops. It goes on from its positions when it is enabled
     again."""
@@ -302,6 +307,11 @@ class Pipeline(Document):
     def delivery(self) -> Delivery:
         """What the pipeline promises."""
         return self.spec.delivery
+
+    @property
+    def max_outage_ms(self) -> int:
+        """The longest outage that an exactly-once pipeline is to survive."""
+        return self.spec.max_outage_ms or MAX_OUTAGE_DEFAULT_MS
 
     @property
     def enabled(self) -> bool:

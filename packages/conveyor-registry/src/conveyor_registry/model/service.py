@@ -133,6 +133,9 @@ class Declares(ManifestPart):
     transactional: Flag | None = None
     """Of a sink: it commits records together with the note that they are written, and writes none
     again. `exactly-once` needs it."""
+    prepared_timeout_ms: Annotated[DurationMs, Within("1ms", "365d")] | None = None
+    """Of a sink that commits in two phases: after so long its target gives up what is prepared.
+    Without it: never. `exactly-once` needs more than the pipeline's `maxOutage`."""
     stable_offsets: Flag = False
     """Of a source: positions are integers that grow and name the same record at every replay.
     `effectively-once` needs it."""
@@ -193,6 +196,8 @@ class ServiceDocument(Document):
             raise PydanticCustomError("declares", "only a Sink can declare idempotent")
         if declares.transactional and self.service_kind is not ServiceKind.SINK:
             raise PydanticCustomError("declares", "only a Sink can declare transactional")
+        if declares.prepared_timeout_ms and self.service_kind is not ServiceKind.SINK:
+            raise PydanticCustomError("declares", "only a Sink can declare preparedTimeout")
         of_source = declares.stable_offsets or declares.bounded or declares.partitions != ("0",)
         if of_source and self.service_kind is not ServiceKind.SOURCE:
             raise PydanticCustomError(
@@ -214,6 +219,7 @@ class ServiceDocument(Document):
             bounded=declares.bounded,
             idempotent=declares.idempotent,
             transactional=bool(declares.transactional),
+            prepared_timeout_ms=declares.prepared_timeout_ms or 0,
         )
 
 
@@ -229,6 +235,7 @@ class ServiceTraits(NamedTuple):
     bounded: bool = False
     idempotent: bool = False
     transactional: bool = False
+    prepared_timeout_ms: int = 0
 
 
 ServiceOffer = ServiceTraits

@@ -24,6 +24,7 @@ from conveyor_registry.model.secret_references import check_config
 from conveyor_registry.model.service import ServiceDocument, ServiceSpec, ServiceTraits
 from conveyor_registry.model.service_kind import ServiceKind
 from conveyor_registry.model.service_names import ServiceNames
+from conveyor_registry.model.units import format_duration
 
 NO_ENDPOINT = (
     "this is for a service with an endpoint; one that its sidecar finds is called on loopback, "
@@ -55,6 +56,7 @@ def check_meaning(pipeline: Pipeline) -> list[Problem]:
         problems = [
             *_check_edges(pipeline),
             *_check_losses(pipeline),
+            *_check_idle_keys(pipeline),
             *_check_order(pipeline, graph),
             *_check_shape(pipeline, graph),
         ]
@@ -129,7 +131,7 @@ def check_services(
     for index, stage in enumerate(pipeline.stages):
         if not known.has(stage):
             problems.append(_absence(pipeline.namespace, stage, index, names))
-        problems += _check_promise(pipeline.delivery, stage, index, known)
+        problems += _check_promise(pipeline, stage, index, known)
     return problems
 
 
@@ -145,7 +147,7 @@ def check_promises(
     return [
         problem
         for index, stage in enumerate(pipeline.stages)
-        for problem in _check_promise(pipeline.delivery, stage, index, known)
+        for problem in _check_promise(pipeline, stage, index, known)
     ]
 
 
@@ -201,6 +203,15 @@ def _check_losses(pipeline: Pipeline) -> Iterable[Problem]:
         if edge.slow is Slow.DROP:
             message = "slow: drop loses records; with exactly-once none is lost"
             yield Problem.error(("spec", "edges", index, "slow"), message)
+
+
+def _check_idle_keys(pipeline: Pipeline) -> Iterable[Problem]:
+    """Some keys are for exactly-once alone."""
+    if pipeline.delivery is Delivery.EXACTLY_ONCE:
+        return
+    message = "has no effect without delivery: exactly-once"
+    if pipeline.spec.max_outage_ms is not None:
+        yield Problem.warning(("spec", "maxOutage"), message)
 
 
 def _check_order(pipeline: Pipeline, graph: Graph) -> Iterable[Problem]:
@@ -325,8 +336,9 @@ _PROMISES = {
 
 
 def _check_promise(
-    delivery: Delivery, stage: Stage, index: int, known: _Known
+    pipeline: Pipeline, stage: Stage, index: int, known: _Known
 ) -> Iterable[Problem]:
+    delivery = pipeline.delivery
     promise = _PROMISES.get((delivery, stage.kind))
     if promise is None:
         return
@@ -344,3 +356,23 @@ def _check_promise(
             path,
             f"{needs} ({promise.meaning}); it does not: use at-least-once or change the service",
         )
+    elif delivery is Delivery.EXACTLY_ONCE:
+        yield from _check_timeout(pipeline, stage, path, offers)
+
+
+def _check_timeout(
+    pipeline: Pipeline, stage: Stage, path: Path, offers: Iterable[ServiceTraits]
+) -> Iterable[Problem]:
+    """What is prepared has to outlast the longest outage."""
+    kept_ms = min(filter(None, (offer.prepared_timeout_ms for offer in offers)), default=None)
+    if kept_ms is None or kept_ms > pipeline.max_outage_ms:
+        return
+    default = " by default" if pipeline.spec.max_outage_ms is None else ""
+    yield Problem.error(
+        path,
+        f"the target of the {stage.kind} {stage.service!r} gives up prepared rows after"
+        f" {format_duration(kept_ms)}, and the pipeline is to survive an outage of"
+        f" {format_duration(pipeline.max_outage_ms)} (maxOutage{default}): have the target keep"
+        f" them for longer, set maxOutage below {format_duration(kept_ms)}, or use a sink that"
+        " commits in one phase",
+    )

@@ -10,7 +10,9 @@ Rules kept: what is still being worked on is not done twice, so a registration t
 the same words waits with the first one and keeps its place. Who waits here is alive, which the
 leader's memory is told. Entries are bounded in sidecars, services and bytes: an entry holds up
 everybody's heartbeats while it is applied, and watchers catch up by whole entries. A registration
-that the log would refuse is proposed by itself, because a batch is refused as a whole.
+that the log would refuse is proposed by itself, because a batch is refused as a whole. Where
+not all routers are known to read what services say of their databases, it is recorded without that,
+and the sidecar is told to repeat it later.
 """
 
 from __future__ import annotations
@@ -173,7 +175,13 @@ class Registrations:
 
     async def _propose_alone(self, one: _Waiting) -> None:
         try:
-            one.end(await self._plane.propose(one.command))
+            try:
+                one.end(await self._plane.propose(one.command))
+            except RefusedError:
+                plain = _without_later_fields(one.command)
+                if plain == one.command:
+                    raise
+                one.end(await self._plane.propose(plain))
         except Exception as error:
             _fail([one], error)
 
@@ -184,6 +192,23 @@ class Registrations:
             known = state.sidecars.get(one.command.sidecar_id)
             if known is not None and one.command.boot_id not in known.replaced_boots:
                 self._plane.liveness.beat_sidecar(known.sidecar_id, now_ms)
+
+
+def is_incomplete(request: wire.RegisterSidecarRequest, state: RouterState) -> bool:
+    """Whether a registration was recorded without some of what its services say."""
+    return any(
+        record.sidecar_id == request.sidecar_id
+        and one.description.prepared_timeout.ToMilliseconds() != record.prepared_timeout_ms
+        for one in request.services
+        if (record := state.services.get(one.service_id)) is not None
+    )
+
+
+def _without_later_fields(command: RegisterSidecar) -> RegisterSidecar:
+    """Return a registration without what routers of the first release do not know of services."""
+    unsaid = {"prepared_timeout_ms": 0}
+    services = tuple(one.model_copy(update=unsaid) for one in command.services)
+    return command.model_copy(update={"services": services})
 
 
 def _has_room(quotas: Quotas, state: RouterState, one: _Waiting) -> bool:

@@ -28,7 +28,7 @@ from conveyor_registry import model, parsed_pipeline
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.identity.reach import require_sidecar
 from conveyor_router.identity.removed_routers import revocations
-from conveyor_router.sidecars.registrations import Registrations
+from conveyor_router.sidecars.registrations import Registrations, is_incomplete
 from conveyor_router.sidecars.relay import Relay
 from conveyor_router.sidecars.table_watch import TableWatchServicer
 
@@ -135,6 +135,7 @@ class SidecarServicer(TableWatchServicer):
                 for refusal in outcome.refused
             ],
             member_addresses=plane.member_addresses(),
+            incomplete=is_incomplete(request, state),
         )
 
     async def _hear(self, request: wire.SidecarHeartbeatRequest) -> wire.SidecarHeartbeatResponse:

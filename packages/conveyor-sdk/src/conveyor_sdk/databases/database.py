@@ -18,6 +18,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
+from datetime import timedelta
 from typing import Any
 
 from conveyor_sdk.carrier import LINEAGE_BYTES
@@ -189,6 +190,8 @@ class Database(ABC):
 
     keeps_answers = True
     """Whether transforms can have it: its transactions are `AnswerTransaction`."""
+    prepared_timeout: timedelta | None = None
+    """After so long it gives up rows that are prepared and not committed; None: never."""
 
     @abstractmethod
     def transaction(self) -> AbstractContextManager[Transaction]:

@@ -1,32 +1,43 @@
 """Any target that can prepare rows and commit them later: XA, staged files, a multipart upload.
 
 Such a target has no room for the note of which records are written. So the note stands in a
-database beside it, and is committed there together with the decision that the prepared rows count:
+database beside it:
 
     1. the target prepares the rows of a call under a new token
-    2. the note and the token are committed in the database: from here on the rows count
+    2. the token is committed in the database, with the note to come: this is the decision
     3. the target commits the token
+    4. the note takes the place of the decision
 
 Each call first ends what another one has left, be it of a process that was killed: a token that was
 decided is committed, every other one is aborted ("presumed abort"). So no record is said to be
 written before its rows can be seen.
 
+A target may give a token up by a time-out. Where it tells so, the decision is dropped without its
+note, and the records are written when they come again. Where the time is over and it cannot tell,
+records wait for somebody who can (`TwoPhaseDatabase.resolve`).
+
 Rules kept: all of that happens under the lock on the target's row of `conveyor_decisions`. Whoever
-has lost the lock cannot decide any more, so a prepared token without a decision never gets one.
+has lost the lock cannot decide any more, so a prepared token without a decision never gets one. And
+no note changes between a decision and its end.
 """
 
 from __future__ import annotations
 
+import json
+import logging
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from datetime import timedelta
 from secrets import token_hex
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from conveyor_sdk.databases.database import Database, SqlTransaction, Transaction
 from conveyor_sdk.databases.postgresql import PostgresDatabase
 from conveyor_sdk.databases.sqlite import SqliteDatabase
-from conveyor_sdk.databases.written_runs import Changes, Run
+from conveyor_sdk.databases.written_runs import Changes, Run, neighbourhoods, unwritten
 from conveyor_sdk.errors import Busy, DefinitionError, text_of
+from conveyor_sdk.state.window_kinds import microseconds
 
 _CREATE = (
     "CREATE TABLE IF NOT EXISTS conveyor_decisions"
@@ -37,12 +48,41 @@ _LOCK = "UPDATE conveyor_decisions SET decided = decided WHERE target = ?"
 _READ = "SELECT prefix, decided FROM conveyor_decisions WHERE target = ?"
 _DECIDE = "UPDATE conveyor_decisions SET decided = ? WHERE target = ?"
 
+_log = logging.getLogger(__name__)
+
+
+class _Decision(NamedTuple):
+    """That the rows of a token count.
+
+    Attributes:
+        token: Of the rows.
+        prepared_s: When the target was given them, in seconds since 1970.
+        notes: What is noted for which stage once they are committed.
+    """
+
+    token: str
+    prepared_s: float
+    notes: Sequence[tuple[str, Changes]]
+
+    @classmethod
+    def parse(cls, text: str) -> _Decision:
+        """Return the decision of its JSON."""
+        token, prepared_s, notes = json.loads(text)
+        found = [
+            (stage, Changes(gone, [Run(*one) for one in longer], [Run(*one) for one in new]))
+            for stage, (gone, longer, new) in notes
+        ]
+        return cls(token, prepared_s, found)
+
 
 class TwoPhaseTarget(Protocol):
     """What you write for a target. Its methods are called in threads, one at a time.
 
     A token has at most 64 of `a-z`, `0-9` and `-`. What `prepare` raises decides about the records
     as if the handler had raised it. After any other exception they wait, and lose no attempt.
+
+    A target that may give up what is prepared should have a method `committed(token) -> bool`, too,
+    which tells whether the rows of a token can be seen. It is asked after each `commit`.
     """
 
     def prepare(self, token: str, rows: Sequence[Any]) -> None:
@@ -74,8 +114,10 @@ class TwoPhaseDatabase(Database):
 
     Args:
         name: Of the target among those that have their decisions in the same database.
-        target: It has to keep what is prepared for as long as the sink may be away.
+        target: See `TwoPhaseTarget`.
         decisions: Shared by all instances of the sink. Without it nobody knows what is written.
+        prepared_timeout: After so long the target gives up what is prepared, such as `"24h"`; None:
+            never. An exactly-once pipeline needs more than its `maxOutage`.
 
     Raises:
         DefinitionError: One of them is not what it has to be.
@@ -84,7 +126,12 @@ class TwoPhaseDatabase(Database):
     keeps_answers = False
 
     def __init__(
-        self, name: str, target: TwoPhaseTarget, decisions: SqliteDatabase | PostgresDatabase
+        self,
+        name: str,
+        target: TwoPhaseTarget,
+        decisions: SqliteDatabase | PostgresDatabase,
+        *,
+        prepared_timeout: str | timedelta | None = None,
     ) -> None:
         methods = ("prepare", "commit", "abort", "prepared")
         if missing := [one for one in methods if not callable(getattr(target, one, None))]:
@@ -96,6 +143,15 @@ class TwoPhaseDatabase(Database):
                 f"the decisions of {name} need a SqliteDatabase or a PostgresDatabase,"
                 f" not a {type(decisions).__name__}"
             )
+        if prepared_timeout is not None:
+            try:
+                kept = max(microseconds(prepared_timeout), 1_000)  # routers count milliseconds
+            except (TypeError, ValueError) as error:
+                raise DefinitionError(
+                    f"prepared_timeout of {name} is a duration above 0, such as '24h';"
+                    f" not {prepared_timeout!r}"
+                ) from error
+            self.prepared_timeout = timedelta(microseconds=kept)
         self._name = name
         self._target = target
         self._decisions = decisions
@@ -109,13 +165,39 @@ class TwoPhaseDatabase(Database):
             yield transaction
             rows = transaction.connection.rows
             if rows:
-                token = prefix + token_hex(16)
-                self._prepare(token, rows)
+                decision = _Decision(prefix + token_hex(16), time.time(), transaction.changed)
+                self._prepare(decision.token, rows)
                 with self._waiting("its decision cannot be written"):
-                    notes.execute(_DECIDE, (token, self._name))
+                    notes.execute(_DECIDE, (json.dumps(decision), self._name))
+            else:
+                for stage, changes in transaction.changed:
+                    notes.record(stage, changes)
         if rows:
-            with self._waiting("its rows cannot be committed"), self._turn():
-                pass  # a turn begins with that, be it this one or that of another process
+            # A turn begins with the commit, be it this one or that of another process.
+            with self._waiting("its rows cannot be committed"), self._turn() as (notes, _):
+                is_written = transaction.is_noted(notes)
+            if not is_written:
+                raise Busy(f"target {self._name} has given up prepared rows", after=1)
+
+    def resolve(self, token: str, *, committed: bool) -> None:
+        """Say what has become of a token that records wait for; any process may.
+
+        Args:
+            token: As the pipeline's status names it.
+            committed: Whether its rows are in the target. If not, its records are written again.
+
+        Raises:
+            ValueError: Nothing waits for this token.
+            Busy: The decisions cannot be reached.
+        """
+        self._add_row()
+        with self._decisions.transaction() as notes:
+            assert isinstance(notes, SqlTransaction)
+            notes.execute(_LOCK, (self._name,))
+            decision = self._decision(notes)
+            if decision is None or decision.token != token:
+                raise ValueError(f"target {self._name} has no open decision with the token {token}")
+            self._end(notes, decision, committed=committed)
 
     def close(self) -> None:
         """See `Database`."""
@@ -149,13 +231,46 @@ class TwoPhaseDatabase(Database):
     def _end_prepared(self, notes: SqlTransaction, prefix: str) -> None:
         own = [token for token in self._target.prepared() if token.startswith(prefix)]
         # Asked after the list: the answer proves that the lock was still held when that was made.
-        ((_, decided),) = notes.execute(_READ, (self._name,))
-        if decided:
-            self._target.commit(decided)
-            notes.execute(_DECIDE, ("", self._name))
+        decision = self._decision(notes)
+        if decision is not None:
+            committed = self._commit(decision, is_listed=decision.token in own)
+            self._end(notes, decision, committed=committed)
+            own = [token for token in own if not committed or token != decision.token]
         for token in own:
-            if token != decided:
-                self._target.abort(token)
+            self._target.abort(token)
+
+    def _decision(self, notes: SqlTransaction) -> _Decision | None:
+        ((_, decided),) = notes.execute(_READ, (self._name,))
+        return _Decision.parse(decided) if decided else None
+
+    def _commit(self, decision: _Decision, *, is_listed: bool) -> bool:
+        """Have the target commit a token; return False if it has given it up.
+
+        Raises:
+            Busy: Nobody knows.
+        """
+        token, timeout = decision.token, self.prepared_timeout
+        tells = getattr(self._target, "committed", None)
+        age_s = time.time() - decision.prepared_s
+        if tells is None and not is_listed and timeout and age_s >= timeout.total_seconds():
+            raise Busy(
+                f"target {self._name} may have given up {token}: look for its rows there, then call"
+                " resolve(token, committed=True or False) of the TwoPhaseDatabase. It was prepared"
+                f" {age_s:.0f} s ago, and is kept for {timeout.total_seconds():g} s",
+                after=5,
+            )
+        self._target.commit(token)
+        return tells is None or bool(tells(token))
+
+    def _end(self, notes: SqlTransaction, decision: _Decision, *, committed: bool) -> None:
+        """Forget a decision, and note its records if their rows are there."""
+        if committed:
+            for stage, changes in decision.notes:
+                notes.record(stage, changes)
+        else:
+            text = "target %s has given up %s; its records are written again"
+            _log.warning(text, self._name, decision.token)
+        notes.execute(_DECIDE, ("", self._name))
 
     def _prepare(self, token: str, rows: Sequence[Any]) -> None:
         try:
@@ -178,7 +293,11 @@ class TwoPhaseDatabase(Database):
 
 
 class TwoPhaseTransaction(Transaction):
-    """See `Transaction`; its rows wait in memory, its notes are those of the decisions."""
+    """See `Transaction`; its rows wait in memory, its notes are those of the decisions.
+
+    Attributes:
+        changed: What is to be noted, by stage.
+    """
 
     connection: PendingRows
 
@@ -186,6 +305,8 @@ class TwoPhaseTransaction(Transaction):
         self.connection = PendingRows()
         self.is_alone = notes.is_alone
         self._notes = notes
+        self.changed: list[tuple[str, Changes]] = []
+        self._written: dict[str, Sequence[int]] = {}
 
     @contextmanager
     def part(self) -> Iterator[None]:
@@ -208,8 +329,16 @@ class TwoPhaseTransaction(Transaction):
 
     def record(self, stage: str, changes: Changes) -> None:
         """See `Transaction`."""
-        self._notes.record(stage, changes)
+        self.changed.append((stage, changes))
 
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
         """See `Transaction`."""
+        self._written[stage] = lineages
         self._notes.settle(stage, lineages)
+
+    def is_noted(self, later: SqlTransaction) -> bool:
+        """Whether a later transaction finds the note of all records that this one has written."""
+        return not any(
+            unwritten(later.recorded_in(stage, tuple(neighbourhoods(lineages))), lineages)
+            for stage, lineages in self._written.items()
+        )

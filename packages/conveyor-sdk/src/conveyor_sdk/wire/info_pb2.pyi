@@ -136,6 +136,7 @@ class ServiceDescription(_message.Message):
     CALL_TIMEOUT_FIELD_NUMBER: _builtins.int
     PUSH_FIELD_NUMBER: _builtins.int
     HEARS_OF_END_FIELD_NUMBER: _builtins.int
+    PREPARED_TIMEOUT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """what manifests refer to"""
     kind: Global___Kind.ValueType
@@ -167,6 +168,12 @@ class ServiceDescription(_message.Message):
     def call_timeout(self) -> _duration_pb2.Duration:
         """unset: the stage's timeout"""
 
+    @_builtins.property
+    def prepared_timeout(self) -> _duration_pb2.Duration:
+        """without payload, and another one while something comes of it
+        transactional sinks: their target gives up what is prepared and not committed after so
+        """
+
     def __init__(
         self,
         *,
@@ -185,10 +192,11 @@ class ServiceDescription(_message.Message):
         call_timeout: _duration_pb2.Duration | None = ...,
         push: _builtins.bool = ...,
         hears_of_end: _builtins.bool = ...,
+        prepared_timeout: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["call_timeout", b"call_timeout"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["call_timeout", b"call_timeout", "prepared_timeout", b"prepared_timeout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "concurrency_max", b"concurrency_max", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "partitions", b"partitions", "push", b"push", "stable_offsets", b"stable_offsets", "transactional", b"transactional", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "concurrency_max", b"concurrency_max", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "push", b"push", "stable_offsets", b"stable_offsets", "transactional", b"transactional", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -71,6 +71,8 @@ class Registrar:
         self._unfit: dict[str, str] = {}
         self._registered_s = 0.0
         self.conflicts: dict[str, str] = {}
+        self.is_incomplete = False
+        """Whether the routers have not recorded all that services say of themselves."""
         self.registrations_total = 0
 
     def withdraw(self, service_id: str, reason: str) -> None:
@@ -122,6 +124,7 @@ class Registrar:
             len(services) - len(response.conflicts),
         )
         self._note_conflicts(response.conflicts)
+        self.is_incomplete = response.incomplete
         return response
 
     async def _send(
@@ -241,6 +244,8 @@ def description(service: DescribedService) -> info_pb2.ServiceDescription:
     )
     if service.call_timeout_ms:
         message.call_timeout.FromMilliseconds(service.call_timeout_ms)
+    if service.prepared_timeout_ms:
+        message.prepared_timeout.FromMilliseconds(service.prepared_timeout_ms)
     return message
 
 

@@ -78,6 +78,7 @@ class DescribedService:
     push: bool = False
     hears_of_end: bool = False
     call_timeout_ms: int = 0
+    prepared_timeout_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,6 +232,7 @@ def _service(endpoint: str, item: info_pb2.ServiceDescription) -> DescribedServi
         push=item.push,
         hears_of_end=item.hears_of_end and kind == "transform",
         call_timeout_ms=item.call_timeout.ToMilliseconds() if item.HasField("call_timeout") else 0,
+        prepared_timeout_ms=item.prepared_timeout.ToMilliseconds(),
     )
 
 
