@@ -21,7 +21,7 @@ from pydantic import BaseModel
 
 from conveyor_sdk import CodecError, Record
 from conveyor_sdk.carrier import OFFSET_MAX
-from conveyor_sdk.codec import codec_for, decode_json, encode
+from conveyor_sdk.codec import codec_for, decode_all, decode_json, encode
 from conveyor_sdk.json_forms import depicted
 from conveyor_sdk.position import OpaquePositions, StableOffsets
 from conveyor_sdk.record import other_fields, record_of, to_wire
@@ -306,3 +306,22 @@ def test_any_value_can_be_shown_in_a_few_words(value, text):
     shown = depicted(value)
     assert shown.startswith(text)
     assert len(shown) <= 1000
+
+
+@given(
+    hint=st.sampled_from([bytes, str, dict, float, Any]),
+    payloads=st.lists(
+        JSON.filter(lambda value: value is not None).map(encode)
+        | st.sampled_from([b"", b"\xff", b"NaN", b"1,2", b"[1", b"1" * 25]),
+        max_size=4,
+    ),
+)
+def test_payloads_read_at_once_are_what_each_is_alone(hint: object, payloads: list[bytes]) -> None:
+    """And where any is refused, they are left to the codec, which says why."""
+    codec = codec_for(hint)
+    assert codec is not None
+    try:
+        each = [codec(payload) for payload in payloads]
+    except CodecError:
+        each = None
+    assert repr(decode_all(codec, payloads)) == repr(each)

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from conveyor_sdk.call_time import NO_LIMIT, CallTime
 from conveyor_sdk.carrier import LINEAGE_BYTES
-from conveyor_sdk.codec import decode_bytes
+from conveyor_sdk.codec import decode_all
 from conveyor_sdk.context import context_of, with_lineages
 from conveyor_sdk.definition import Input, Options, Service, input_of
 from conveyor_sdk.errors import CodecError, SdkError
@@ -134,8 +134,8 @@ def read_values(asked: Input, request: RecordsRequest) -> Values:
             f"lineage has {len(request.lineage)} bytes; {count} records need "
             f"{LINEAGE_BYTES * count}"
         )
-    if codec is decode_bytes and not asked.whole:
-        return Values(range(count), payloads[:], {})
+    if not asked.whole and (decoded := decode_all(codec, payloads)) is not None:
+        return Values(range(count), decoded, {})
     values: list[object] = []
     errors: dict[int, BaseException] = {}
     for index, payload in enumerate(payloads):
@@ -175,6 +175,11 @@ class Arguments:
         self._given = given or {}
         self._lineage = lineage
         self._context = context_of(call, (), traceparent) if wants_context else None
+
+    @property
+    def of_all(self) -> Mapping[str, Any] | None:
+        """The keyword arguments, if they are the same for all records."""
+        return self._given if self._context is None else None
 
     def of(self, indexes: Sequence[int]) -> Mapping[str, Any]:
         """Return the keyword arguments for a call with the records at `indexes`."""

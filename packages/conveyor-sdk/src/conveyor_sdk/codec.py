@@ -15,7 +15,7 @@ import dataclasses
 import inspect
 import types
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from conveyor_sdk import json_text
 from conveyor_sdk.errors import CodecError, text_of
@@ -92,6 +92,26 @@ def decode_text(payload: bytes) -> str:
         raise CodecError(f"the payload is not UTF-8 text: {error}") from error
 
 
+def decode_all(codec: Codec, payloads: Sequence[bytes]) -> list[object] | None:
+    """Return what a codec makes of each payload, if it can be had for all at once.
+
+    None: ask the codec for each. Some payload is refused, or code of the user has a part in it.
+    """
+    try:
+        if codec is decode_bytes:
+            return list(payloads)
+        if codec is decode_text:
+            return list(map(bytes.decode, payloads))
+        if codec is decode_json:
+            return json_text.loads_all(payloads)
+        if isinstance(codec, _JsonOf):
+            values = json_text.loads_all(payloads)
+            return values if codec.accepted.issuperset(map(type, values)) else None
+    except (ValueError, RecursionError):
+        pass
+    return None
+
+
 def codec_for(hint: object) -> Codec | None:
     """Return the codec for a type hint, or None if there is none."""
     if hint in (inspect.Parameter.empty, typing.Any, object):
@@ -105,12 +125,13 @@ def codec_for(hint: object) -> Codec | None:
     if base in (typing.Union, types.UnionType) or typing.is_typeddict(base):
         return decode_json if make is None else _made_by(make, decode_json, "what the hint says")
     if isinstance(base, type):
+        codec: Codec
         if base in _JSON_TYPES:
-            codec = _json_of(base)
+            codec = _JsonOf(base)
         elif dataclasses.is_dataclass(base):
-            codec = _json_of(dict, base.__name__)
+            codec = _JsonOf(dict, base.__name__)
         elif base.__module__ == "collections.abc" and issubclass(dict, base):
-            codec = _json_of(dict)
+            codec = _JsonOf(dict)
         elif make is None:
             return None
         else:
@@ -119,18 +140,20 @@ def codec_for(hint: object) -> Codec | None:
     return None
 
 
-def _json_of(kind: type, name: str = "") -> Codec:
-    accepted = (int, float) if kind is float else (kind,)
+class _JsonOf:
+    """The codec of one type of JSON; `name` is how errors call it."""
 
-    def decode(payload: bytes) -> object:
+    def __init__(self, kind: type, name: str = "") -> None:
+        self.accepted = frozenset((int, float) if kind is float else (kind,))
+        self._name = name or kind.__name__
+
+    def __call__(self, payload: bytes) -> object:
         value = decode_json(payload)
-        if type(value) not in accepted:
+        if type(value) not in self.accepted:
             raise CodecError(
-                f"the handler asks for {name or kind.__name__}, the payload is {kind_name(value)}"
+                f"the handler asks for {self._name}, the payload is {kind_name(value)}"
             )
         return value
-
-    return decode
 
 
 def _made_by(make: Maker, codec: Codec, name: str) -> Codec:

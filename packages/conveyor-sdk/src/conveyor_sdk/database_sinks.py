@@ -61,9 +61,7 @@ class DatabaseSink(DatabaseService, Sink):
         """Have those records written that are not yet, and note it."""
         call = request.call
         records = WrittenRecords(transaction, noted_stage(call), request.lineage, request.ended)
-        unwritten = set(records.unwritten())
-        pairs = zip(values.indexes, values.values, strict=True)
-        wanted = {place: value for place, value in pairs if place in unwritten}
+        left = _among(values, records.unwritten(), len(request.payloads))
         given = {"db": transaction.connection}
         arguments = Arguments(
             self.input.wants_context, call, request.lineage, traceparent, given=given
@@ -79,6 +77,16 @@ class DatabaseSink(DatabaseService, Sink):
             if unwritten_ones is not None:
                 raise unwritten_ones
 
-        left = Values(list(wanted), list(wanted.values()), values.errors)
         await self.handle(left, write, request.turns, time)
-        records.note([place for place in wanted if place not in values.errors])
+        errors = values.errors
+        records.note([one for one in left.indexes if one not in errors] if errors else left.indexes)
+
+
+def _among(values: Values, places: Sequence[int], count: int) -> Values:
+    """Return the values at some of the `count` places of a call; the errors are shared."""
+    if len(places) == count:
+        return values
+    asked = set(places)
+    pairs = zip(values.indexes, values.values, strict=True)
+    found = {place: value for place, value in pairs if place in asked}
+    return Values(list(found), list(found.values()), values.errors)

@@ -185,7 +185,7 @@ class DatabaseTransform(DatabaseService, Transform):
         records = HandledRecords(transaction, stage, request.lineage, request.ended)
         every = range(len(request.payloads))
         answers = records.answers()
-        left = [place for place in every if place not in answers]
+        left = [place for place in every if place not in answers] if answers else every
         ends = _ends(request, left)
         ticks = [] if self._at_tick is None else _ticks(request, left)
         if ends or ticks:
@@ -194,6 +194,9 @@ class DatabaseTransform(DatabaseService, Transform):
         if left:
             part = request if len(left) == len(every) else request.select(left)
             handled = await self._handled(transaction, part, traceparent, time, states)
+            if handled.whole and part is request and not handled.undone:
+                records.note_all_answers(handled.answers)
+                return handled.whole
             made = dict(zip(left, handled.answers, strict=True))
             answers.update(made)
             for place in handled.undone:

@@ -25,6 +25,8 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing
 from functools import lru_cache
+from itertools import compress, repeat
+from operator import is_not
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from conveyor_sdk.call_time import NO_LIMIT, CallTime
@@ -81,7 +83,7 @@ class Outputs:
             del self._routes[place]
 
     def add(self, parent: int, value: object) -> None:
-        """Add one output of input `parent`.
+        """Add one output of input `parent`; if it raises, nothing is added.
 
         Raises:
             Reject: It is above the limit.
@@ -141,6 +143,8 @@ class Outputs:
         One without outputs is empty.
         """
         parts, parents = self.run.parts, self._parents
+        if len(parents) == count and not self._routes and isinstance(parents_of(parents), range):
+            return list(map(b"".join, zip(parts[::2], parts[1::2], repeat(_own_outputs(1)))))
         answers, place = [b""] * count, 0
         for parent, several in Counter(parents).items():
             end = place + several
@@ -224,7 +228,9 @@ class Transform(CalledService):
     async def _singles(
         self, values: Values, arguments: Arguments, outputs: Outputs, time: CallTime
     ) -> None:
-        full, shape = False, self.shape
+        full, shape, function = False, self.shape, self.function
+        yields = shape in (Shape.GENERATOR, Shape.ASYNC_GENERATOR)
+        is_plain, common = shape is Shape.PLAIN, arguments.of_all
         for index, value in zip(values.indexes, values.values, strict=True):
             if full:
                 values.errors[index] = answer_full()
@@ -232,10 +238,11 @@ class Transform(CalledService):
             if time.over:
                 values.errors[index] = time.given_back()
                 continue
-            outputs.begin()
+            if yields:
+                outputs.begin()
             try:
-                result = self.function(value, **arguments.of((index,)))
-                if shape is Shape.PLAIN:
+                result = function(value, **(arguments.of((index,)) if common is None else common))
+                if is_plain:
                     outputs.add(index, result)
                 elif shape is Shape.COROUTINE:
                     outputs.add(index, await result)
@@ -245,11 +252,13 @@ class Transform(CalledService):
                 else:
                     await _add_all(index, result, outputs)
             except AnswerFull:
-                outputs.undo()
+                if yields:
+                    outputs.undo()
                 values.errors[index] = _no_room(outputs)
                 full = outputs.run.size > 0
             except handler_errors() as error:
-                outputs.undo()
+                if yields:
+                    outputs.undo()
                 values.errors[index] = error
 
     async def _batch(
@@ -269,8 +278,10 @@ class Transform(CalledService):
                 return
             values.errors.update(dict.fromkeys(values.indexes, error))
             return
-        results = list(map(with_payload, results))
         indexes, place = values.indexes, 0
+        if not all(passed := list(map(is_not, results, repeat(None)))):
+            indexes, results = list(compress(indexes, passed)), compress(results, passed)
+        results = list(map(with_payload, results))
         others = [others[index] for index in indexes] if others else others
         while (place := outputs.add_bytes(indexes, others, results, place)) < len(results):
             index, result = indexes[place], results[place]

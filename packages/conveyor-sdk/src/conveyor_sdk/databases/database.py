@@ -15,10 +15,12 @@ have written meanwhile. The table has a few rows for each source partition (`wri
 
 from __future__ import annotations
 
+import struct
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import timedelta
+from itertools import compress
 from typing import Any
 
 from conveyor_sdk.carrier import LINEAGE_BYTES
@@ -232,10 +234,12 @@ class WrittenRecords:
         self._stage = stage
         self._lineages = _numbers(lineage)
         self._marks = _numbers(ended)
-        self._ranges = tuple(neighbourhoods([*self._lineages, *self._marks]))
+        lineages = self._lineages
+        outer = (lineages[0], lineages[-1]) if isinstance(lineages, range) else lineages
+        self._ranges = tuple(neighbourhoods([*outer, *self._marks]))
         self._known: Sequence[Run] | None = None
 
-    def unwritten(self) -> list[int]:
+    def unwritten(self) -> Sequence[int]:
         """Return the places of the records that nobody has written."""
         return unwritten(self._recorded(), self._lineages)
 
@@ -245,7 +249,7 @@ class WrittenRecords:
         Raises:
             Busy: Somebody else has written some of them meanwhile: take all of it back.
         """
-        written = [self._lineages[place] for place in places]
+        written = self._at(places)
         self._transaction.settle(self._stage, written)
         recorded = self._recorded()
         if len(unwritten(recorded, written)) < len(written):
@@ -253,6 +257,12 @@ class WrittenRecords:
         self._transaction.record(
             self._stage, merged(recorded, [*runs_of(written), *below(self._marks)])
         )
+
+    def _at(self, places: Sequence[int]) -> Sequence[int]:
+        """Return the lineages at some places, which are in order."""
+        if len(places) == len(self._lineages):
+            return self._lineages
+        return [self._lineages[place] for place in places]
 
     def _recorded(self) -> Sequence[Run]:
         if self._known is None or not self._transaction.is_alone:
@@ -276,7 +286,10 @@ class HandledRecords(WrittenRecords):
         An empty one stands for a record that has ended in the whole pipeline: nothing more is to
         come of it.
         """
-        fresh = set(self.unwritten())
+        unwritten_ones = self.unwritten()
+        if len(unwritten_ones) == len(self._lineages):
+            return {}
+        fresh = set(unwritten_ones)
         handled = [place for place in range(len(self._lineages)) if place not in fresh]
         known = self._transaction.answers(self._stage, [self._lineages[place] for place in handled])
         return {place: known.get(self._lineages[place], b"") for place in handled}
@@ -286,8 +299,16 @@ class HandledRecords(WrittenRecords):
 
         An empty answer needs no row: `answers` finds it all the same.
         """
-        self.note(sorted(answers))
-        kept = {self._lineages[place]: answer for place, answer in answers.items() if answer}
+        places = sorted(answers)
+        self._note_answers(places, [answers[place] for place in places])
+
+    def note_all_answers(self, answers: Sequence[bytes]) -> None:
+        """Do the same with an answer for each record."""
+        self._note_answers(range(len(answers)), answers)
+
+    def _note_answers(self, places: Sequence[int], answers: Sequence[bytes]) -> None:
+        self.note(places)
+        kept = dict(compress(zip(self._at(places), answers, strict=True), answers))
         self._transaction.keep(self._stage, kept)
         for ended in below(self._marks):
             self._transaction.forget(self._stage, ended)
@@ -309,7 +330,14 @@ def has_handled(transaction: Transaction, stage: str, lineages: Iterable[bytes])
     return False
 
 
-def _numbers(lineages: bytes) -> list[int]:
+def _numbers(lineages: bytes) -> Sequence[int]:
+    """Return lineages as numbers; as a `range` if they are neighbours, as those of most calls."""
+    count = len(lineages) // LINEAGE_BYTES
+    if count:
+        halves = struct.unpack_from(f">{2 * count}Q", lineages)
+        high, low = halves[:2]
+        if halves[1::2] == tuple(range(low, low + count)) and halves[::2].count(high) == count:
+            return range(high << 64 | low, (high << 64 | low) + count)
     return [
         int.from_bytes(lineages[start : start + LINEAGE_BYTES], "big")
         for start in range(0, len(lineages), LINEAGE_BYTES)

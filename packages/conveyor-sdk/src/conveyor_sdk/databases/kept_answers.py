@@ -10,6 +10,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
+from itertools import accumulate
 from typing import NamedTuple
 
 from conveyor_sdk.databases.written_runs import REACH, Run, neighbourhoods
@@ -35,28 +36,25 @@ class Pack(NamedTuple):
 
 def packed(answers: Mapping[int, bytes]) -> list[Pack]:
     """Return answers, by the lineage of their record, as packs."""
-    packs: list[Pack] = []
-    lineages: list[int] = []
-    size = 0
-    for lineage in sorted(answers):
-        if lineages and (size >= PACK_BYTES or lineage - lineages[0] >= REACH):
-            packs.append(_pack(lineages, answers))
-            lineages, size = [], 0
-        lineages.append(lineage)
-        size += len(answers[lineage])
-    return [*packs, _pack(lineages, answers)] if lineages else packs
+    lineages = sorted(answers)
+    bodies = list(map(answers.__getitem__, lineages))
+    sizes = list(accumulate(map(len, bodies), initial=0))
+    packs, start = [], 0
+    while start < len(lineages):
+        end = min(
+            bisect_left(sizes, sizes[start] + PACK_BYTES, start),
+            bisect_left(lineages, lineages[start] + REACH, start),
+        )
+        packs.append(_pack(lineages[start:end], bodies[start:end]))
+        start = end
+    return packs
 
 
-def _pack(lineages: Sequence[int], answers: Mapping[int, bytes]) -> Pack:
-    first, count = lineages[0], len(lineages)
-    bodies = [answers[lineage] for lineage in lineages]
-    head = struct.pack(
-        f"<I{count}Q{count}I",
-        count,
-        *[lineage - first for lineage in lineages],
-        *map(len, bodies),
-    )
-    return Pack(first, lineages[-1], b"".join([head, *bodies]))
+def _pack(lineages: Sequence[int], bodies: Sequence[bytes]) -> Pack:
+    first, last, count = lineages[0], lineages[-1], len(lineages)
+    distances = range(count) if last - first < count else [one - first for one in lineages]
+    head = struct.pack(f"<I{count}Q{count}I", count, *distances, *map(len, bodies))
+    return Pack(first, last, b"".join([head, *bodies]))
 
 
 def unpacked(first: int, data: bytes) -> dict[int, bytes]:

@@ -47,7 +47,7 @@ def _as_one(lineages: Sequence[int]) -> Run | None:
     if not lineages or lineages[-1] - lineages[0] != len(lineages) - 1:
         return None
     run = Run(lineages[0], lineages[-1] + 1)
-    return run if lineages == list(range(*run)) else None
+    return run if isinstance(lineages, range) or lineages == list(range(*run)) else None
 
 
 def runs_of(lineages: Sequence[int]) -> list[Run]:
@@ -85,7 +85,7 @@ def neighbourhoods(lineages: Sequence[int]) -> Iterator[Run]:
         yield Run(max(0, first - 2 * REACH), last + 2)
 
 
-def unwritten(recorded: Sequence[Run], lineages: Sequence[int]) -> list[int]:
+def unwritten(recorded: Sequence[Run], lineages: Sequence[int]) -> Sequence[int]:
     """Return the places of those lineages that are in no recorded run, each but once.
 
     Args:
@@ -96,7 +96,7 @@ def unwritten(recorded: Sequence[Run], lineages: Sequence[int]) -> list[int]:
     if whole is not None and all(
         run.next <= whole.first or run.first >= whole.next for run in recorded
     ):
-        return list(range(len(lineages)))
+        return range(len(lineages))
     firsts = [run.first for run in recorded]
     places: list[int] = []
     seen: set[int] = set()

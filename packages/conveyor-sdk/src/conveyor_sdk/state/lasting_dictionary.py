@@ -8,7 +8,8 @@ those that Python takes without a loop of its own.
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Mapping, Sequence
-from operator import itemgetter
+from itertools import compress, repeat
+from operator import add, is_, itemgetter
 from typing import Any
 
 from conveyor_sdk.databases.database import SqlTransaction
@@ -103,25 +104,31 @@ class LastingDictionary(KeyedValues):
         if self._other is not None:
             self._other.add(numbers)
             return
-        if _COUNTED.issuperset(map(type, numbers)) and {int}.issuperset(
-            map(type, numbers.values())
-        ):
-            known, changed = self._known, self._changed
-            self._read([key for key in numbers if key not in known and key not in changed])
-            before = {**known, **changed} if changed else known
-            self._is_saved = False
+        are_counts = {int}.issuperset(map(type, numbers.values()))
+        if are_counts and _COUNTED.issuperset(map(type, numbers)):
             try:
-                changed.update(
-                    {
-                        key: (0 if before[key] == GONE else before[key]) + number  # type: ignore[operator]
-                        for key, number in numbers.items()
-                    }
-                )
-                return
+                sums = list(map(add, self._counts(list(numbers)), numbers.values()))
             except TypeError:  # some are no numbers: find them
                 pass
+            else:
+                self._changed.update(zip(numbers, sums, strict=True))
+                self._is_saved = False
+                return
         for key, number in numbers.items():
             self[key] = self.get(key, 0) + number
+
+    def _counts(self, forms: Sequence[Key]) -> list[Any]:
+        """Return the values of many keys as they are remembered, with 0 where there is none."""
+        known = self._known
+        found: list[Any] = list(map(known.get, forms, repeat(_UNKNOWN)))
+        if self._changed:
+            found = list(map(self._changed.get, forms, found))
+        unknown = list(compress(range(len(forms)), map(is_, found, repeat(_UNKNOWN))))
+        if unknown:
+            self._read([forms[place] for place in unknown])
+            for place in unknown:
+                found[place] = known[forms[place]]
+        return [0 if one == GONE else one for one in found] if GONE in found else found
 
     def _read(self, forms: Sequence[Key]) -> None:
         """Know values that the table has, or that it has none."""
