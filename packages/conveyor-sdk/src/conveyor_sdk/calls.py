@@ -78,6 +78,15 @@ class CalledService(Service, ABC):
         """Whether it needs that of the records of a call."""
         return self.input.wants_context
 
+    @property
+    def on_loop(self) -> bool:
+        """Whether it answers on the event loop of the process; else in a thread."""
+        return self.shape.on_loop
+
+    def run_in_thread(self, answer: Coroutine[Any, Any, bytes]) -> bytes:
+        """Return an answer that is not made `on_loop`; the thread is the caller's."""
+        return run_unwaiting(answer)
+
     def asks_for(self) -> Input:
         """Return what the function takes.
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Protocol
+from collections.abc import Coroutine, Iterable, Sequence
+from typing import Any, Protocol
 
 from conveyor_sdk.calls import CalledService
 from conveyor_sdk.databases.database import Database
 from conveyor_sdk.definition import Input, input_of, parameters
+from conveyor_sdk.handler_loop import HandlerLoop
 from conveyor_sdk.wire import info_pb2
 
 
@@ -47,6 +48,15 @@ class DatabaseService(CalledService):
         """By it records are known."""
         return True
 
+    @property
+    def on_loop(self) -> bool:
+        """Never: transactions block."""
+        return False
+
+    def run_in_thread(self, answer: Coroutine[Any, Any, bytes]) -> bytes:
+        """See `CalledService`; an async handler has a loop of its own."""
+        return self._loop.run(answer) if self.shape.on_loop else super().run_in_thread(answer)
+
     def asks_for(self) -> Input:
         """Return what the function takes beside that."""
         named = parameters(self)
@@ -59,13 +69,14 @@ class DatabaseService(CalledService):
         """Take the database.
 
         Raises:
-            DefinitionError: The function runs on the event loop.
+            DefinitionError: The function is async, and is to run several times at once.
         """
-        if self.shape.on_loop:
+        if self.shape.on_loop and self.limits.concurrency > 1:
             raise self.refused(
-                f"a {self.word} with a database is a plain function, not an async one: its"
-                " connection is used in a thread"
+                f"an async {self.word} with a database gets one call at a time: leave concurrency"
+                " out, and take a batch to wait for many records at once"
             )
+        self._loop = HandlerLoop()
         self.database = database
 
     async def describe(self) -> info_pb2.ServiceDescription:

@@ -16,6 +16,7 @@ Ticks of a `clock` come to the function of `at_tick`, if there is one, and not t
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -34,6 +35,7 @@ from conveyor_sdk.databases.database import (
     SqlTransaction,
     Transaction,
 )
+from conveyor_sdk.default_database import default_database
 from conveyor_sdk.definition import Options
 from conveyor_sdk.end_handler import HIGHEST_WATERMARK, EndHandler
 from conveyor_sdk.errors import Busy
@@ -66,14 +68,25 @@ class _Handled(NamedTuple):
 
 
 class DatabaseTransform(DatabaseService, Transform):
-    """A declared transform with a database."""
+    """A declared transform with a database.
+
+    Attributes:
+        names_database: Whether it was declared with one; else it has the `default_database`.
+    """
 
     offered = ("db", "state")
 
     def __init__(
-        self, function: Callable[..., Any], options: Options, limits: Limits, database: Database
+        self,
+        function: Callable[..., Any],
+        options: Options,
+        limits: Limits,
+        database: Database | None,
     ) -> None:
         super().__init__(function, options, limits)
+        self.names_database = database is not None
+        if database is None:
+            database = default_database(self.name, os.environ)
         if not database.keeps_answers:
             raise self.refused(f"{type(database).__name__} is for sinks")
         self.use(database)

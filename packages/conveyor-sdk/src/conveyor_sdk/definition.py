@@ -164,6 +164,16 @@ def parameters(service: Service) -> dict[str, object]:
     return found
 
 
+def asks_for_state(function: Callable[..., typing.Any]) -> bool:
+    """Whether a handler has a parameter `state`; if it is the only one, it is for the value."""
+    try:
+        asked = inspect.signature(function).parameters.values()
+    except (TypeError, ValueError):  # it is no function, which `Service` says
+        return False
+    required = [one.name for one in asked if one.default is one.empty and one.name != "ctx"]
+    return "state" in required and len(required) > 1
+
+
 @dataclass(frozen=True, slots=True)
 class Input:
     """What a transform or a sink asks for.

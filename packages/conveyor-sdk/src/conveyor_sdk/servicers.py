@@ -137,7 +137,7 @@ class Handlers:
             return service.answer(asked, traceparent, time)
 
         try:
-            if service.shape.on_loop or isinstance(service, Lookup):
+            if service.on_loop or isinstance(service, Lookup):
                 return await self.workers.answer(service, partial(answer, request), time, caller)
             known = partial(lineages, part.places)
             call = ThreadCall(self._late, (service.name, *caller), request, known, answer)

@@ -35,7 +35,7 @@ from conveyor_sdk.carrier import RECORD_BYTES_MAX, native
 from conveyor_sdk.carrier.outputs import parents_of
 from conveyor_sdk.carrier.requests import every_input
 from conveyor_sdk.codec import encode, with_payload
-from conveyor_sdk.definition import Options, Shape
+from conveyor_sdk.definition import Options, Shape, asks_for_state
 from conveyor_sdk.errors import Outcome, Partial, Reject, Retry
 from conveyor_sdk.failures import (
     ANSWER_BYTES_MAX,
@@ -372,7 +372,8 @@ def transform(
         concurrency: Calls of the handler at the same time.
         database: Where the handler keeps what it remembers, with a second parameter `state`
             (`conveyor_sdk.state`) or `db`: a connection within a transaction
-            (`conveyor_sdk.databases`). Each record changes it once.
+            (`conveyor_sdk.databases`). Each record changes it once. Without one a `state` is kept
+            where the variable `CONVEYOR_STATE` says, by default in the working directory.
 
     Raises:
         DefinitionError: The function cannot be a transform.
@@ -381,7 +382,7 @@ def transform(
     limits = Limits(batch, batch_bytes, concurrency)
 
     def declare(handler: Callable[..., Any]) -> Transform:
-        if database is not None:
+        if database is not None or asks_for_state(handler):
             from conveyor_sdk.database_transforms import DatabaseTransform  # noqa: PLC0415
 
             return DatabaseTransform(handler, options, limits, database)

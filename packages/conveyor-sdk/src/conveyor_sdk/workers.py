@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from conveyor_sdk.call_time import NO_LIMIT, CallTime
-from conveyor_sdk.calls import CalledService, run_unwaiting
+from conveyor_sdk.calls import CalledService
 from conveyor_sdk.cancellation import attend
 from conveyor_sdk.definition import Service
 from conveyor_sdk.handler_slots import HandlerSlots
@@ -29,7 +29,7 @@ class Workers:
     def __init__(self, services: Iterable[Service]) -> None:
         listed = list(services)
         called = [s for s in listed if isinstance(s, CalledService)]
-        threads = sum(s.limits.concurrency for s in called if not s.shape.on_loop)
+        threads = sum(s.limits.concurrency for s in called if not s.on_loop)
         threads += sum(1 for s in listed if isinstance(s, Source) and s.on_ended)
         self._pool = ThreadPoolExecutor(
             max_workers=max(1, min(threads, THREADS_MAX)), thread_name_prefix="handler"
@@ -62,14 +62,14 @@ class Workers:
         """
         places = self._slots[service.name]
         since = await places.take(caller, call)
-        if service.shape.on_loop:
+        if service.on_loop:
             try:
                 return await attend(answer())
             finally:
                 places.leave(since)
         # The coroutine is made in the thread: a call that is dropped before it begins leaves none.
         running = asyncio.get_running_loop().run_in_executor(
-            self._pool, lambda: run_unwaiting(answer())
+            self._pool, lambda: service.run_in_thread(answer())
         )
         self._busy += 1
 

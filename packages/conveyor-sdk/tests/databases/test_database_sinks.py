@@ -239,7 +239,7 @@ def test_what_cannot_work_is_refused_at_the_decorator(tmp_path: Path) -> None:
         @sink(database=database)
         def forget(value: int) -> None: ...
 
-    with pytest.raises(DefinitionError, match="a plain function"):
+    with pytest.raises(DefinitionError, match="one call at a time"):
 
-        @sink(database=database)
+        @sink(database=database, concurrency=2)
         async def save(value: int, db: sqlite3.Connection) -> None: ...

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import sqlite3
-from collections.abc import Iterator
+import threading
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +15,7 @@ import pytest
 from conveyor_sdk import DefinitionError, Reject, transform
 from conveyor_sdk.databases import SqliteDatabase
 from conveyor_sdk.record_requests import TransformRequest
+from conveyor_sdk.state import State
 from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.transforms import Transform
 from conveyor_sdk.wire import transform_pb2
@@ -93,9 +96,29 @@ def test_a_batch_in_which_one_fails_is_handled_one_by_one(target: Any) -> None:
     assert target.totals == {"a": 1, "b": 1}
 
 
-def test_a_coroutine_is_refused(tmp_path: Path) -> None:
-    """Connections are used in threads."""
-    with pytest.raises(DefinitionError, match=r"@transform save.*a plain function"):
+def test_an_async_handler_has_one_loop_of_its_own(target: Any) -> None:
+    """It may wait in its transaction, and keep clients from call to call."""
+    loops = set()
 
-        @transform(database=SqliteDatabase(tmp_path / "a.sqlite"))
+    @transform(database=target.database)
+    async def counted(word: str, state: State) -> AsyncIterator[int]:
+        loops.add((asyncio.get_running_loop(), threading.current_thread().name.split("_")[0]))
+        words = state.values()
+        words[word] = words.get(word, 0) + 1
+        await asyncio.sleep(0.001)
+        if word == "bad":
+            raise Reject("no such word")
+        yield words[word]
+
+    run = run_pipeline(source_of(["a", "bad", "a", "b", "a"]), counted, batch=2, duplicate=True)
+    assert run.written == [1, 2, 1, 3]
+    assert len(run.dead_letters) == 1
+    assert [thread for _, thread in loops] == ["handler"]
+
+
+def test_an_async_handler_gets_one_call_at_a_time(tmp_path: Path) -> None:
+    """Two on one loop would each wait for a lock that the other has."""
+    with pytest.raises(DefinitionError, match=r"@transform save.*one call at a time"):
+
+        @transform(database=SqliteDatabase(tmp_path / "a.sqlite"), concurrency=2)
         async def save(value: int, db: sqlite3.Connection) -> None: ...
