@@ -170,6 +170,9 @@ class Arguments:
         lineage: Of all records of the call.
         traceparent: W3C trace context of the call, or empty.
         given: What else the handler gets by name.
+
+    Attributes:
+        place: Of the record that a transform of single records has; else None.
     """
 
     def __init__(
@@ -181,6 +184,7 @@ class Arguments:
         *,
         given: Mapping[str, object] | None = None,
     ) -> None:
+        self.place: int | None = None
         self._given = given or {}
         self._lineage = lineage
         self._context = context_of(call, (), traceparent) if wants_context else None

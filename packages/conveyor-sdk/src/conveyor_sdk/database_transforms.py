@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 from conveyor_sdk.call_parts import Part, joined
 from conveyor_sdk.call_time import NO_LIMIT, CallTime
-from conveyor_sdk.calls import Limits, MalformedCall
+from conveyor_sdk.calls import Arguments, Limits, MalformedCall
 from conveyor_sdk.carrier import LINEAGE_BYTES
 from conveyor_sdk.carrier.end_of_input import END_OF_INPUT, without_end_of_input
 from conveyor_sdk.clock import TICK
@@ -42,6 +42,7 @@ from conveyor_sdk.errors import Busy
 from conveyor_sdk.failures import NotBegun, failures, handler_errors
 from conveyor_sdk.record_requests import TransformRequest
 from conveyor_sdk.state import State
+from conveyor_sdk.state.record_times import RecordTimes
 from conveyor_sdk.state_functions import StateFunction
 from conveyor_sdk.transforms import F, Outputs, Transform
 from conveyor_sdk.wire import closed_pb2, info_pb2, record_pb2
@@ -290,6 +291,15 @@ class DatabaseTransform(DatabaseService, Transform):
             watermark = context_of(call).watermark
             made["state"] = State(transaction, noted_stage(call), watermark)
         return made
+
+    def _arguments(
+        self, request: TransformRequest, traceparent: str, given: Mapping[str, object]
+    ) -> Arguments:
+        """Also let the state know the event time of what the handler has."""
+        arguments = super()._arguments(request, traceparent, given)
+        if isinstance(state := given.get("state"), State):
+            state.record_times = RecordTimes(request.others, lambda: arguments.place)
+        return arguments
 
     async def _handled(
         self,

@@ -212,6 +212,8 @@ def input_of(service: Service, given: Collection[str] = ()) -> Input:
             "hint list[...] a batch) and, if it asks for it, ctx"
         )
     ((name, hint),) = hints.items()
+    if name == "record" and hint is inspect.Parameter.empty and "state" in given:
+        hint = Record  # a state goes by keys and event times
     batched = hint is list or typing.get_origin(hint) is list
     item: object = hint
     if batched:

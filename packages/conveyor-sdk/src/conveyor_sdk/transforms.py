@@ -215,15 +215,20 @@ class Transform(CalledService):
         """Return what the handler makes of the records, and those that failed by their places."""
         time.start()
         values = read_values(self.input, request)
-        arguments = Arguments(
-            self.input.wants_context, request.call, request.lineage, traceparent, given=given
-        )
+        arguments = self._arguments(request, traceparent, given or {})
         outputs = Outputs(request)
         if self.input.batched:
             await self._batch(values, arguments, outputs, request.others)
         else:
             await self._singles(values, arguments, outputs, time)
         return outputs, values.errors
+
+    def _arguments(
+        self, request: TransformRequest, traceparent: str, given: Mapping[str, object]
+    ) -> Arguments:
+        return Arguments(
+            self.input.wants_context, request.call, request.lineage, traceparent, given=given
+        )
 
     async def _singles(
         self, values: Values, arguments: Arguments, outputs: Outputs, time: CallTime
@@ -232,6 +237,7 @@ class Transform(CalledService):
         yields = shape in (Shape.GENERATOR, Shape.ASYNC_GENERATOR)
         is_plain, common = shape is Shape.PLAIN, arguments.of_all
         for index, value in zip(values.indexes, values.values, strict=True):
+            arguments.place = index
             if full:
                 values.errors[index] = answer_full()
                 continue

@@ -196,8 +196,9 @@ def test_values_may_last_for_a_while(target: Any) -> None:
         return found
 
     times = ["0:00", "0:01", "5:00", "14:00", "25:00", "25:01", "60:00", "60:01"]
-    found = run([at(time) for time in times], seen).written
-    assert found == [False, True, True, True, True, False, True, False]
+    keys = "aaaabaab"
+    found = run([at(time, key=key) for time, key in zip(times, keys, strict=True)], seen).written
+    assert found == [False, True, True, True, False, False, True, False]
 
 
 @pytest.mark.asyncio

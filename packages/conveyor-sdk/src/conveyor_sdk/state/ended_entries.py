@@ -3,15 +3,35 @@
 from __future__ import annotations
 
 from conveyor_sdk.databases.state_table import Entry
+from conveyor_sdk.errors import Reject
 from conveyor_sdk.state.entries import Entries
+from conveyor_sdk.state.window_kinds import time_of
 
 TAKEN_MAX = 1_000
 TAKEN_CHARACTERS_MAX = 2 * 1024 * 1024
 """Of the values that are returned at a time: what is made of them has to fit in one answer."""
 
 
+class Late(Reject):
+    """A record comes after its window has closed, or after its partners in a join may have gone.
+
+    Nothing has changed. A handler that catches it says where the record goes, as with
+    `record.to("late")`; else the record becomes a dead letter.
+
+    Args:
+        moment: Its event time, in microseconds of Unix time.
+        why: What is over.
+    """
+
+    def __init__(self, moment: int, why: str) -> None:
+        super().__init__(
+            f"a record of {time_of(moment)} is late: {why}. Catch Late to send such records"
+            " elsewhere, or wait longer: with lateness=, or the source's maxOutOfOrderness"
+        )
+
+
 class EndedEntries:
-    """What `Windows` and `Timers` have in common.
+    """What `Windows`, `Timers` and the sides of a `Join` have in common.
 
     Attributes:
         latest_us: The last moment that those returned were for, in microseconds of Unix time;

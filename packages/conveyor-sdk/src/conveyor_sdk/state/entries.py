@@ -23,8 +23,12 @@ from conveyor_sdk.databases.state_table import (
 
 _READ_AT_ONCE = 512
 """Keys in one query."""
+FORGOTTEN_AT_LEAST = 100
+"""Entries whose time is over, in each call that looks; and as many as it has put."""
 _NEVER = 2**63 - 1
 _WITHIN = f"FROM {STATE} WHERE stage = ? AND name = ?"
+_OF_KEY = f"{_WITHIN} AND key = ? AND start BETWEEN ? AND ? AND until + 0 > ?"
+"""The sum keeps a database from the index of ends, by which it would read those of all keys."""
 
 
 class Entries:
@@ -51,6 +55,9 @@ class Entries:
         self._remembered: Changes = remembered.entries
         self._taken_until = remembered.taken_until
         self._is_dated = remembered.is_dated
+        self._expired_until: int | None = None
+        self._saved = 0
+        """How many have changed since some were forgotten."""
 
     def at(self, key: str, start: int) -> Entry | None:
         """Return the entry of a key that begins at a moment."""
@@ -113,6 +120,24 @@ class Entries:
         )
         return [Entry(key, *row) for row in found]
 
+    def of_key(
+        self, key: str, first: int, last: int, moment: int, most: int = _NEVER
+    ) -> list[Entry]:
+        """Return a key's that begin from `first` to `last` and outlast a moment, in order."""
+        self.save()
+        found = self._transaction.execute(
+            f"SELECT start, until, value {_OF_KEY} ORDER BY start LIMIT ?",
+            (*self._place, key, first, last, moment, most),
+        )
+        return [Entry(key, *row) for row in found]
+
+    def count(self, key: str, first: int, last: int, moment: int) -> int:
+        """Return how many `of_key` would return."""
+        self.save()
+        asked = (*self._place, key, first, last, moment)
+        ((found,),) = self._transaction.execute(f"SELECT count(*) {_OF_KEY}", asked)
+        return int(found)
+
     def put(self, entry: Entry) -> None:
         """Make an entry, or replace the one with the same key and start."""
         spot = entry.key, entry.start
@@ -144,10 +169,23 @@ class Entries:
             known = self._known
             changes = {spot: known[spot] for spot in self._unsaved}
             self._change(changes, self._ends)
+            self._saved += len(changes)
             self._unsaved, self._ends = set(), {}
         if self._states is not None:
             self._states.know(Read(self._place, self._read, self._taken_until, self._is_dated))
             self._read = {}
+
+    def expire(self, moment: int) -> None:
+        """Have `leave` forget those whose time is over at a moment: nobody takes them."""
+        self._expired_until = moment
+
+    def leave(self) -> None:
+        """Save, and forget more of those that have expired than have come, so that none pile up."""
+        if self._expired_until is not None:
+            most = FORGOTTEN_AT_LEAST + self._saved + len(self._unsaved)
+            self.take_ended(self._expired_until, most, _NEVER)
+            self._saved = 0
+        self.save()
 
     def _change(self, changes: Changes, ends: Mapping[Spot, int | None]) -> None:
         if self._states is None:
@@ -226,7 +264,7 @@ class Entries:
         """Return the keys of all entries that last beyond a moment, in order."""
         self.save()
         found = self._transaction.execute(
-            f"SELECT key {_WITHIN} AND until > ? ORDER BY key", (*self._place, moment)
+            f"SELECT DISTINCT key {_WITHIN} AND until > ? ORDER BY key", (*self._place, moment)
         )
         return [key for (key,) in found]
 

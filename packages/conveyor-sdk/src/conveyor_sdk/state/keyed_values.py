@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, ItemsView, Iterator, Mapping, MutableMapping
-from typing import Any
+from collections.abc import Hashable, ItemsView, Iterator, Mapping, MutableMapping, ValuesView
+from typing import Any, Protocol
 
 from conveyor_sdk.databases.state_table import Entry
 from conveyor_sdk.databases.state_text import key_of, key_text, value_of, value_text
 from conveyor_sdk.state.entries import Entries
-
-FOREVER = 2**63 - 1
-FORGOTTEN_AT_ONCE = 100
-"""Entries whose time is over, whenever somebody looks."""
+from conveyor_sdk.state.lifetime import Lifetime
 
 
 class KeyedValues(MutableMapping[Any, Any]):
@@ -20,31 +17,16 @@ class KeyedValues(MutableMapping[Any, Any]):
     A value that was read is a copy: to change it, set it again.
     """
 
-    def __init__(self, entries: Entries, now: int | None, kept: int | None) -> None:
-        """Prepare.
-
-        Args:
-            entries: Where they are kept.
-            now: The watermark, if it is known.
-            kept: For so long an entry lasts after it was set; None: until it is deleted.
-        """
+    def __init__(self, entries: Entries, lifetime: Lifetime) -> None:
         self._entries = entries
-        self._now = 0 if now is None else now
-        self._end = FOREVER
-        if kept is not None:
-            # Without a watermark nobody knows when it was; the first one tells.
-            self._end = FOREVER - kept if now is None else now + kept
-        if kept is not None and now is None:
-            entries.await_date()
-        elif kept is not None and now is not None:
-            entries.date(FOREVER, now)
-            entries.take_ended(now, FORGOTTEN_AT_ONCE, FOREVER)
+        self._lifetime = lifetime
+        self._now = lifetime.now
 
     def __getitem__(self, key: Hashable) -> Any:
         return value_of(self._entry(key).value)
 
     def __setitem__(self, key: Hashable, value: object) -> None:
-        self._entries.put(Entry(key_text(key), 0, self._end, value_text(value)))
+        self._entries.put(Entry(key_text(key), 0, self._lifetime.end(), value_text(value)))
 
     def __delitem__(self, key: Hashable) -> None:
         self._entries.drop(self._entry(key))
@@ -59,7 +41,7 @@ class KeyedValues(MutableMapping[Any, Any]):
         Raises:
             TypeError: A value is no number.
         """
-        texts, now, end = list(map(key_text, numbers)), self._now, self._end
+        texts, now, end = list(map(key_text, numbers)), self._now, self._lifetime.end()
         if len(set(texts)) < len(texts):  # such as "tea" and b"tea"
             for key, number in numbers.items():
                 self[key] = self.get(key, 0) + number
@@ -80,7 +62,16 @@ class KeyedValues(MutableMapping[Any, Any]):
 
     def items(self) -> ItemsView[Any, Any]:
         """Return keys with their values; to go through them reads all at once."""
-        return _Items(self)
+        return AllItems(self)
+
+    def values(self) -> ValuesView[Any]:
+        """Return the values, in the same way."""
+        return AllValues(self)
+
+    def clear(self) -> None:
+        """Forget all keys."""
+        for key in list(self):
+            del self[key]
 
     def all_items(self) -> Iterator[tuple[Any, Any]]:
         """Yield keys with their values, as they are at the first one."""
@@ -97,10 +88,23 @@ class KeyedValues(MutableMapping[Any, Any]):
         return found
 
 
-class _Items(ItemsView[Any, Any]):
-    """What `KeyedValues.items` returns."""
+class _ReadAtOnce(Protocol):
+    def all_items(self) -> Iterator[tuple[Any, Any]]: ...
 
-    _mapping: KeyedValues
+
+class AllItems(ItemsView[Any, Any]):
+    """What `items` returns of a dictionary that reads all of them at once."""
+
+    _mapping: _ReadAtOnce
 
     def __iter__(self) -> Iterator[tuple[Any, Any]]:
         return self._mapping.all_items()
+
+
+class AllValues(ValuesView[Any]):
+    """What its `values` returns."""
+
+    _mapping: _ReadAtOnce
+
+    def __iter__(self) -> Iterator[Any]:
+        return (value for _, value in self._mapping.all_items())

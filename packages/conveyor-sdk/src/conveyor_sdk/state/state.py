@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from collections.abc import Hashable
+from datetime import UTC, datetime, timedelta
+from types import EllipsisType
+from typing import Literal
 
 from conveyor_sdk.carrier.end_of_input import HIGHEST_WATERMARK_US
 from conveyor_sdk.databases.database import SqlTransaction
 from conveyor_sdk.databases.state_table import Entry
-from conveyor_sdk.state.ended_entries import EndedEntries
+from conveyor_sdk.state.ended_entries import EndedEntries, Late
 from conveyor_sdk.state.entries import Entries
+from conveyor_sdk.state.joins import Join, JoinSide
+from conveyor_sdk.state.keyed_lists import KeyedLists
+from conveyor_sdk.state.keyed_maps import KeyedMaps
 from conveyor_sdk.state.keyed_values import KeyedValues
 from conveyor_sdk.state.lasting_dictionary import LastingDictionary
+from conveyor_sdk.state.lifetime import Lifetime
+from conveyor_sdk.state.record_times import NO_RECORD
 from conveyor_sdk.state.timers import Timers
-from conveyor_sdk.state.window_kinds import WindowKind, microseconds, moment_of, time_of
-from conveyor_sdk.state.windows import Windows
+from conveyor_sdk.state.window_kinds import Regular, WindowKind, microseconds, moment_of, time_of
+from conveyor_sdk.state.windows import Window, Windows
 
+Duration = str | timedelta
 READ_AGAIN = microseconds("1h")
 """By so much a watermark does not go back when processes start again."""
 _WATERMARK = ""
@@ -34,6 +43,7 @@ class State:
 
     Attributes:
         watermark: As `Context.watermark`, or the latest one that this stage had.
+        record_times: Set by whoever calls a handler with records.
     """
 
     def __init__(
@@ -66,6 +76,9 @@ class State:
         self._looked_at: list[tuple[str, EndedEntries]] = []
         self._windows: dict[tuple[object, ...], Windows] = {}
         """Those that were asked for; handlers do so with each record."""
+        self._joins: dict[tuple[object, ...], Join] = {}
+        self._lifetimes: dict[tuple[object, ...], Lifetime] = {}
+        self.record_times = NO_RECORD
         self._closes_all = now == HIGHEST_WATERMARK_US
         self._now = self._known() if self._closes_all else self._latest(now)
         self.watermark = watermark if self._closes_all else _time(self._now)
@@ -131,33 +144,85 @@ class State:
             self._entries(_WATERMARK).put(Entry("", 0, now, ""))
         return now
 
-    def values(self, name: str = "values", *, kept: str | timedelta | None = None) -> KeyedValues:
+    def values(self, name: str = "values", *, kept: Duration | None = None) -> KeyedValues:
         """Return a dictionary that stays.
 
         Args:
             name: Tells several of them apart.
-            kept: For so long an entry lasts after it was set, in event time, such as `"7d"`; None:
-                until it is deleted.
+            kept: An entry lasts until the watermark is so far beyond the record that has set it,
+                such as `"7d"`; None: until it is deleted.
 
         Raises:
             ValueError: `kept` is no duration, or the name is empty.
         """
-        if not name:
-            raise ValueError("a state's name cannot be empty")
         asked = name, kept
         if (known := self._values.get(asked)) is not None:
             return known
+        _checked(name)
         values: KeyedValues | None = None
         if kept is None and name not in self._named:
             values = self._lasting(name)
         if values is None:
-            lasting = None if kept is None else microseconds(kept)
-            values = KeyedValues(self._entries(name), self._now, lasting)
+            values = KeyedValues(*self._kept(name, kept))
         self._values[asked] = values
         return values
 
+    def lists(self, name: str = "lists", *, kept: Duration | None = None) -> KeyedLists:
+        """Return a list for each key: `state.lists("visits")[user].append(page)`.
+
+        Args and errors are those of `values`; each item is `kept` by itself.
+        """
+        return KeyedLists(*self._kept(f"lists {_checked(name)}", kept))
+
+    def maps(self, name: str = "maps", *, kept: Duration | None = None) -> KeyedMaps:
+        """Return a dictionary for each key: `state.maps("carts")[user][product] = 2`.
+
+        Args and errors are those of `values`; each field is `kept` by itself.
+        """
+        return KeyedMaps(*self._kept(f"maps {_checked(name)}", kept))
+
+    def window(
+        self,
+        kind: WindowKind,
+        name: str = "",
+        *,
+        key: Hashable,
+        time: datetime | EllipsisType | None = ...,
+        lateness: Duration | None = None,
+    ) -> Window:
+        """Return the record's window. It is one of `windows`, which gives out the closed ones.
+
+        Args:
+            kind: `tumbling` or `session`.
+            name: As for `windows`.
+            key: Whose window it is.
+            time: By default the event time of the handler's record. None is now.
+            lateness: As for `windows`.
+
+        Raises:
+            Late: That window is closed.
+            ValueError: A record belongs to several windows of this kind; or the handler has no
+                single record, and the time is not given.
+        """
+        if isinstance(kind, Regular) and kind.every != kind.size:
+            raise ValueError(
+                f"a record belongs to several windows of {kind}: use"
+                " state.windows(kind).of(key, time)"
+            )
+        if isinstance(time, EllipsisType):
+            if not self.record_times.is_of_one:
+                raise ValueError(
+                    "state.window knows the event time in a handler of single records; here say"
+                    " it: time=record.event_time"
+                )
+            time = _time(self.record_times.moment())
+        time = time or datetime.now(UTC)
+        for window in self.windows(kind, name, lateness=lateness).of(key, time):
+            return window
+        raise Late(moment_of(time), f"its window of {kind} is closed")
+
     def windows(
-        self, kind: WindowKind, name: str = "", *, lateness: str | timedelta | None = None
+        self, kind: WindowKind, name: str = "", *, lateness: Duration | None = None
     ) -> Windows:
         """Return windows of event time.
 
@@ -172,8 +237,7 @@ class State:
         asked = kind, name, lateness
         if (known := self._windows.get(asked)) is not None:
             return known
-        late = 0 if lateness is None else microseconds(lateness)
-        closed_until = None if self._come_to is None else self._come_to - late
+        closed_until = self._closed_until(lateness)
         name = name or f"windows {kind}"
         windows = Windows(kind, self._entries(name), closed_until)
         self._looked_at.append((name, windows))
@@ -189,12 +253,60 @@ class State:
         Raises:
             ValueError: The name is empty.
         """
-        if not name:
-            raise ValueError("a state's name cannot be empty")
-        name = f"timers {name}"
+        name = f"timers {_checked(name)}"
         timers = Timers(self._entries(name), self._come_to, is_end=self._is_end)
         self._looked_at.append((name, timers))
         return timers
+
+    def join(
+        self,
+        left: str,
+        right: str,
+        name: str = "",
+        *,
+        within: Duration | tuple[Duration, Duration],
+        outer: Literal["left", "right", "full"] | None = None,
+        lateness: Duration | None = None,
+    ) -> Join:
+        """Return a join of records of two types, which have equal keys and are near in event time.
+
+        Args:
+            left: The `Record.type` of one side.
+            right: That of the other.
+            name: Tells several joins of the same types apart.
+            within: By so much the two times may differ. A pair says how long before the left record
+                the right one may be, and how long after: `("0s", "10m")`.
+            outer: Of which side `unmatched` returns records without a partner; None: of neither.
+            lateness: A record may be so much before the watermark without being late.
+
+        Raises:
+            ValueError: The types are equal, or another argument is none of these.
+        """
+        asked = left, right, name, within, outer, lateness
+        if (known := self._joins.get(asked)) is not None:
+            return known
+        if left == right:
+            raise ValueError(f"both sides of the join have the type {left!r}: give each its own")
+        if outer not in ("left", "right", "full", None):
+            raise ValueError(f'outer={outer!r}: use "left", "right", "full" or None')
+        before, after = within if isinstance(within, tuple) else (within, within)
+        until = self._closed_until(lateness)
+
+        def side(which: str, record_type: str, reach: Duration) -> JoinSide:
+            stored = " ".join(filter(None, ["join", left, right, name, which]))
+            length, is_outer = microseconds(reach, may_be_zero=True), outer in (which, "full")
+            made = JoinSide(record_type, self._entries(stored), until, length, is_outer=is_outer)
+            if is_outer:
+                self._looked_at.append((stored, made))
+            return made
+
+        join = Join(side("left", left, after), side("right", right, before), until)
+        self._joins[asked] = join
+        return join
+
+    def _closed_until(self, lateness: Duration | None) -> int | None:
+        late = 0 if lateness is None else microseconds(lateness)
+        return None if self._come_to is None else self._come_to - late
 
     @property
     def _come_to(self) -> int | None:
@@ -211,7 +323,18 @@ class State:
         for values in self._lasting_ones.values():
             values.save()
         for entries in self._named.values():
-            entries.save()
+            entries.leave()
+
+    def _kept(self, name: str, kept: Duration | None) -> tuple[Entries, Lifetime]:
+        entries = self._entries(name)
+        if (lifetime := self._lifetimes.get((name, kept))) is None:
+            length = None if kept is None else microseconds(kept)
+            lifetime = Lifetime(entries, self._now, length, self._record_moment)
+            self._lifetimes[name, kept] = lifetime
+        return entries, lifetime
+
+    def _record_moment(self) -> int | None:
+        return self.record_times.moment()
 
     def _lasting(self, name: str) -> LastingDictionary | None:
         place = self._stage, name
@@ -229,8 +352,14 @@ class State:
             lasting.save()
         entries = self._named[name] = Entries(self._transaction, self._stage, name)
         if lasting is not None:
-            lasting.become(KeyedValues(entries, self._now, None))
+            lasting.become(KeyedValues(*self._kept(name, None)))
         return entries
+
+
+def _checked(name: str) -> str:
+    if not name:
+        raise ValueError("a state's name cannot be empty")
+    return name
 
 
 def _time(moment: int | None) -> datetime | None:

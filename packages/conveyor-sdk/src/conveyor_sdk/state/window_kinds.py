@@ -121,8 +121,8 @@ def session(pause: str | timedelta, *, merge: Callable[[Any, Any], Any]) -> Wind
 
 
 @lru_cache
-def microseconds(duration: str | timedelta) -> int:
-    """Return a duration, above 0, in microseconds.
+def microseconds(duration: str | timedelta, *, may_be_zero: bool = False) -> int:
+    """Return a duration, above 0 unless it may be that, in microseconds.
 
     Raises:
         ValueError: It is none.
@@ -132,7 +132,7 @@ def microseconds(duration: str | timedelta) -> int:
         if found is None:
             raise ValueError(f"{duration!r} is not a duration; write it like 30s (ms, s, m, h, d)")
         duration = float(found[1]) * _UNITS[found[2]]
-    if duration <= timedelta():
+    if duration < timedelta() or not (duration or may_be_zero):
         raise ValueError(f"{duration}: a duration has to be above 0")
     return duration // _MICROSECOND
 
