@@ -356,6 +356,7 @@ class SidecarNode:
             on_revoked=self._on_revoked,
             on_table=self._on_table,
             vitals=self._vitals,
+            held=lambda: () if self._engine is None else self._engine.pipelines_held(),
         )
 
     def _vitals(self) -> sidecar_pb2.Vitals:

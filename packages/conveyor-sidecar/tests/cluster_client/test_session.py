@@ -7,7 +7,10 @@ from typing import Any
 import pytest
 
 from conveyor_grpc.wire import sidecar_pb2 as wire
+from conveyor_grpc.wire import table_pb2
 from conveyor_sidecar.cluster_client import Registrar, SidecarIdentity
+from conveyor_sidecar.cluster_client import session as module
+from conveyor_sidecar.cluster_client.assignments import SwapTable
 from conveyor_sidecar.cluster_client.session import ClusterSession
 
 INTERVAL_S = 60.0
@@ -40,7 +43,7 @@ def session(routers: Any, number: int, **further: Any) -> ClusterSession:
         heartbeat_interval_s=INTERVAL_S,
         endpoint=lambda: asyncio.sleep(0, "127.0.0.1:1"),
         processes=tuple,
-        heartbeat=lambda revision: wire.SidecarHeartbeatRequest(),
+        heartbeat=further.pop("heartbeat", lambda revision: wire.SidecarHeartbeatRequest()),
         on_registered=lambda response: None,
         on_table=lambda table: None,
         **further,
@@ -110,3 +113,33 @@ async def test_who_shall_register_again_forgets_nobody_who_was_revoked() -> None
     running.cancel()
     await asyncio.wait([running])
     assert said[:2] == [["/reader/eve"], ["/reader/eve"] * 2]
+
+
+@pytest.mark.asyncio
+async def test_the_end_of_a_drain_is_told_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also by a sidecar without a source, and with no heartbeat while nothing changes."""
+    monkeypatch.setattr(module, "_EXTRA_HEARTBEAT_S", (INTERVAL_S, INTERVAL_S))
+    routers, held = Routers(), {"default/p", "default/other"}
+
+    def heartbeat(_: int) -> wire.SidecarHeartbeatRequest:
+        stages = [wire.StageCounters(pipeline=name, open_records=1) for name in held]
+        return wire.SidecarHeartbeatRequest(stages=stages)
+
+    one = session(routers, 1, heartbeat=heartbeat, held=lambda: held)
+    running = asyncio.create_task(one.run())
+    one.register_soon()
+    table = table_pb2.SidecarTable()
+    table.pipelines.add(pipeline="default/p", phase="Draining")
+    table.pipelines.add(pipeline="default/other", phase="Running")
+    one._perform([SwapTable(table)])
+    await asyncio.sleep(0.05)
+    assert not routers.beats_s
+    held.remove("default/p")
+    async with asyncio.timeout(INTERVAL_S / 4):
+        while not routers.beats_s:
+            await asyncio.sleep(0.01)
+    held.clear()
+    await asyncio.sleep(0.05)
+    assert len(routers.beats_s) == 1
+    running.cancel()
+    await asyncio.wait([running])

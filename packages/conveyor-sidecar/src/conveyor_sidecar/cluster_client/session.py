@@ -12,7 +12,7 @@ import contextlib
 import logging
 import random
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 
 from conveyor_grpc.clients import SidecarClient
 from conveyor_grpc.errors import ControlError, NotFoundError
@@ -26,6 +26,7 @@ from conveyor_sidecar.cluster_client.assignments import (
     Rewatch,
     SwapTable,
 )
+from conveyor_sidecar.cluster_client.drains import DrainWatch
 from conveyor_sidecar.cluster_client.registration import Registrar, SidecarIdentity
 from conveyor_sidecar.cluster_client.vitals import VitalsReporter
 from conveyor_sidecar.discovery import FoundProcess
@@ -64,6 +65,7 @@ class ClusterSession:
         on_revoked: Callable[[Iterable[wire.RevokedIdentity]], None] = lambda _: None,
         on_table: Callable[[table_pb2.SidecarTable], None],
         vitals: Callable[[], wire.Vitals] = wire.Vitals,
+        held: Callable[[], Collection[str]] = tuple,
     ) -> None:
         self._client = client
         self._identity = identity
@@ -82,6 +84,8 @@ class ClusterSession:
         self._registered = asyncio.Event()
         self._rewatch = asyncio.Event()
         self._counters_wanted = asyncio.Event()
+        self._counters_awaited = asyncio.Event()
+        self._drains = DrainWatch(held, self._heartbeat_now)
         self._registering = asyncio.Lock()
         self._leaving = False
         self._forget = False
@@ -118,6 +122,10 @@ class ClusterSession:
         """Something came to an end: let the routers have the counters without delay."""
         self._counters_wanted.set()
 
+    def _heartbeat_now(self) -> None:
+        self._counters_wanted.set()
+        self._counters_awaited.set()
+
     async def run(self) -> None:
         """Talk to the routers until cancelled.
 
@@ -130,6 +138,7 @@ class ClusterSession:
                 group.create_task(self._register_loop(), name="register")
                 group.create_task(self._watch_loop(), name="watch table")
                 group.create_task(self._heartbeat_loop(), name="heartbeat")
+                group.create_task(self._drains.run(), name="drains")
         except* SetBackError as errors:
             set_back = errors.exceptions
         if set_back:
@@ -227,6 +236,7 @@ class ClusterSession:
             try:
                 request = self._heartbeat(self.assignments.revision_applied)
                 self._vitals.add_to(request)
+                self._drains.on_heartbeat(request)
                 response = await self._client.heartbeat(request)
             except NotFoundError as error:
                 self._perform([Register(str(error))])
@@ -252,14 +262,17 @@ class ClusterSession:
             async with asyncio.timeout(seconds):
                 await self._counters_wanted.wait()
                 # Not all sidecars of a cluster in the same moment, and not many in a row.
-                await asyncio.sleep(random.uniform(*_EXTRA_HEARTBEAT_S))
+                async with asyncio.timeout(random.uniform(*_EXTRA_HEARTBEAT_S)):
+                    await self._counters_awaited.wait()
         self._counters_wanted.clear()
+        self._counters_awaited.clear()
 
     def _perform(self, actions: Iterable[Action]) -> None:
         for action in actions:
             match action:
                 case SwapTable(table):
                     self._on_table(table)
+                    self._drains.on_table(table)
                     # Who has no work and had none tells nothing new by having its table.
                     if table.pipelines or self._works:
                         self.heartbeat_soon()

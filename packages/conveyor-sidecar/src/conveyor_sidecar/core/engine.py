@@ -161,6 +161,11 @@ class Engine:
         """Whether a service has calls, or what came of its calls is still held here."""
         return any(part.in_use for part in self._parts() if part.service_id == service_id)
 
+    def pipelines_held(self) -> set[str]:
+        """The pipelines of which records have not ended here, or whose end is not committed."""
+        held = ((part.key.pipeline, part.open) for part in self._parts())
+        return {pipeline for pipeline, one in held if one.records or one.uncommitted}
+
     def answers_of(self, service_id: str) -> int:
         """How many calls the process of a service has answered; 0 while it is not connected."""
         service = self._services.get(service_id)
