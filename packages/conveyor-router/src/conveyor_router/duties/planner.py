@@ -32,6 +32,10 @@ from conveyor_router.sidecars.counters import SidecarReport
 IDLE_S = 5.0
 DRAINING_S = 0.1
 """Somebody waits for what drains, and heartbeats, which tell of it, are not in the log."""
+RESTING_S = 0.01
+"""A pipeline that drains reads nothing meanwhile, as for a checkpoint: so often it is looked at,"""
+RESTING_SHARE = 0.1
+"""unless that takes more than this share of the time; then up to `DRAINING_S`."""
 POSITIONS_PAUSE_S = 0.25
 UNSETTLED_PAUSE_S = 1.0
 SLICE_S = 0.003
@@ -69,9 +73,13 @@ class Planner:
         while not feed.revision.closed:
             state = await self._plane.node.state()
             planned, tables = state.revision, state.table_revision
+            began_s = time.perf_counter()
             if not await self.settle():
                 await asyncio.sleep(UNSETTLED_PAUSE_S)
-            idle_s = DRAINING_S if self._draining or self._moving else IDLE_S
+            idle_s = DRAINING_S if self._moving else IDLE_S
+            if self._draining:
+                took_s = time.perf_counter() - began_s
+                idle_s = min(max(RESTING_S, took_s / RESTING_SHARE), DRAINING_S)
             if await feed.revision.wait_above(planned, idle_s):
                 state = await self._plane.node.state()
                 if state.table_revision == tables:
