@@ -12,7 +12,6 @@ from conveyor_cli.checkpoints.file import (
     Checkpoint,
     CheckpointError,
     CheckpointWriter,
-    Entry,
     Header,
     SavedPosition,
     SavedStage,
@@ -59,7 +58,9 @@ def test_what_was_written_is_read(tmp_path: Path) -> None:
     found = Checkpoint(path)
     assert found.header == HEADER
     assert found.entries == {"per-hour": 2}
-    assert [one.message() for one in found.of_stage("per-hour")] == ENTRIES
+    assert [one[1:] for one in found.of_stage("per-hour")] == [
+        (one.name, one.key, one.start, one.until, one.value) for one in ENTRIES
+    ]
     assert not [*found.of_stage("other")]
     lines = gzip.decompress(path.read_bytes())
     digest = lines.rpartition(b'"sha256":"')[2][:64]
@@ -115,11 +116,6 @@ def test_a_damaged_file_is_refused(
     path.write_bytes(harm(path.read_bytes()))
     with pytest.raises(CheckpointError, match=said):
         Checkpoint(path)
-
-
-def test_an_entry_is_what_a_service_takes() -> None:
-    """Field by field."""
-    assert Entry("per-hour", "values", '"x\\n"', 0, 0, "null").message() == ENTRIES[1]
 
 
 def test_a_folder_names_files_by_their_paths(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from operator import attrgetter
 from typing import Any, TypeVar
 
 import grpc
@@ -22,6 +23,7 @@ from conveyor_sdk.wire import state_pb2_grpc
 T = TypeVar("T")
 Request = wire.ReadStateRequest | wire.WriteStateRequest | wire.MarkStateRequest
 Context = grpc.aio.ServicerContext[Any, Any]
+_fields = attrgetter(*SavedEntry._fields)
 
 
 def add_stage_states(services: Sequence[Service], server: grpc.aio.Server) -> None:
@@ -50,21 +52,17 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
                 found = saved_state.read_changes(transaction, stage, request.since, after)
             else:
                 found = saved_state.read(transaction, stage, after)
-            return wire.ReadStateResponse(
-                entries=[
-                    wire.StateEntry(
-                        name=name,
-                        key=key,
-                        start=start,
-                        until=until or 0,
-                        value=value or "",
-                        gone=value is None,
-                    )
-                    for name, key, start, until, value in found
-                ],
+            response = wire.ReadStateResponse(
                 database=saved_state.database_id(transaction),
                 own_tables=self._transforms[request.service].writes_tables,
             )
+            add = response.entries.add  # a third of the time of messages that are copied there
+            for name, key, start, until, value in found:
+                if value is None:
+                    add(name=name, key=key, start=start, gone=True)
+                else:
+                    add(name=name, key=key, start=start, until=until, value=value)
+            return response
 
         return await self._done(request, context, read)
 
@@ -73,12 +71,14 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
     ) -> wire.WriteStateResponse:
         """Put entries aside, or have them take the place of the state."""
         stage = noted_stage(request)
-        entries = [SavedEntry(*_fields(one)) for one in request.entries]
+        entries = [*map(_fields, request.entries)]
 
         def write(transaction: SqlTransaction) -> None:
             if entries or request.first:
                 saved_state.put_aside(transaction, stage, entries, first=request.first)
-            if request.HasField("total"):
+            if request.HasField("total") and request.since:
+                saved_state.replace_changes(transaction, stage, request.total, request.since)
+            elif request.HasField("total"):
                 saved_state.replace(transaction, stage, request.total, request.mark)
 
         await self._done(request, context, write)
@@ -100,7 +100,7 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
                 )
             if request.forget:
                 changes.forget(transaction, stage, request.forget)
-            return wire.MarkStateResponse(since=since or "", noted=since is not None)
+            return wire.MarkStateResponse(since=since or "", noted=since is not None, patches=True)
 
         return await self._done(request, context, mark)
 
@@ -127,7 +127,3 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
         except (IncompleteState, UnknownMoment) as error:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
         raise AssertionError("abort has raised")
-
-
-def _fields(entry: wire.StateEntry) -> tuple[str, str, int, int, str]:
-    return entry.name, entry.key, entry.start, entry.until, entry.value

@@ -147,3 +147,38 @@ def test_a_restored_state_is_that_of_its_moment(target: Any) -> None:
     with database.transaction() as transaction:
         assert changes.mark(transaction, "s", "third", ["first", "second"]) == "second"
     assert since(database, "second", now) == whole(database) != now
+
+
+def test_a_state_goes_back_by_what_has_changed(target: Any) -> None:
+    """Again and again, asked twice each time; and a later moment still knows its changes."""
+    database, choices = target.database, random.Random(11)
+    for _ in range(3):
+        change(database, choices)
+        change(database, choices, "other")
+    with database.transaction() as transaction:
+        changes.mark(transaction, "s", "first", ())
+        others = saved_state.read(transaction, "other")
+    first = whole(database)
+    for number in range(8):
+        for _ in range(number % 4):
+            change(database, choices)
+        with database.transaction() as transaction:
+            changes.mark(transaction, "s", f"m{number}", ())
+        later = whole(database)
+        changed = {one[:3] for one in pages(database, "first")}
+        entries = [(*place, *first[place]) for place in changed & first.keys()]
+        with database.transaction() as transaction:
+            saved_state.put_aside(transaction, "s", entries, first=True)
+        if changed:
+            with pytest.raises(saved_state.IncompleteState), database.transaction() as transaction:
+                saved_state.replace_changes(transaction, "s", 99, "first")
+        for _ in range(2):
+            with database.transaction() as transaction:
+                saved_state.replace_changes(transaction, "s", len(entries), "first")
+            assert whole(database) == first
+            assert not [*pages(database, "first")]
+        assert since(database, f"m{number}", later) == first
+    with database.transaction() as transaction:
+        assert saved_state.read(transaction, "other") == others
+        with pytest.raises(UnknownMoment):
+            saved_state.replace_changes(transaction, "s", 0, "never")

@@ -15,7 +15,7 @@ import gzip
 import hashlib
 import os
 import zlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 from types import TracebackType
@@ -25,7 +25,6 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from conveyor_grpc.wire.checkpoint_pb2 import Position
 from conveyor_sdk import json_text
-from conveyor_sdk.wire.state_pb2 import StateEntry
 
 SUFFIX = ".checkpoint"
 FORMAT = 1
@@ -139,12 +138,6 @@ class Entry(NamedTuple):
     until: int
     value: str
 
-    def message(self) -> StateEntry:
-        """Return it as a service takes it."""
-        return StateEntry(
-            name=self.name, key=self.key, start=self.start, until=self.until, value=self.value
-        )
-
 
 class CheckpointWriter(AbstractContextManager["CheckpointWriter"]):
     """Writes a file, which is there when all of it is; a context manager.
@@ -243,6 +236,9 @@ class Checkpoint:
     def mark_of(self, stage: str) -> str:
         """Return nothing: nobody was told of its moment."""
         return ""
+
+    async def fetch(self, stages: Collection[str]) -> None:
+        """Do nothing: all of it is here."""
 
     def of_stage(self, stage: str) -> Iterator[Entry]:
         """Yield the entries of a stage."""

@@ -88,7 +88,7 @@ def read(name: str, *, states: bool = False) -> Iterator[AnyCheckpoint]:
 
     Args:
         name: Of it.
-        states: What transforms remember is wanted, too.
+        states: What transforms remember is fetched at once.
 
     Raises:
         CommandFailed: There is none, or it is not whole.
@@ -96,11 +96,13 @@ def read(name: str, *, states: bool = False) -> Iterator[AnyCheckpoint]:
     with tempfile.TemporaryDirectory() as folder:
         try:
             if is_bucket(name):
-                found = told(_fetched(name, Path(folder), states=states))
+                found = told(_fetched(name, Path(folder)))
             elif Path(name).is_file():
-                found = _opened(Path(name), Path(folder), states=states)
+                found = _opened(Path(name), Path(folder))
             else:
                 raise CommandFailed(f"there is no file {name}", ExitCode.NOT_FOUND, _MOVE)
+            if states:
+                told(found.fetch(found.stages))
             yield found
         except CheckpointError as error:
             raise CommandFailed(str(error), ExitCode.REFUSED) from error
@@ -135,14 +137,12 @@ def _store(place: str) -> ControlStore:
         raise CommandFailed(str(error), ExitCode.REFUSED) from error
 
 
-def _opened(path: Path, folder: Path, *, states: bool) -> AnyCheckpoint:
+def _opened(path: Path, folder: Path) -> AnyCheckpoint:
     """Return the checkpoint of a file; `folder` takes its states, if they are elsewhere."""
     if not _is_shared(path):
         return Checkpoint(path)
     found = SharedCheckpoint(f"{path}", header_of(f"{path}", path.read_bytes()))
-    if states:
-        told(found.fetch(Shelf(_store(f"{path.parent}"), "", "").runs, folder))
-    return found
+    return found.fetched_from(Shelf(_store(f"{path.parent}"), "", "").runs, folder)
 
 
 def _is_shared(path: Path) -> bool:
@@ -155,7 +155,7 @@ def _is_shared(path: Path) -> bool:
     return isinstance(header, dict) and header.get("conveyor_checkpoint") == FORMAT
 
 
-async def _fetched(name: str, folder: Path, *, states: bool) -> AnyCheckpoint:
+async def _fetched(name: str, folder: Path) -> AnyCheckpoint:
     url, _, place = name.partition("#")
     pipeline, _, moment = place.rpartition("/")
     if not moment:
@@ -167,10 +167,7 @@ async def _fetched(name: str, folder: Path, *, states: bool) -> AnyCheckpoint:
     if pipeline and moment.isdecimal():
         return await _numbered(name, Archive(_store(url), pipeline), moment, folder)
     shelf = shelf_of(url, pipeline)
-    found = await shelf.read(moment)
-    if states:
-        await found.fetch(shelf.runs, folder)
-    return found
+    return (await shelf.read(moment)).fetched_from(shelf.runs, folder)
 
 
 async def _numbered(name: str, archive: Archive, number: str, folder: Path) -> Checkpoint:
@@ -186,7 +183,7 @@ def _in_folder(folder: Path) -> Iterator[Kept]:
     for path in folder.rglob(f"*{SUFFIX}"):
         size = path.stat().st_size
         try:
-            yield _kept(f"{path}", _opened(path, path.parent, states=False))
+            yield _kept(f"{path}", _opened(path, path.parent))
         except CheckpointError:
             yield Kept(f"{path}", "", 0, size, size)
 

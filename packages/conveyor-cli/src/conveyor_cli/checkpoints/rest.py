@@ -28,6 +28,9 @@ from conveyor_registry.model.short_pause import holder_of, label_text
 PAUSE_S = 60
 RENEW_S = 20.0
 LOOK_AGAIN_S = 0.05
+LOOK_SOON_S = 0.01
+"""A pipeline that has come to rest waits for the next look: so in the first `SOON_S`."""
+SOON_S = 2.0
 SWITCH_TRIES = 5
 _AT_REST = frozenset({"Stopped", "Completed"})
 
@@ -221,19 +224,21 @@ async def _left_alone(
 async def _come_to_rest(
     client: RouterAdminClient, place: Place, rest: Rest, patience_s: float
 ) -> None:
-    end_s = time.monotonic() + patience_s
+    began_s = time.monotonic()
     while True:
         rest.status = await client.pipeline_status(place.name, namespace=place.namespace)
         if rest.status.summary.phase in _AT_REST:
             break
-        await rest.check()
-        if time.monotonic() > end_s:
+        waited_s = time.monotonic() - began_s
+        if rest.status.summary.enabled or waited_s > SOON_S:
+            await rest.check()
+        if waited_s > patience_s:
             raise CommandFailed(
                 f"pipeline {place.name} has not come to rest within {patience_s:g} s",
                 ExitCode.UNAVAILABLE,
                 f"`conveyor why {place.name}` says why; --wait gives it more time",
             )
-        await asyncio.sleep(LOOK_AGAIN_S)
+        await asyncio.sleep(LOOK_AGAIN_S if waited_s > SOON_S else LOOK_SOON_S)
 
 
 def _check_sources(status: admin_pb2.PipelineStatusResponse) -> None:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection
+from typing import NamedTuple
 
 from conveyor_cli.checkpoints.file import SavedPosition
-from conveyor_cli.checkpoints.places import AnyCheckpoint
+from conveyor_cli.checkpoints.places import AnyCheckpoint, store_failures
 from conveyor_cli.checkpoints.progress import Progress, Say
 from conveyor_cli.checkpoints.rest import Place, resting
-from conveyor_cli.checkpoints.stage_states import states_of
+from conveyor_cli.checkpoints.stage_states import Spot, StageState, states_of
 from conveyor_cli.checkpoints.taking import positions_of
 from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_grpc.clients import RouterAdminClient
@@ -16,6 +18,14 @@ from conveyor_grpc.errors import ControlError, RefusedError
 from conveyor_grpc.operations.single_documents import apply_one
 from conveyor_grpc.wire import checkpoint_pb2
 from conveyor_registry.model import DocumentRefused, document_of
+
+
+class Restored(NamedTuple):
+    """What has become of a pipeline."""
+
+    runs: bool
+    """It was not paused before, and is not now."""
+    rested_s: float
 
 
 async def restore(
@@ -26,15 +36,20 @@ async def restore(
     progress: Progress,
     *,
     with_document: bool,
-) -> bool:
-    """Have a pipeline go on from a checkpoint; return whether it runs, and was not paused before.
+) -> Restored:
+    """Have a pipeline go on from a checkpoint.
+
+    A transform that knows what has changed since the checkpoint is sent only that.
 
     Raises:
         CommandFailed: It cannot, and goes on as it was; or it stays paused with a part of it.
     """
     document, say = _document(checkpoint, place) if with_document else None, progress.say
     changing = False
-
+    if with_document:  # it is changed before anybody can say which states are needed
+        with store_failures():
+            await checkpoint.fetch(checkpoint.stages)
+    began_s = time.monotonic()
     try:
         async with resting(client, place, patience_s, drained=False) as rest:
             ran = rest.goes_on
@@ -52,16 +67,18 @@ async def restore(
             states = {one.stage.stage: one for one in await states_of(client, place)}
             _check_stages(checkpoint, place, states)
             sources = await _sought(client, checkpoint, place, say)
+            differences = {
+                name: await stage.differences(checkpoint.mark_of(name))
+                for name, stage in states.items()
+            }
+            with store_failures():
+                await checkpoint.fetch([name for name in states if differences[name] != set()])
             say(f"pipeline {place.name} is paused until all is restored")
             await rest.stay()
             changing = True
-            for stage in states.values():
+            for name, stage in states.items():
                 await rest.check()
-                name = stage.stage.stage
-                count = await stage.replace(
-                    checkpoint.of_stage(name), checkpoint.mark_of(name), progress
-                )
-                say(f"{name} remembers {count} entries")
+                await _restore_state(stage, checkpoint, differences[name], progress)
             for source, positions in sources.items():
                 await rest.check()
                 await client.seek_back(
@@ -69,13 +86,29 @@ async def restore(
                 )
             await rest.check()
             changing, rest.goes_on = False, ran
-        return ran
+        return Restored(ran, time.monotonic() - began_s)
     finally:
         if changing:
             say(
                 f"only a part of pipeline {place.name} is restored: repeat the command, then"
                 f" `conveyor resume {place.name}`"
             )
+
+
+async def _restore_state(
+    state: StageState, checkpoint: AnyCheckpoint, differences: set[Spot] | None, progress: Progress
+) -> None:
+    """Have a stage remember what it did; `differences` as `StageState.differences` has them."""
+    name = state.stage.stage
+    mark = checkpoint.mark_of(name)
+    if differences is None:
+        count = await state.replace(checkpoint.of_stage(name), progress, mark=mark)
+        progress.say(f"{name} remembers {count} entries")
+        return
+    if differences:
+        entries = (one for one in checkpoint.of_stage(name) if one[1:4] in differences)
+        await state.replace(entries, progress, since=mark)
+    progress.say(f"{name} remembers what it did: {len(differences)} entries had changed since")
 
 
 def _check_stages(checkpoint: AnyCheckpoint, place: Place, states: Collection[str]) -> None:

@@ -35,6 +35,7 @@ PARTS_AT_ONCE = 4
 LINES_AT_ONCE = 5_000
 SMALL_PART_OF_ALL = 4
 """Changes are kept apart from the whole state while they are less than this part of it."""
+_READ_BYTES = 256 * 1024
 _COMPRESSION = 1
 """The quickest: state is read while its pipeline rests."""
 
@@ -159,19 +160,29 @@ def merged(files: Sequence[Path], *, is_whole: bool = True) -> Iterator[Line]:
     """
     seen: set[bytes] = set()
     for number in reversed(range(len(files))):
-        with gzip.open(files[number]) as file:
-            for text in file:
-                line = json_text.loads(text)
-                if not isinstance(line, list) or len(line) not in (3, 5):
-                    raise CheckpointError(f"a run has a line that is no entry: {text[:80]!r}")
-                if len(files) > 1:
-                    place = json_text.dumps(line[:3])
-                    if place in seen:
-                        continue
-                    if number:
-                        seen.add(place)
-                if len(line) == 5 or not is_whole:
-                    yield line
+        for line in _lines(files[number]):
+            if not isinstance(line, list) or len(line) not in (3, 5):
+                raise CheckpointError(f"a run has a line that is no entry: {line!r:.80}")
+            if len(files) > 1:
+                place = json_text.dumps(line[:3])
+                if place in seen:
+                    continue
+                if number:
+                    seen.add(place)
+            if len(line) == 5 or not is_whole:
+                yield line
+
+
+def _lines(path: Path) -> Iterator[object]:
+    """Yield what the lines of a run say; many are read at once, in a fraction of the time."""
+    with gzip.open(path) as file:
+        while text := file.read(_READ_BYTES) + file.readline():
+            try:
+                found = json_text.loads(b"[%b]" % text.rstrip(b"\n").replace(b"\n", b","))
+            except ValueError as error:
+                raise CheckpointError(f"a run has a line that is no entry: {error}") from error
+            assert isinstance(found, list)
+            yield from found
 
 
 def merge(files: Sequence[Path], path: Path, *, is_whole: bool) -> RunFile:

@@ -17,10 +17,10 @@ import asyncio
 import gzip
 import secrets
 import time
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 from pydantic import Field
 
@@ -68,7 +68,8 @@ class SharedCheckpoint:
         self.name = name
         self.header = header
         self.entries = {one.stage: one.changed for one in header.stages}
-        self._files: Mapping[str, Sequence[Path]] = {}
+        self._files: dict[str, Sequence[Path]] = {}
+        self._origin: tuple[StoredRuns, Path] | None = None
 
     @property
     def size(self) -> int:
@@ -89,23 +90,28 @@ class SharedCheckpoint:
         """Return the name of its moment, as the service of a stage knows it."""
         return next((one.mark for one in self.header.stages if one.stage == stage), "")
 
-    async def fetch(self, runs: StoredRuns, folder: Path) -> None:
-        """Copy its states into a folder, for `of_stage`.
+    def fetched_from(self, runs: StoredRuns, folder: Path) -> Self:
+        """Return it, with where its states are and a folder that can take copies of them."""
+        self._origin = runs, folder
+        return self
+
+    async def fetch(self, stages: Collection[str]) -> None:
+        """Copy the states of some stages here, for `of_stage`, unless they are here.
 
         Raises:
             StoreError: They cannot be read, or are not whole.
         """
-        files: dict[str, list[Path]] = {}
+        assert self._origin is not None
+        runs, folder = self._origin
         for stage in self.header.stages:
-            for run in stage.runs:
-                path = folder / run.name
-                await runs.fetch(run, path)
-                files.setdefault(stage.stage, []).append(path)
-        self._files = files
+            if stage.stage in stages and stage.stage not in self._files:
+                for run in stage.runs:
+                    await runs.fetch(run, folder / run.name)
+                self._files[stage.stage] = [folder / run.name for run in stage.runs]
 
     def of_stage(self, stage: str) -> Iterator[Entry]:
-        """Yield the entries of a stage."""
-        for line in merged(self._files.get(stage, ())):
+        """Yield the entries of a stage that was fetched."""
+        for line in merged(self._files[stage] if stage in self.stages else ()):
             yield Entry(stage, *line)
 
 

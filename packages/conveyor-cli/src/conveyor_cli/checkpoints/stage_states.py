@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import secrets
 import sys
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from typing import Any
@@ -20,8 +21,15 @@ from conveyor_grpc.wire import admin_pb2, registry_pb2
 from conveyor_sdk.wire import info_pb2
 from conveyor_sdk.wire import state_pb2 as wire
 
-ENTRIES_AT_ONCE = 5_000
-CHARACTERS_AT_ONCE = 1_000_000
+BYTES_AT_ONCE = 3_000_000
+"""Of one message, which is one transaction: gRPC takes 4 MiB."""
+_ENTRY_BYTES = 48
+"""What an entry takes in a message beside its texts, at most."""
+DIFFERENCES_MAX = 250_000
+"""If more entries have changed since a checkpoint, all of it is written: they are in memory."""
+
+Spot = tuple[str, str, int]
+"""Name, key and start of an entry."""
 
 
 class NotCaughtUp(CommandFailed):
@@ -59,6 +67,7 @@ class StageState:
         self._must_know = instance.description.transactional
         self.stage = SavedStage(stage=stage, service=service)
         self.database = ""
+        self._patches = False
 
     async def look(self) -> bool:
         """Learn where the state is; return whether there is any.
@@ -117,6 +126,7 @@ class StageState:
                 ExitCode.UNAVAILABLE,
                 "let the pipeline run until it has caught up, then repeat the command",
             )
+        self._patches = found.patches
         return found.since if found.noted else None
 
     async def forget(self, names: Sequence[str]) -> None:
@@ -143,40 +153,64 @@ class StageState:
             finally:
                 reading.cancel()
 
-    async def replace(self, entries: Iterator[Entry], mark: str, progress: Progress) -> int:
-        """Have the stage remember what a checkpoint has of it; return how many entries.
+    async def differences(self, mark: str) -> set[Spot] | None:
+        """Return which entries may be otherwise than at a moment, while the pipeline rests.
+
+        None: all of them, as far as anybody knows.
+        """
+        if not mark:
+            return None
+        now = secrets.token_hex(12)
+        since = await self.mark(now, [mark], ())
+        await self.forget([now])
+        if since != mark or not self._patches:
+            return None
+        found: set[Spot] = set()
+        async with contextlib.aclosing(self.entries(mark)) as changes:
+            async for some in changes:
+                found.update([(one.name, one.key, one.start) for one in some])
+                if len(found) > DIFFERENCES_MAX:
+                    return None
+        return found
+
+    async def replace(
+        self, entries: Iterable[Entry], progress: Progress, *, mark: str = "", since: str = ""
+    ) -> int:
+        """Have the stage remember what a checkpoint has of it; return how many entries it is sent.
 
         Args:
             entries: Of the stage.
-            mark: Its moment, if the service was told of it.
             progress: Hears how far this is.
+            mark: The checkpoint's moment, if the service was told of it.
+            since: The same, if the entries are only those among its `differences`.
         """
-        total = 0
+        total, requests = 0, self._requests(entries)
         async with sidecar_channel(self._sidecar) as channel:
             client = StageStatesClient(channel)
-            await client.write(wire.WriteStateRequest(**self._of, first=True))
-            for some in _parts(entries):
-                part = [one.message() for one in some]
-                await client.write(wire.WriteStateRequest(**self._of, entries=part))
-                total += len(part)
+            request: wire.WriteStateRequest | None = wire.WriteStateRequest(**self._of, first=True)
+            while request is not None:
+                total += len(request.entries)
+                _, request = await asyncio.gather(
+                    client.write(request), asyncio.to_thread(next, requests, None)
+                )
                 progress.tell(f"{self.stage.stage}: {total:,} entries are written")
-            await client.write(wire.WriteStateRequest(**self._of, total=total, mark=mark))
+            last = wire.WriteStateRequest(**self._of, total=total, mark=mark, since=since)
+            await client.write(last)
         return total
 
-
-def _parts(entries: Iterable[Entry]) -> Iterator[Sequence[Entry]]:
-    """Yield entries in parts that one message can have."""
-    part: list[Entry] = []
-    characters = 0
-    for entry in entries:
-        size = len(entry.key) + len(entry.value)
-        if part and (len(part) == ENTRIES_AT_ONCE or characters + size > CHARACTERS_AT_ONCE):
-            yield part
-            part, characters = [], 0
-        part.append(entry)
-        characters += size
-    if part:
-        yield part
+    def _requests(self, entries: Iterable[Entry]) -> Iterator[wire.WriteStateRequest]:
+        """Yield entries in parts that one message can have."""
+        request, size = wire.WriteStateRequest(**self._of), 0
+        for _, name, key, start, until, value in entries:
+            text = name + key + value
+            more = _ENTRY_BYTES + (len(text) if text.isascii() else len(text.encode()))
+            if size and size + more > BYTES_AT_ONCE:
+                yield request
+                request, size = wire.WriteStateRequest(**self._of), 0
+            request.entries.add(name=name, key=key, start=start, until=until, value=value)
+            size += more
+        if size:
+            yield request
 
 
 async def states_of(client: RouterAdminClient, place: Place) -> Sequence[StageState]:

@@ -31,6 +31,9 @@ from conveyor_registry.model import Pipeline
 from conveyor_registry.model.short_pause import switched
 
 CATCH_UP_S = 2.0
+QUICK_READ_S = 0.5
+READS_MAX = 4
+"""What has changed during a longer read is read before the pipeline rests, too; up to so often."""
 MOMENTS_MAX = 8
 """So many checkpoints are looked at for one from which it is known what has changed."""
 
@@ -222,9 +225,13 @@ async def _take(
         known: Checkpoints of before, the newest first.
     """
     states = [ReadState(one) for one in await states_of(client, place)]
-    for one in states:
-        marks = [other.mark_of(one.stage) for other in known]
-        await one.read(folder, progress, [*filter(None, marks)])
+    marks = {one.stage: [other.mark_of(one.stage) for other in known] for one in states}
+    for _ in range(READS_MAX):
+        began_s = time.monotonic()
+        for one in states:
+            await one.read(folder, progress, [*filter(None, marks[one.stage])])
+        if time.monotonic() - began_s < QUICK_READ_S:
+            break
     end_s = time.monotonic() + patience_s
     while True:
         began_s = time.monotonic()

@@ -292,14 +292,14 @@ def restore_command(
     It rests meanwhile. Records from behind the positions come again, as new ones, also to sinks
     that write exactly once: what these have written since then is for you to remove.
     """
-    with read(saved, states=True) as found:
+    with read(saved) as found:
         namespace, _, name = found.header.pipeline.partition("/")
         place = Place(namespace, pipeline or name)
         moment = time_of(found.header.taken_ms)
         if not yes and sys.stdin.isatty():
             click.confirm(f"Have pipeline {place.name} go on from {moment}?", abort=True, err=True)
         progress = Progress(_say)
-        runs = context.run(
+        runs, rested_s = context.run(
             lambda client: restore(
                 client, found, place, patience_s, progress, with_document=document
             )
@@ -313,6 +313,7 @@ def restore_command(
             "pipeline": str(place),
             "name": saved,
             "enabled": runs,
+            "rested_seconds": round(rested_s, 3),
         }
         print_data(data, context.output)
 

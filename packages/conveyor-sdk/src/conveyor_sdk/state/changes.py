@@ -91,6 +91,15 @@ def forget(transaction: SqlTransaction, stage: str, old: Sequence[str]) -> None:
     )
 
 
+def repeat(transaction: SqlTransaction, stage: str, moment: str) -> None:
+    """Have a moment be the present one: the state is once more as it was then."""
+    latest = max(_numbers(transaction, stage).values()) + 1
+    transaction.execute(
+        f"UPDATE {MARKS} SET number = ?, made = ? WHERE stage = ? AND mark = ?",  # noqa: S608
+        (latest, latest, stage, moment),
+    )
+
+
 def begin_anew(transaction: SqlTransaction, stage: str) -> None:
     """Forget all moments of a stage, as before another state takes the place of its own."""
     if transaction.note_changes():
@@ -116,9 +125,7 @@ def read(
         UnknownMoment: They are not known.
     """
     transaction.take_state(stage)
-    number = _numbers(transaction, stage).get(since)
-    if number is None:
-        raise UnknownMoment(f"changes since the checkpoint {since} are not known: read all")
+    number = _number(transaction, stage, since)
     this = "stage = c.stage AND name = c.name AND key = c.key AND start = c.start"
     found = transaction.read_state(
         "SELECT c.name, c.key, c.start,"  # noqa: S608
@@ -129,6 +136,26 @@ def read(
         (stage, number, *after, most),
     )
     return [Change(*row) for row in found]
+
+
+def condition(transaction: SqlTransaction, stage: str, since: str) -> tuple[str, Sequence[object]]:
+    """Return SQL that holds for the entries that have changed since a moment, and its values.
+
+    Raises:
+        UnknownMoment: They are not known.
+    """
+    return (
+        f"(name, key, start) IN (SELECT name, key, start FROM {CHANGES}"  # noqa: S608
+        " WHERE stage = ? AND changed >= ?)",
+        (stage, _number(transaction, stage, since)),
+    )
+
+
+def _number(transaction: SqlTransaction, stage: str, moment: str) -> int:
+    number = _numbers(transaction, stage).get(moment)
+    if number is None:
+        raise UnknownMoment(f"changes since the checkpoint {moment} are not known: read all")
+    return number
 
 
 def _numbers(transaction: SqlTransaction, stage: str) -> dict[str, int]:

@@ -24,6 +24,7 @@ _ASIDE = " (put aside)"
 """Behind a stage's name; no stage is called so."""
 _COUNT = f"SELECT count(*) FROM {STATE} WHERE stage = ?"  # noqa: S608
 _DELETE = f"DELETE FROM {STATE} WHERE stage = ?"  # noqa: S608
+_MOVE = f"UPDATE {STATE} SET stage = ? WHERE stage = ?"  # noqa: S608
 
 
 class SavedEntry(NamedTuple):
@@ -36,6 +37,8 @@ class SavedEntry(NamedTuple):
     value: str
 
 
+Fields = tuple[str, str, int, int, str]
+"""Those of a `SavedEntry`."""
 E = TypeVar("E", SavedEntry, Change)
 Place = tuple[()] | tuple[str, str, int]
 """Name, key and start of an entry; empty: before all."""
@@ -113,13 +116,14 @@ def database_id(transaction: SqlTransaction) -> str:
 
 
 def put_aside(
-    transaction: SqlTransaction, stage: str, entries: Sequence[SavedEntry], *, first: bool
+    transaction: SqlTransaction, stage: str, entries: Sequence[Fields], *, first: bool
 ) -> None:
     """Write entries beside the state of a stage; the first of them without those of before."""
     transaction.take_state(stage)
     if first:
         transaction.execute(_DELETE, (stage + _ASIDE,))
-    transaction.execute_each(PUT, [(stage + _ASIDE, *entry) for entry in entries])
+    aside = (stage + _ASIDE,)
+    transaction.execute_each(PUT, [aside + entry for entry in entries])
 
 
 def replace(transaction: SqlTransaction, stage: str, total: int, mark: str = "") -> None:
@@ -144,9 +148,33 @@ def replace(transaction: SqlTransaction, stage: str, total: int, mark: str = "")
         raise IncompleteState(f"{aside} entries have arrived of {total}")
     changes.begin_anew(transaction, stage)
     transaction.execute(_DELETE, (stage,))
-    transaction.execute(
-        f"UPDATE {STATE} SET stage = ? WHERE stage = ?",  # noqa: S608
-        (stage, stage + _ASIDE),
-    )
+    transaction.execute(_MOVE, (stage, stage + _ASIDE))
     if mark:
         changes.mark(transaction, stage, mark, ())
+
+
+def replace_changes(transaction: SqlTransaction, stage: str, total: int, since: str) -> None:
+    """Have what was put aside take the place of what has changed since a moment, and of no more.
+
+    So a state goes back to that moment. It may be asked for once more.
+
+    Args:
+        transaction: That has nothing else to do.
+        stage: With its pipeline.
+        total: So many entries were put aside: those of that moment that have changed since.
+        since: The moment.
+
+    Raises:
+        IncompleteState: It has not so many entries.
+        UnknownMoment: Nobody knows what has changed.
+    """
+    transaction.take_state(stage)
+    changed, values = changes.condition(transaction, stage, since)
+    ((aside,),) = transaction.execute(_COUNT, (stage + _ASIDE,))
+    if not aside and not changes.read(transaction, stage, since, (), 1):
+        return  # this was done, and the answer was lost
+    if aside != total:
+        raise IncompleteState(f"{aside} entries have arrived of {total}")
+    transaction.execute(f"{_DELETE} AND {changed}", (stage, *values))
+    transaction.execute(_MOVE, (stage, stage + _ASIDE))
+    changes.repeat(transaction, stage, since)

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x63onveyor_sdk/wire/state.proto\x12\x13\x63onveyor.service.v1\"\xaa\x01\n\x10ReadStateRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x13\n\x0bincarnation\x18\x04 \x01(\x04\x12.\n\x05\x61\x66ter\x18\x05 \x01(\x0b\x32\x1f.conveyor.service.v1.StateEntry\x12\x10\n\x08\x65ndpoint\x18\x06 \x01(\t\x12\r\n\x05since\x18\x07 \x01(\t\"k\n\x11ReadStateResponse\x12\x30\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x1f.conveyor.service.v1.StateEntry\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\x12\x12\n\nown_tables\x18\x03 \x01(\x08\"\xd9\x01\n\x11WriteStateRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x13\n\x0bincarnation\x18\x04 \x01(\x04\x12\r\n\x05\x66irst\x18\x05 \x01(\x08\x12\x30\n\x07\x65ntries\x18\x06 \x03(\x0b\x32\x1f.conveyor.service.v1.StateEntry\x12\x12\n\x05total\x18\x07 \x01(\x04H\x00\x88\x01\x01\x12\x10\n\x08\x65ndpoint\x18\x08 \x01(\t\x12\x0c\n\x04mark\x18\t \x01(\tB\x08\n\x06_total\"\x14\n\x12WriteStateResponse\"\xb9\x01\n\x10MarkStateRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x13\n\x0bincarnation\x18\x04 \x01(\x04\x12\x10\n\x08\x65ndpoint\x18\x05 \x01(\t\x12\x0c\n\x04mark\x18\x06 \x01(\t\x12\r\n\x05known\x18\x07 \x03(\t\x12\x0e\n\x06\x66orget\x18\x08 \x03(\t\x12\x0e\n\x06moving\x18\n \x01(\x08\x12\x0f\n\x07reached\x18\t \x03(\x0c\"@\n\x11MarkStateResponse\x12\r\n\x05since\x18\x01 \x01(\t\x12\r\n\x05noted\x18\x03 \x01(\x08\x12\r\n\x05\x61head\x18\x02 \x01(\x08\"b\n\nStateEntry\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\r\n\x05start\x18\x03 \x01(\x03\x12\r\n\x05until\x18\x04 \x01(\x03\x12\r\n\x05value\x18\x05 \x01(\t\x12\x0c\n\x04gone\x18\x06 \x01(\x08\x32\xa3\x02\n\nStageState\x12Z\n\tReadState\x12%.conveyor.service.v1.ReadStateRequest\x1a&.conveyor.service.v1.ReadStateResponse\x12]\n\nWriteState\x12&.conveyor.service.v1.WriteStateRequest\x1a\'.conveyor.service.v1.WriteStateResponse\x12Z\n\tMarkState\x12%.conveyor.service.v1.MarkStateRequest\x1a&.conveyor.service.v1.MarkStateResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x63onveyor_sdk/wire/state.proto\x12\x13\x63onveyor.service.v1\"\xaa\x01\n\x10ReadStateRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x13\n\x0bincarnation\x18\x04 \x01(\x04\x12.\n\x05\x61\x66ter\x18\x05 \x01(\x0b\x32\x1f.conveyor.service.v1.StateEntry\x12\x10\n\x08\x65ndpoint\x18\x06 \x01(\t\x12\r\n\x05since\x18\x07 \x01(\t\"k\n\x11ReadStateResponse\x12\x30\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x1f.conveyor.service.v1.StateEntry\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\x12\x12\n\nown_tables\x18\x03 \x01(\x08\"\xe8\x01\n\x11WriteStateRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x13\n\x0bincarnation\x18\x04 \x01(\x04\x12\r\n\x05\x66irst\x18\x05 \x01(\x08\x12\x30\n\x07\x65ntries\x18\x06 \x03(\x0b\x32\x1f.conveyor.service.v1.StateEntry\x12\x12\n\x05total\x18\x07 \x01(\x04H\x00\x88\x01\x01\x12\x10\n\x08\x65ndpoint\x18\x08 \x01(\t\x12\x0c\n\x04mark\x18\t \x01(\t\x12\r\n\x05since\x18\n \x01(\tB\x08\n\x06_total\"\x14\n\x12WriteStateResponse\"\xb9\x01\n\x10MarkStateRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x13\n\x0bincarnation\x18\x04 \x01(\x04\x12\x10\n\x08\x65ndpoint\x18\x05 \x01(\t\x12\x0c\n\x04mark\x18\x06 \x01(\t\x12\r\n\x05known\x18\x07 \x03(\t\x12\x0e\n\x06\x66orget\x18\x08 \x03(\t\x12\x0e\n\x06moving\x18\n \x01(\x08\x12\x0f\n\x07reached\x18\t \x03(\x0c\"Q\n\x11MarkStateResponse\x12\r\n\x05since\x18\x01 \x01(\t\x12\r\n\x05noted\x18\x03 \x01(\x08\x12\r\n\x05\x61head\x18\x02 \x01(\x08\x12\x0f\n\x07patches\x18\x04 \x01(\x08\"b\n\nStateEntry\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\r\n\x05start\x18\x03 \x01(\x03\x12\r\n\x05until\x18\x04 \x01(\x03\x12\r\n\x05value\x18\x05 \x01(\t\x12\x0c\n\x04gone\x18\x06 \x01(\x08\x32\xa3\x02\n\nStageState\x12Z\n\tReadState\x12%.conveyor.service.v1.ReadStateRequest\x1a&.conveyor.service.v1.ReadStateResponse\x12]\n\nWriteState\x12&.conveyor.service.v1.WriteStateRequest\x1a\'.conveyor.service.v1.WriteStateResponse\x12Z\n\tMarkState\x12%.conveyor.service.v1.MarkStateRequest\x1a&.conveyor.service.v1.MarkStateResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,15 +36,15 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_READSTATERESPONSE']._serialized_start=227
   _globals['_READSTATERESPONSE']._serialized_end=334
   _globals['_WRITESTATEREQUEST']._serialized_start=337
-  _globals['_WRITESTATEREQUEST']._serialized_end=554
-  _globals['_WRITESTATERESPONSE']._serialized_start=556
-  _globals['_WRITESTATERESPONSE']._serialized_end=576
-  _globals['_MARKSTATEREQUEST']._serialized_start=579
-  _globals['_MARKSTATEREQUEST']._serialized_end=764
-  _globals['_MARKSTATERESPONSE']._serialized_start=766
-  _globals['_MARKSTATERESPONSE']._serialized_end=830
-  _globals['_STATEENTRY']._serialized_start=832
-  _globals['_STATEENTRY']._serialized_end=930
-  _globals['_STAGESTATE']._serialized_start=933
-  _globals['_STAGESTATE']._serialized_end=1224
+  _globals['_WRITESTATEREQUEST']._serialized_end=569
+  _globals['_WRITESTATERESPONSE']._serialized_start=571
+  _globals['_WRITESTATERESPONSE']._serialized_end=591
+  _globals['_MARKSTATEREQUEST']._serialized_start=594
+  _globals['_MARKSTATEREQUEST']._serialized_end=779
+  _globals['_MARKSTATERESPONSE']._serialized_start=781
+  _globals['_MARKSTATERESPONSE']._serialized_end=862
+  _globals['_STATEENTRY']._serialized_start=864
+  _globals['_STATEENTRY']._serialized_end=962
+  _globals['_STAGESTATE']._serialized_start=965
+  _globals['_STAGESTATE']._serialized_end=1256
 # @@protoc_insertion_point(module_scope)

@@ -107,6 +107,7 @@ class WriteStateRequest(_message.Message):
     TOTAL_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
     MARK_FIELD_NUMBER: _builtins.int
+    SINCE_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     stage: _builtins.str
     service: _builtins.str
@@ -119,6 +120,8 @@ class WriteStateRequest(_message.Message):
     """as in ReadStateRequest"""
     mark: _builtins.str
     """with total: of the moment at which the state was like this; empty: nobody knows"""
+    since: _builtins.str
+    """with total: they take the place only of what has changed since this moment; see `patches`"""
     @_builtins.property
     def entries(self) -> _containers.RepeatedCompositeFieldContainer[Global___StateEntry]:
         """they are only put aside"""
@@ -135,10 +138,11 @@ class WriteStateRequest(_message.Message):
         total: _builtins.int | None = ...,
         endpoint: _builtins.str = ...,
         mark: _builtins.str = ...,
+        since: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_total", b"_total", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_total", b"_total", "endpoint", b"endpoint", "entries", b"entries", "first", b"first", "incarnation", b"incarnation", "mark", b"mark", "pipeline", b"pipeline", "service", b"service", "stage", b"stage", "total", b"total"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_total", b"_total", "endpoint", b"endpoint", "entries", b"entries", "first", b"first", "incarnation", b"incarnation", "mark", b"mark", "pipeline", b"pipeline", "service", b"service", "since", b"since", "stage", b"stage", "total", b"total"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__total: _TypeAlias = _typing.Literal["total"]  # noqa: Y015
     _WhichOneofArgType__total: _TypeAlias = _typing.Literal["_total", b"_total"]  # noqa: Y015
@@ -226,22 +230,26 @@ class MarkStateResponse(_message.Message):
     SINCE_FIELD_NUMBER: _builtins.int
     NOTED_FIELD_NUMBER: _builtins.int
     AHEAD_FIELD_NUMBER: _builtins.int
+    PATCHES_FIELD_NUMBER: _builtins.int
     since: _builtins.str
     """the first of `known` since which all changes are known; empty: read all"""
     noted: _builtins.bool
     """from this moment on it is known what changes"""
     ahead: _builtins.bool
     """records beyond `reached` were handled: the moment has no name"""
+    patches: _builtins.bool
+    """WriteState knows `since`"""
     def __init__(
         self,
         *,
         since: _builtins.str = ...,
         noted: _builtins.bool = ...,
         ahead: _builtins.bool = ...,
+        patches: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "noted", b"noted", "since", b"since"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "noted", b"noted", "patches", b"patches", "since", b"since"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
