@@ -10,13 +10,18 @@ row for each into SQLite. Records a second, and processor time of all processes 
                             counts are wrong, and some rows come twice
     exactly once            the transform has a `state`, the sink a database: nothing is lost or
                             counted twice, whoever is killed
-    ..., saved each 10 s    the same, while `conveyor checkpoint trigger` saves it so often
+    ..., saved each 10 s    the same, while `conveyor checkpoint trigger --every 10s` runs
 
 `latency`: milliseconds from a sale in the source until its row can be read in the sink's table,
 with 200 sales a second.
 
 `recovery`: the transform and its sidecar are killed at full load and started again; seconds until
 rows come again that the new process has counted.
+
+`large`: a state of 1 GiB (`--mebibytes`) in SQLite, and checkpoints in a folder: the first one, one
+after a hundredth of the entries has changed, and going back to either. Seconds of each command, for
+how long the pipeline rests, and the most memory of the command and of the transform. It needs some
+five times the state's size on the disk.
 
 `words`: lines of text in, how often each word was there out. What was counted survives a crash:
 
@@ -36,7 +41,9 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import importlib.util
+import math
 import subprocess
 import sys
 import tempfile
@@ -47,7 +54,9 @@ from pathlib import Path
 from typing import Any
 
 from chain.ending import ends_in_order
-from consensus.rows import rates_beside, row, save, summary, tell
+from consensus.processor_time import processor_seconds
+from consensus.rows import rates_beside, row, rows_of, save, summary, tell
+from counting import large_state
 from counting.site import Site
 from counting.text import LINE_WORDS, write_text
 
@@ -92,28 +101,34 @@ async def steady(site: Site, promise: str, seconds: float, each: int) -> tuple[f
     Args:
         site: Where.
         promise: One of `STAGES`.
-        seconds: So long it is measured.
+        seconds: So long it is measured, or until the next multiple of `each`.
         each: Seconds between checkpoints; 0: there are none.
     """
     stages, promised, table = STAGES[promise]
-    async with site.pipeline(stages, promised, products=PRODUCTS) as name:
+    async with contextlib.AsyncExitStack() as stack:
+        name = await stack.enter_async_context(site.pipeline(stages, promised, products=PRODUCTS))
         await site.grown(table)
         await asyncio.sleep(WARM_UP_S)
-        began, used, before = time.monotonic(), site.processor_seconds(), site.rows(table)
+        others = []
+        if each:
+            others.append((await stack.enter_async_context(site.saving(name, each))).pid)
+            await asyncio.sleep(each / 3)
+            seconds = math.ceil(seconds / each) * each
 
-        async def save_often() -> None:
-            due = began + each / 2
-            while due < began + seconds:
-                await asyncio.sleep(due - time.monotonic())
-                await site.checkpoint(name)
-                due = max(due + each, time.monotonic())
+        def used() -> float:
+            return site.processor_seconds() + sum(map(processor_seconds, others))
 
-        async with asyncio.TaskGroup() as tasks:
-            if each:
-                tasks.create_task(save_often())
-            await asyncio.sleep(seconds)
+        began, used_before, before = time.monotonic(), used(), site.rows(table)
+        await asyncio.sleep(seconds)
         took, count = time.monotonic() - began, site.rows(table) - before
-        return count / took, (site.processor_seconds() - used) / count * 1e6
+        return count / took, (used() - used_before) / count * 1e6
+
+
+async def large(folder: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
+    """Return the rows of checkpoints of a large state, and of going back to them."""
+    async with Site(folder) as site:
+        steps = await large_state.measure(site, options.mebibytes, options.value_bytes)
+    return [one for case, figures in steps.items() for one in rows_of(case, figures, bench=BENCH)]
 
 
 async def latency(folder: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
@@ -207,6 +222,7 @@ PARTS: dict[str, Callable[[Path, argparse.Namespace], Awaitable[list[dict[str, A
     "delivery": delivery,
     "latency": latency,
     "recovery": recovery,
+    "large": large,
     "words": words,
 }
 
@@ -233,14 +249,16 @@ def main() -> int:
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows to this file")
     parser.add_argument("--quick", action="store_true", help="one run, shorter: for a first look")
     parser.add_argument("--runs", type=int, help="of each, for medians (default: 3)")
-    parser.add_argument("--seconds", type=float, help="that each rate is measured (default: 15)")
+    parser.add_argument("--seconds", type=float, help="that each rate is measured (default: 20)")
     parser.add_argument("--lines", type=int, help="of text (default: 500000)")
+    parser.add_argument("--mebibytes", type=int, help="of the large state (default: 1024)")
+    parser.add_argument("--value-bytes", type=int, default=500, help="of an entry (default: 500)")
     options = parser.parse_args()
     ends_in_order()
     if unknown := set(options.parts) - set(PARTS):
         parser.error(f"no part {', '.join(sorted(unknown))}; there are {', '.join(PARTS)}")
-    usual = (1, 10.0, 100_000) if options.quick else (3, 15.0, 500_000)
-    for name, value in zip(("runs", "seconds", "lines"), usual, strict=True):
+    usual = (1, 10.0, 100_000, 100) if options.quick else (3, 20.0, 500_000, 1_024)
+    for name, value in zip(("runs", "seconds", "lines", "mebibytes"), usual, strict=True):
         if getattr(options, name) is None:
             setattr(options, name, value)
     save(asyncio.run(measure(options.parts or list(PARTS), options)), options.json)

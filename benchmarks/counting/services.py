@@ -49,6 +49,17 @@ async def lines(resume: int | None, ctx: Context) -> AsyncIterator[tuple[bytes, 
                 yield line.rstrip(), number
 
 
+@source(stable_offsets=True)
+async def edits(resume: int | None, ctx: Context) -> AsyncIterator[tuple[int, int]]:
+    """Each of so many keys, then keys from all over; as many in all as the file `edits` says."""
+    keys, wanted = int(ctx.config["keys"]), 0
+    for number in itertools.count(resume or 0):
+        while number >= wanted:
+            await asyncio.sleep(0.05)
+            wanted = int((FOLDER / "edits").read_text() or 0)
+        yield number if number < keys else number * 7_919 % keys, number
+
+
 @transform
 def plain_count(sale: dict) -> dict:
     """How many of a product were sold until then, as this process remembers it."""
@@ -69,6 +80,15 @@ def words(lines: list[str], state: State) -> list[None]:
     """Count words; the totals are given out at the end."""
     state.values("words").add(Counter(" ".join(lines).split()))
     return [None] * len(lines)
+
+
+@transform(database=known)
+def profiles(keys: list[int], state: State, ctx: Context) -> list[None]:
+    """Keep another random text for each key; the configuration says of how many bytes."""
+    kept, size = state.values("profiles"), int(ctx.config["bytes"])
+    for key in keys:
+        kept[key] = os.urandom(size // 2).hex()
+    return [None] * len(keys)
 
 
 @words.at_end
@@ -107,8 +127,8 @@ def word_totals(words: list[dict], db: sqlite3.Connection) -> None:
 
 if __name__ == "__main__":
     served = {
-        "source": (sales, lines),
-        "transform": (plain_count, count, words),
+        "source": (sales, lines, edits),
+        "transform": (plain_count, count, words, profiles),
         "sink": (plain_rows, rows, word_totals),
     }[sys.argv[1]]
     run(*served, port=int(sys.argv[2]))

@@ -13,17 +13,15 @@ from pathlib import Path
 from typing import Any, Self
 
 from chain.roads import adjacent_ports
-from click.testing import CliRunner
 from consensus.processor_time import processor_seconds
 
-from conveyor_cli.main import cli
-from conveyor_cli.processes import LocalCluster, free_ports, wait_until
+from conveyor_cli.processes import LocalCluster, LocalProcess, free_ports, wait_until
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError
 from conveyor_registry.model import Pipeline
 
-SERVICES = 8
+SERVICES = 10
 """That `services.py` has in all."""
 TIMEOUT_S = 240.0
 LOOK_S = 0.2
@@ -49,7 +47,7 @@ class Site:
         for statement in TABLES:
             self.table.execute(statement)
         self.cluster = LocalCluster(folder, {"COUNTING": str(folder)})
-        self._folder = folder
+        self.folder = folder
         self._numbers = itertools.count(1)
         self._stack: contextlib.AsyncExitStack
         self._admin: RouterAdminClient
@@ -95,12 +93,13 @@ class Site:
         Args:
             stages: The source, the transform and the sink.
             delivery: What the manifest promises.
-            config: Of the source.
+            config: Of the source and the transform.
         """
         name = f"counting-{next(self._numbers)}"
         kinds = zip(("source", "transform", "sink"), stages, strict=True)
         listed: list[dict[str, Any]] = [{"id": kind, kind: service} for kind, service in kinds]
-        listed[0]["config"] = {key: str(value) for key, value in config.items()}
+        for stage in listed[:2]:
+            stage["config"] = {key: str(value) for key, value in config.items()}
         listed[1]["batch"] = listed[2]["batch"] = {"records": 10_000}
         document = {
             "apiVersion": "conveyor/v1",
@@ -125,13 +124,41 @@ class Site:
                 raise TimeoutError(f"{name} has not come to its end in {TIMEOUT_S:g} s")
             await asyncio.sleep(LOOK_S)
 
-    async def checkpoint(self, name: str) -> None:
-        """Do what `conveyor checkpoint trigger` does, without the start of another process."""
-        to = str(self._folder / f"{name}-{next(self._numbers)}.checkpoint")
-        words = ["--endpoint", self.cluster.endpoints, "checkpoint", "trigger", name, "--to", to]
-        done = await asyncio.to_thread(CliRunner().invoke, cli, words)
-        if done.exit_code:
-            raise RuntimeError(f"conveyor {' '.join(words)}: {done.output}")
+    async def committed(self, name: str, records: int, timeout_s: float = TIMEOUT_S) -> None:
+        """Wait until so many records of a pipeline have ended."""
+        async with asyncio.timeout(timeout_s):
+            while True:
+                positions = (await self._admin.pipeline_status(name)).positions
+                if sum(one.ordinal for one in positions) >= records:
+                    return
+                await asyncio.sleep(LOOK_S)
+
+    def conveyor(self, *words: str) -> list[str]:
+        """Return a command line that speaks to this site."""
+        program = str(Path(sys.executable).with_name("conveyor"))
+        return [program, "--endpoint", self.cluster.endpoints, *words]
+
+    @contextlib.asynccontextmanager
+    async def saving(self, name: str, every_s: int) -> AsyncIterator[LocalProcess]:
+        """Have `conveyor checkpoint trigger --every` run, from behind its first checkpoint on."""
+        to = self.folder / "checkpoints"
+        often = "--to", f"{to}/", "--every", f"{every_s}s", "--keep", "3"
+        command = self.conveyor("checkpoint", "trigger", name, *often)
+        process = LocalProcess("checkpoints", command, self.folder / f"{name}.log")
+        process.start()
+        try:
+            await wait_until(
+                lambda: "rested" in process.tail(),
+                "a checkpoint",
+                timeout_seconds=TIMEOUT_S,
+                needs=[process],
+            )
+            yield process
+        finally:
+            process.stop()
+        told = process.log.read_text().splitlines()
+        if failures := [line for line in told if line.lower().startswith("error")]:
+            raise RuntimeError(f"a checkpoint has failed: {failures[0]}")
 
     async def grown(self, table: str) -> None:
         """Wait until a table has more rows than at this moment."""
