@@ -252,7 +252,7 @@ def test_an_image_goes_to_a_disk_and_back(tmp_path: Path) -> None:
 def test_a_mount_that_another_program_holds_is_waited_for(tmp_path: Path) -> None:
     """It would come back shut down, and the storage on it would be found unreadable."""
     try:
-        with power_cuts._file_system(tmp_path) as mounted:
+        with power_cuts.file_system(tmp_path) as mounted:
             (mounted.path / "file").write_text("kept")
             os.sync()
             holder = subprocess.Popen(

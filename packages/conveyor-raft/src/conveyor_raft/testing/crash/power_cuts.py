@@ -60,7 +60,7 @@ def run_power_cuts(seed: int, cuts: int, scratch: Path, keep: Path, storage: str
     reason = obstacle()
     if not reason:
         try:
-            with _file_system(scratch) as mounted:
+            with file_system(scratch) as mounted:
                 _self_test(mounted, report, seed, storage)
                 _cut_often(mounted, report, seed, cuts, (keep, storage))
         except (OSError, subprocess.CalledProcessError) as error:
@@ -70,7 +70,7 @@ def run_power_cuts(seed: int, cuts: int, scratch: Path, keep: Path, storage: str
     return report
 
 
-def _self_test(mounted: _Mounted, report: Report, seed: int, storage: str) -> None:
+def _self_test(mounted: Mounted, report: Report, seed: int, storage: str) -> None:
     """Cut a storage off that does not flush, until that is found out."""
     careless = "conveyor_raft.testing.crash.lives:CarelessStorage"
     for number in range(_SELF_TEST_CUTS_MAX):
@@ -81,7 +81,7 @@ def _self_test(mounted: _Mounted, report: Report, seed: int, storage: str) -> No
 
 
 def _cut_often(
-    mounted: _Mounted, report: Report, seed: int, cuts: int, where: tuple[Path, str]
+    mounted: Mounted, report: Report, seed: int, cuts: int, where: tuple[Path, str]
 ) -> None:
     keep, storage = where
     for number in range(cuts):
@@ -91,7 +91,7 @@ def _cut_often(
             report.fail(case, judgement, read_image(mounted.path / "run"), keep)
 
 
-def _cut(mounted: _Mounted, seed: int, lived: str, judged: str) -> tuple[Case, Judgement]:
+def _cut(mounted: Mounted, seed: int, lived: str, judged: str) -> tuple[Case, Judgement]:
     """Live with one storage, cut the power, and judge with another, or the same."""
     root = mounted.path / "run"
     shutil.rmtree(root, ignore_errors=True)
@@ -107,7 +107,7 @@ def _cut(mounted: _Mounted, seed: int, lived: str, judged: str) -> tuple[Case, J
 
 
 def _live_and_cut(
-    mounted: _Mounted, lived: str, root: Path, steps: list[Step], seconds: float
+    mounted: Mounted, lived: str, root: Path, steps: list[Step], seconds: float
 ) -> int:
     reading, writing = os.pipe()
     child = os.fork()
@@ -127,7 +127,7 @@ def _live_and_cut(
     return acknowledged
 
 
-class _Mounted:
+class Mounted:
     """The file system in a file."""
 
     def __init__(self, image: Path, path: Path) -> None:
@@ -135,6 +135,7 @@ class _Mounted:
         self.path = path
 
     def mount(self) -> None:
+        """Mount it."""
         _run("mount", "-o", "loop", str(self._image), str(self.path))
 
     def shut_down(self) -> None:
@@ -167,6 +168,7 @@ class _Mounted:
             time.sleep(0.1)
 
     def unmount(self) -> None:
+        """Unmount it as soon as nobody uses it."""
         for _ in range(50):
             with contextlib.suppress(subprocess.CalledProcessError):
                 _run("umount", str(self.path))
@@ -176,13 +178,14 @@ class _Mounted:
 
 
 @contextlib.contextmanager
-def _file_system(scratch: Path) -> Iterator[_Mounted]:
+def file_system(scratch: Path) -> Iterator[Mounted]:
+    """Make an empty one in a folder, and have it mounted there."""
     image, path = scratch / "disk.img", scratch / "disk"
     path.mkdir()
     with image.open("wb") as file:
         file.truncate(_FILE_SYSTEM_BYTES)
     _run("mkfs.ext4", "-q", "-F", str(image))
-    mounted = _Mounted(image, path)
+    mounted = Mounted(image, path)
     mounted.mount()
     try:
         yield mounted
