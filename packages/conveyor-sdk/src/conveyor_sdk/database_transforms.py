@@ -228,6 +228,7 @@ class DatabaseTransform(DatabaseService, Transform):
             if not one.failures:
                 made[place] = answers[place]
         records.note_answers(made)
+        answers.update({place: answers[first] for place, first in records.repeated().items()})
         return joined(
             request, [Part([place], None) for place in every], [answers[place] for place in every]
         )

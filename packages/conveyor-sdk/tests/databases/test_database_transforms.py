@@ -64,6 +64,28 @@ async def test_what_comes_again_gives_the_same_and_changes_nothing(
     assert target.totals == {str(n): 1 for n in range(6)}
 
 
+@pytest.mark.asyncio
+async def test_a_record_that_is_twice_in_one_call_has_its_answer_twice(
+    target: Any, call_of: Any
+) -> None:
+    """One copy is of a sender that was replaced, say. The other must not end without outputs."""
+    numbers = itertools.count()
+
+    @transform(database=target.database)
+    def numbered(word: str, db: Any) -> int:
+        db.execute(target.add, (word,))
+        if word == "1":
+            raise ConnectionError("for now")
+        return next(numbers)
+
+    data = await numbered.answer(TransformRequest.parse(call_of([0, 1, 0, 1])))
+    found = transform_pb2.TransformResponse.FromString(data)
+    assert list(found.parents) == [0, 2]
+    assert found.records[0] == found.records[1]
+    assert [one.index for one in found.failures] == [1, 3]
+    assert target.totals == {"0": 1}
+
+
 def test_a_record_that_fails_has_changed_nothing(target: Any) -> None:
     """Of a generator, too, and with those beside it handled all the same."""
 

@@ -284,7 +284,7 @@ class HandledRecords(WrittenRecords):
         """Return the answers to the records that were handled, by place.
 
         An empty one stands for a record that has ended in the whole pipeline: nothing more is to
-        come of it.
+        come of it. Or it is of one that is `repeated`, and has no answer yet.
         """
         unwritten_ones = self.unwritten()
         if len(unwritten_ones) == len(self._lineages):
@@ -293,6 +293,15 @@ class HandledRecords(WrittenRecords):
         handled = [place for place in range(len(self._lineages)) if place not in fresh]
         known = self._transaction.answers(self._stage, [self._lineages[place] for place in handled])
         return {place: known.get(self._lineages[place], b"") for place in handled}
+
+    def repeated(self) -> dict[int, int]:
+        """Return the places of records that the call has had before, each with the first place.
+
+        A sender that was replaced and its successor may both have sent one.
+        """
+        firsts: dict[int, int] = {}
+        found = [firsts.setdefault(one, place) for place, one in enumerate(self._lineages)]
+        return {place: first for place, first in enumerate(found) if first != place}
 
     def note_answers(self, answers: Mapping[int, bytes]) -> None:
         """Note what was made of the records at these places; as `note`.
