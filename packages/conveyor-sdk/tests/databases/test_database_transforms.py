@@ -103,6 +103,28 @@ def test_a_record_that_fails_has_changed_nothing(target: Any) -> None:
     assert target.totals == {"a": 1, "b": 1}
 
 
+@pytest.mark.asyncio
+async def test_nothing_is_written_once_a_full_disk_has_ended_the_transaction(
+    tmp_path: Path, call_of: Any
+) -> None:
+    """The records behind the one that it was too full for would be committed without their note."""
+    database = SqliteDatabase(tmp_path / "a.sqlite")
+    with database.transaction() as transaction:
+        transaction.connection.execute("CREATE TABLE seen (word)")
+        transaction.connection.execute("PRAGMA max_page_count = 50")
+
+    @transform(database=database)
+    def seen(word: str, db: sqlite3.Connection) -> str:
+        db.cursor().execute("INSERT INTO seen VALUES (?)", (word * 10**6 if word == "1" else word,))
+        return word
+
+    data = await seen.answer(TransformRequest.parse(call_of(range(3))))
+    assert len(transform_pb2.TransformResponse.FromString(data).failures) == 3
+    with database.transaction() as transaction:
+        assert transaction.connection.execute("SELECT * FROM seen").fetchall() == []
+    database.close()
+
+
 def test_a_batch_in_which_one_fails_is_handled_one_by_one(target: Any) -> None:
     """Its handler cannot take back what it has written for that one."""
 

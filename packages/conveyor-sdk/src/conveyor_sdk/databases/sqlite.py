@@ -166,7 +166,9 @@ class SqliteDatabase(Database):
         connection = sqlite3.connect(
             self._path,
             timeout=WAIT_S,
-            isolation_level=None,
+            # Where SQLite has taken a transaction back, Python would begin one for the next write.
+            # That is refused (`authorize`); with None the write would be committed by itself.
+            isolation_level="DEFERRED",
             check_same_thread=False,
             factory=HandlerConnection,
         )
