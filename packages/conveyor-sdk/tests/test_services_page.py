@@ -48,6 +48,11 @@ def test_the_pages_can_be_followed(tmp_path: Path) -> None:
         "    ]\n"
         "    run = run_pipeline(source_of(sales), per_hour, batch=1, max_out_of_orderness=0)\n"
         "    assert [hour['total'] for hour in run.written] == [4, 4]\n\n"
+        "def test_objects_are_read_as_files():\n"
+        "    from conveyor_sdk.testing import source_of\n"
+        "    from archive import archive, sold\n"
+        "    run_pipeline(source_of([{'product': 'tea'}]), archive, crashes=0.3)\n"
+        "    assert [data for _, data in sold.committed('tea')] == [b'product\\ntea\\n']\n\n"
         "def test_a_call_appears_as_one_file():\n"
         "    from pathlib import Path\n"
         "    from conveyor_sdk.testing import source_of\n"
@@ -58,8 +63,9 @@ def test_the_pages_can_be_followed(tmp_path: Path) -> None:
         "    assert file.read_text().count('total') == 2\n"
     )
     (command,) = re.findall(r"^\$ python (.*)$", PAGES, re.MULTILINE)
+    tests = ["test_source.py", "test_prices.py"]
     done = subprocess.run(
-        [sys.executable, *command.split(), "test_source.py", "-p", "no:cacheprovider"],
+        [sys.executable, *command.split(), *tests, "-p", "no:cacheprovider"],
         cwd=tmp_path,
         env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
         capture_output=True,
@@ -68,4 +74,4 @@ def test_the_pages_can_be_followed(tmp_path: Path) -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "5 passed" in done.stdout
+    assert "8 passed" in done.stdout

@@ -75,6 +75,37 @@ def _target(request: pytest.FixtureRequest, tmp_path: Path) -> Target:
     return Target("postgresql", PostgresDatabase(uri), lambda: psycopg.connect(uri))
 
 
+@pytest.fixture(scope="session")
+def bucket() -> Iterator[dict[str, str]]:
+    """An S3-compatible server with a bucket; returns how to reach it."""
+    import boto3
+    from moto.server import ThreadedMotoServer
+
+    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
+    server.start()
+    host, port = server.get_host_and_port()
+    options = {
+        "AWS_ENDPOINT_URL": f"http://{host}:{port}",
+        "AWS_REGION": "us-east-1",
+        "AWS_ACCESS_KEY_ID": "test",
+        "AWS_SECRET_ACCESS_KEY": "test",
+        "AWS_ALLOW_HTTP": "true",
+    }
+    try:
+        client = boto3.client(
+            "s3",
+            endpoint_url=options["AWS_ENDPOINT_URL"],
+            region_name="us-east-1",
+            aws_access_key_id="test",
+            aws_secret_access_key="test",
+        )
+        client.create_bucket(Bucket="lake")
+        client.close()
+        yield options
+    finally:
+        server.stop()
+
+
 CallOf = Callable[..., bytes]
 
 

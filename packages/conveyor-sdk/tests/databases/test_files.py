@@ -107,7 +107,7 @@ async def test_a_process_may_die_at_every_step(
 
     await numbers().answer(SinkRequest.parse(call_of([0, 1, 2])))
     steps = 0
-    write, commit = files._write_through, SqliteDatabase._commit
+    write, commit = files.write_through, SqliteDatabase._commit
 
     def step() -> bool:
         nonlocal steps
@@ -128,7 +128,7 @@ async def test_a_process_may_die_at_every_step(
             raise Killed
 
     with monkeypatch.context() as patch:
-        patch.setattr(files, "_write_through", torn)
+        patch.setattr(files, "write_through", torn)
         patch.setattr(SqliteDatabase, "_commit", around)
         answer = await numbers().answer(SinkRequest.parse(call_of([3, 4, 5])))
         assert steps == (moment or 7)
@@ -158,7 +158,7 @@ def test_a_disk_that_is_full_has_records_wait(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They lose no attempt."""
-    write, tries = files._write_through, 0
+    write, tries = files.write_through, 0
 
     def full(path: Path, mode: str, data: bytes) -> None:
         nonlocal tries
@@ -168,7 +168,7 @@ def test_a_disk_that_is_full_has_records_wait(
             raise OSError(28, "No space left on device")
         write(path, mode, data)
 
-    monkeypatch.setattr(files, "_write_through", full)
+    monkeypatch.setattr(files, "write_through", full)
     run = run_pipeline(source_of(ORDERS), by_city(tmp_path), attempts=1)
     assert not run.dead_letters
     assert texts(tmp_path)["Nice.csv"] == "city,sum\nNice,4\n"

@@ -20,16 +20,16 @@ import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from io import StringIO
 from pathlib import Path, PurePosixPath
 from typing import Any
 from uuid import uuid4
 
 from conveyor_sdk.databases.database import Database, SqlTransaction, Transaction
+from conveyor_sdk.databases.durable_files import sync_folder, write_through
+from conveyor_sdk.databases.row_lines import Row, csv_line, line_of
 from conveyor_sdk.databases.sqlite import SqliteDatabase
 from conveyor_sdk.databases.written_runs import Changes
 from conveyor_sdk.errors import Busy
-from conveyor_sdk.json_text import dumps
 
 NOTES = ".conveyor.sqlite"
 BEGUN = ".conveyor.begun"
@@ -59,7 +59,7 @@ class Files:
         self._before: dict[str, tuple[int, Sequence[str]]] = {}
         """Lines and columns that files had when the part under way began to add to them."""
 
-    def write(self, row: Mapping[str, object] | str | bytes, name: str) -> None:
+    def write(self, row: Row, name: str) -> None:
         """Add a row to a file.
 
         Args:
@@ -73,11 +73,10 @@ class Files:
         name = str(PurePosixPath(name))
         addition = self._additions.get(name) or self._open(name)
         self._before.setdefault(name, (len(addition.lines), addition.columns))
-        if isinstance(row, Mapping):
-            addition.lines += _csv_lines(row, addition) if name.endswith(".csv") else [dumps(row)]
+        if isinstance(row, Mapping) and name.endswith(".csv"):
+            addition.lines += _csv_lines(row, addition)
         else:
-            line = row.encode() if isinstance(row, str) else row
-            addition.lines.append(line.removesuffix(b"\n"))
+            addition.lines.append(line_of(row))
 
     def _open(self, name: str) -> _Addition:
         parts = PurePosixPath(name).parts
@@ -119,14 +118,14 @@ class Files:
         if not added:
             return False
         lengths = {name: one.length for name, one in added.items()}
-        _write_through(self._folder / BEGUN, "wb", json.dumps([notes, number, lengths]).encode())
+        write_through(self._folder / BEGUN, "wb", json.dumps([notes, number, lengths]).encode())
         for name, one in added.items():
             path = self._folder / name
             path.parent.mkdir(parents=True, exist_ok=True)
-            _write_through(path, "ab", _gap(path) + b"\n".join([*one.lines, b""]))
+            write_through(path, "ab", _gap(path) + b"\n".join([*one.lines, b""]))
         new = [self._folder / name for name, one in added.items() if not one.length]
         for folder in {path.parent for path in new}:
-            _sync_folder(folder)
+            sync_folder(folder)
         return True
 
 
@@ -174,7 +173,7 @@ class FileDatabase(Database):
                 path = self._folder / name
                 if path.exists() and path.stat().st_size > length:
                     os.truncate(path, length)
-            _write_through(self._folder / BEGUN, "wb", b"")
+            write_through(self._folder / BEGUN, "wb", b"")
 
     @contextmanager
     def _faults(self) -> Iterator[None]:
@@ -241,19 +240,13 @@ def _csv_lines(row: Mapping[str, object], addition: _Addition) -> list[bytes]:
     lines = []
     if not addition.columns:
         addition.columns = tuple(row)
-        lines.append(_csv_line(addition.columns))
+        lines.append(csv_line(addition.columns))
     if strangers := row.keys() - set(addition.columns):
         raise ValueError(
             f"the file has the columns {', '.join(addition.columns)}, and the row has"
             f" {', '.join(sorted(strangers))}, too"
         )
-    return [*lines, _csv_line([row.get(column) for column in addition.columns])]
-
-
-def _csv_line(values: Sequence[object]) -> bytes:
-    text = StringIO()
-    csv.writer(text, lineterminator="").writerow(values)
-    return text.getvalue().encode()
+    return [*lines, csv_line([row.get(column) for column in addition.columns])]
 
 
 @contextmanager
@@ -275,20 +268,3 @@ def _gap(path: Path) -> bytes:
             return b""
         file.seek(-1, os.SEEK_END)
         return b"" if file.read() == b"\n" else b"\n"
-
-
-def _write_through(path: Path, mode: str, data: bytes) -> None:
-    """Write data, and wait until the disk has it."""
-    with path.open(mode) as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-
-
-def _sync_folder(path: Path) -> None:
-    """Have the disk know the names of new files."""
-    handle = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)

@@ -48,7 +48,7 @@ class FirstAnswers:
                     f"transform {stage} has made {_shown(first)} of {_shown([(given, '')])}, and"
                     f" {_shown(outputs)} when it came again. Without a database a transform has to"
                     " make the same of a record each time, or a crash loses and doubles outputs:"
-                    " keep what it remembers in a State, with @transform(database=...)"
+                    " keep what it remembers in a parameter `state`"
                 )
 
 

@@ -1,0 +1,150 @@
+"""Objects in a bucket of S3, or of a server that speaks like it, through obstore.
+
+Rules kept: secrets are in the environment, and never in a URL, which ends up in logs. With an
+endpoint of its own it never asks a cloud's metadata service for credentials. A server that ignores
+the conditions of a put would let two processes commit the same records, so it is tried first.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from typing import TYPE_CHECKING
+from urllib.parse import parse_qsl, urlsplit
+
+import obstore
+from obstore import exceptions
+from obstore.store import S3Store
+
+if TYPE_CHECKING:
+    from obstore import PutMode
+    from obstore.store import S3Config
+
+RETRIES = 2
+"""Of a request; after them the records wait, and the pipeline says why."""
+_ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+
+
+class ObjectBucket:
+    """See `ObjectStore`. Nothing is connected before the first call.
+
+    Args:
+        url: `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`; all but the bucket may be left out.
+
+    Raises:
+        ValueError: Something is wrong with the URL, or the endpoint's credentials are missing.
+    """
+
+    def __init__(self, url: str) -> None:
+        parts = urlsplit(url)
+        if not parts.netloc or "@" in parts.netloc:
+            raise ValueError("a bucket is s3://BUCKET/PREFIX; credentials are no part of its name")
+        options = dict(parse_qsl(parts.query, keep_blank_values=True))
+        if unknown := options.keys() - {"endpoint", "region"}:
+            raise ValueError(f"a bucket has the options endpoint and region, not {min(unknown)!r}")
+        endpoint = options.get("endpoint") or next(filter(None, map(os.getenv, _ENDPOINTS)), "")
+        config: S3Config = _at(endpoint) if endpoint else {}
+        config["conditional_put"] = "etag"
+        if region := options.get("region"):
+            config["region"] = region
+        try:
+            self._store = S3Store(
+                parts.netloc,
+                prefix=parts.path.strip("/") or None,
+                config=config,
+                client_options={"allow_http": endpoint.startswith("http://")},
+                retry_config={"max_retries": RETRIES, "retry_timeout": timedelta(seconds=10)},
+            )
+        except exceptions.BaseError as error:
+            raise ValueError(_text(error)) from error
+        self._knows_conditions = False
+
+    def read(self, key: str) -> tuple[bytes, str] | None:
+        """See `ObjectStore`."""
+        with suppress(FileNotFoundError), _faults():
+            answer = obstore.get(self._store, key)
+            version = answer.meta["e_tag"] or ""
+            return bytes(answer.bytes()), version
+        return None
+
+    def write(self, key: str, data: bytes) -> None:
+        """See `ObjectStore`."""
+        with _faults():  # in one request: the parts of an upload that is given up would stay
+            obstore.put(self._store, key, data, use_multipart=False)
+
+    def replace(self, key: str, data: bytes, version: str | None) -> bool:
+        """See `ObjectStore`."""
+        if not self._knows_conditions:
+            self._try_conditions(f"{key}.probe")
+        return self._put_if(key, data, version)
+
+    def move(self, key: str, to: str) -> None:
+        """See `ObjectStore`; it is copied, and then removed."""
+        with suppress(FileNotFoundError), _faults():
+            obstore.rename(self._store, key, to)
+
+    def keys(self, folder: str) -> list[str]:
+        """See `ObjectStore`."""
+        with _faults():
+            pages = obstore.list(self._store, folder or None)
+            return sorted(found["path"] for page in pages for found in page)
+
+    def remove(self, key: str) -> None:
+        """See `ObjectStore`."""
+        with suppress(FileNotFoundError), _faults():
+            obstore.delete(self._store, key)
+
+    def _try_conditions(self, key: str) -> None:
+        self.write(key, b"probe")
+        for version, header in ((None, "If-None-Match"), (f'"{"0" * 32}"', "If-Match")):
+            if self._put_if(key, b"probe", version):
+                raise OSError(
+                    f"this server ignores {header} in a put, so rows could be written twice;"
+                    " use one that has conditional writes"
+                )
+        self._knows_conditions = True
+
+    def _put_if(self, key: str, data: bytes, version: str | None) -> bool:
+        mode: PutMode = "create" if version is None else {"e_tag": version}
+        with _faults():
+            try:
+                obstore.put(self._store, key, data, mode=mode, use_multipart=False)
+            except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
+                return False
+        return True
+
+
+def _at(endpoint: str) -> S3Config:
+    """Return what is said to an endpoint, and to no other."""
+    if urlsplit(endpoint).scheme not in {"http", "https"}:
+        raise ValueError(f"the endpoint {endpoint!r} is no http:// or https:// address")
+    key_id, secret = map(os.getenv, ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"))
+    if not key_id or not secret:
+        raise ValueError(
+            f"{endpoint} needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+        )
+    return {
+        "endpoint": endpoint,
+        "aws_endpoint_url_s3": endpoint,  # else that of the environment would go first
+        "access_key_id": key_id,
+        "secret_access_key": secret,
+    }
+
+
+@contextmanager
+def _faults() -> Iterator[None]:
+    """Raise what fails as `OSError`, and as `FileNotFoundError` only if the bucket is there."""
+    try:
+        yield
+    except FileNotFoundError as error:
+        if "NoSuchBucket" in str(error):
+            raise OSError("there is no such bucket; create it") from error
+        raise
+    except exceptions.BaseError as error:
+        raise OSError(_text(error)) from error
+
+
+def _text(error: Exception) -> str:
+    return f"{str(error).partition('Debug source:')[0].strip():.500}"
