@@ -5,6 +5,7 @@ What they remember stands in the SQLite file that NEXMARK_STATE names (default `
 
 import os
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from itertools import groupby
 
 from conveyor_sdk import Record, run, transform
@@ -47,20 +48,19 @@ def selection(event: Record[dict]) -> dict | None:
 
 @transform(database=remembered)
 def local_items(event: Record[dict], state: State) -> Iterator[dict]:
-    """Query 3: who in Oregon, Idaho and California sells something of category 10?"""
-    persons, auctions = state.values("persons"), state.values("auctions")
+    """Query 3: who in Oregon, Idaho and California sells something of category 10?
+
+    Sellers are among the newest persons, so ten minutes are enough to remember them.
+    """
     if event.type == "person" and event.value["state"] in {"OR", "ID", "CA"}:
         seller = event.value["id"]
-        persons[seller] = {name: event.value[name] for name in ("name", "city", "state")}
-        new = auctions.get(seller, [])
     elif event.type == "auction" and event.value["category"] == 10:
-        seller, new = event.value["seller"], [event.value["id"]]
-        auctions[seller] = auctions.get(seller, []) + new
+        seller = event.value["seller"]
     else:
         return
-    if seller in persons:
-        for auction in new:
-            yield {**persons[seller], "auction": auction}
+    for pair in state.join("person", "auction", within="10m").add(event, key=seller):
+        person = {name: pair.left[name] for name in ("name", "city", "state")}
+        yield {**person, "auction": pair.right["id"]}
 
 
 @transform(database=remembered)
@@ -69,14 +69,15 @@ def average_price(event: Record[dict], state: State) -> dict | None:
 
     The highest bid counts until there is a higher one, which corrects the average.
     """
-    auctions, early = state.values("auctions", kept="1h"), state.values("early bids", kept="1h")
+    auctions, early = state.values("auctions", kept="1h"), state.lists("early bids", kept="1h")
     if event.type == "auction":
-        number, bids = event.value["id"], early.pop(event.value["id"], [])
+        number, bids = event.value["id"], list(early[event.value["id"]])
+        del early[number]
         auctions[number] = {**event.value, "price": 0}
     elif event.type == "bid":
         number, bids = event.value["auction"], [event.value]
         if number not in auctions:
-            early[number] = early.get(number, []) + bids
+            early[number].append(event.value)
             return None
     else:
         return None
@@ -136,21 +137,19 @@ def highest_bids(state: State) -> Iterator[dict]:
 
 @transform(database=remembered)
 def new_sellers(event: Record[dict], state: State) -> Iterator[dict]:
-    """Query 8: who has registered and opened an auction in the same 10 seconds?"""
-    if event.type != "bid":
-        person = event.value["id" if event.type == "person" else "seller"]
-        for period in state.windows(tumbling("10s")).of(person, event.event_time):
-            period.value = {**(period.value or {}), event.type: event.value}
-    yield from sellers(state)
+    """Query 8: who has registered and opened an auction in the same 10 seconds?
 
-
-@new_sellers.at_end
-def sellers(state: State) -> Iterator[dict]:
-    """Of each 10 seconds that are over."""
-    for period in state.windows(tumbling("10s")).closed():
-        if len(period.value) == 2:  # a person and an auction
-            name = period.value["person"]["name"]
-            yield {"until": period.end, "id": period.key, "name": name}
+    The period is a part of the join's key. Who opens several auctions in it is named once.
+    """
+    if event.type == "bid":
+        return
+    person = event.value["id" if event.type == "person" else "seller"]
+    until = datetime.fromtimestamp((event.value["date_time"] // 10_000 + 1) * 10, UTC)
+    named = state.values("named", kept="20s")
+    for pair in state.join("person", "auction", within="10s").add(event, key=(person, until)):
+        if person not in named:
+            named[person] = True
+            yield {"until": until, "id": person, "name": pair.left["name"]}
 
 
 if __name__ == "__main__":
