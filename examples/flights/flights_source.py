@@ -3,7 +3,8 @@
 `flights.csv` is looked for in the directory that the manifest's `data` or the variable FLIGHTS_DATA
 names; FLIGHTS_MONTHS (default 12) says how many months there are. A record's offset is its row
 within its month, the same at every replay, so that whoever reads the month again after a crash
-gives each flight the same identity.
+gives each flight the same identity. The manifest's `event_time` may name the column that says when
+a flight happened.
 """
 
 from __future__ import annotations
@@ -13,11 +14,12 @@ import csv
 import os
 import threading
 from collections.abc import AsyncIterator
+from datetime import datetime
 from functools import cache
 from itertools import islice
 from pathlib import Path
 
-from conveyor_sdk import Context, run, source
+from conveyor_sdk import Context, Record, run, source
 
 TEXT = {"carrier", "tailnum", "origin", "dest", "time_hour"}
 MONTH_COLUMN = 1
@@ -67,15 +69,20 @@ def parsed(columns: list[str], kinds: list[type[str] | type[int]], values: list[
     }
 
 
+def timed(flight: Flight, column: str) -> Record[Flight]:
+    """Return a flight with the time in one of its columns as its event time."""
+    return Record(flight, event_time=datetime.fromisoformat(str(flight[column])))
+
+
 @source(name="flights", partitions=months, bounded=True, stable_offsets=True, version="1")
 async def flights(
     partition: str, resume: int | None, ctx: Context
-) -> AsyncIterator[tuple[Flight, int]]:
+) -> AsyncIterator[tuple[Flight | Record[Flight], int]]:
     """Yield the flights of one month from row `resume` on."""
     path = Path(ctx.config.get("data") or os.environ["FLIGHTS_DATA"]) / "flights.csv"
     columns, places = await asyncio.to_thread(indexed, path)
     kinds = [str if column in TEXT else int for column in columns]
-    offset = 0
+    timed_by, offset = ctx.config.get("event_time"), 0
     with path.open("rb") as file:
         for start, end in places.get(partition, []):
             file.seek(start)
@@ -85,7 +92,8 @@ async def flights(
             rows = csv.reader(lines[skipped:])
             while step := list(islice(rows, ROWS_PER_STEP)):
                 for values in step:
-                    yield parsed(columns, kinds, values), offset
+                    flight = parsed(columns, kinds, values)
+                    yield timed(flight, timed_by) if timed_by else flight, offset
                     offset += 1
 
 
