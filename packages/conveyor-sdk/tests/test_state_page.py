@@ -1,0 +1,62 @@
+"""The samples of docs/state.md that name no database do what the page says."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from conveyor_sdk import Record
+from conveyor_sdk.testing import run_pipeline, source_of
+
+PAGE = (Path(__file__).parents[3] / "docs" / "state.md").read_text()
+NOON = datetime(2020, 1, 1, 12, tzinfo=UTC)
+
+
+def at(minute: float, key: str, kind: str = "", **value: object) -> Record:
+    """Return a record of so many minutes after noon."""
+    return Record(value, key=key, type=kind, event_time=NOON + timedelta(minutes=minute))
+
+
+@pytest.fixture
+def samples(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, Any]]:
+    """What they declare, with empty states."""
+    monkeypatch.setenv("CONVEYOR_STATE", str(tmp_path))
+    names: dict[str, Any] = {}
+    for sample in re.findall(r"```python (?:clicks|payments).py\n(.*?)```", PAGE, re.DOTALL):
+        exec(sample, names)
+    yield names
+    for name in ("per_minute", "paid"):
+        names[name].database.close()
+
+
+def test_clicks_are_counted_by_minute(samples: dict[str, Any]) -> None:
+    """By an async handler without hints for its record."""
+    clicks = source_of([at(0, "ada"), at(0.5, "ada"), at(0.7, "ben"), at(2, "ada"), at(3, "ada")])
+    run = run_pipeline(clicks, samples["per_minute"], batch=1, duplicate=True)
+    assert run.written == [
+        {"user": "ada", "minute": NOON.isoformat(), "clicks": 2},
+        {"user": "ben", "minute": NOON.isoformat(), "clicks": 1},
+    ]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_orders_find_their_payments(samples: dict[str, Any], seed: int) -> None:
+    """From two sources, out of order and with crashes; every third is paid too late."""
+    orders = [at(number, str(number), "order", id=number) for number in range(20)]
+    payments = [
+        at(number + (10 if number % 3 else 10.5), str(number), "payment", amount=number)
+        for number in range(20)
+    ]
+    sources = [source_of(orders, name="orders"), source_of(payments, name="payments")]
+    run = run_pipeline(
+        sources, samples["paid"], disorder="15m", max_out_of_orderness="15m", crashes=0.2, seed=seed
+    )
+    assert run.crashes
+    assert sorted(run.written, key=lambda order: order["id"]) == [
+        {"id": number, "paid": number if number % 3 else None} for number in range(20)
+    ]
