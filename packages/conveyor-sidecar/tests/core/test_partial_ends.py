@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from conveyor_sdk.carrier.columns import write_u64
+from conveyor_sdk.carrier.columns import write_u32, write_u64
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.lanes.partial_ends import EndedRecords, ranges_of
 from conveyor_sidecar.core.lanes.record_index import RecordIndex
@@ -42,3 +42,31 @@ def test_runs_are_told_like_single_records(seed: int) -> None:
     assert ended.ranges_in(frame) == told
     assert ended.places_in(frame) == places
     assert ended.ranges_in(frame) == ranges_of(places)
+
+
+@pytest.mark.parametrize("seed", range(50))
+def test_frames_of_several_partitions_with_gaps_are_told_by_runs(seed: int) -> None:
+    """As those are that were merged, and of which a transform has filtered some records."""
+    chance = random.Random(seed)
+    origins = tuple(ORIGIN._replace(partition=name) for name in "abc")
+    records = [
+        (origin, offset)
+        for first in (0, 100)
+        for origin in chance.sample(range(3), 3)
+        for offset in range(first, first + chance.choice([60, 100]))
+        if chance.random() > 0.02
+    ]
+
+    def merged(some: Sequence[tuple[int, int]]) -> RecordIndex:
+        indexes, offsets = zip(*some, strict=True)
+        return RecordIndex(len(some), origins, write_u32(indexes), write_u64(offsets), b"")
+
+    frame, ended, places = merged(records), EndedRecords(), set()
+    assert frame.runs()
+    for _ in range(4):
+        first = chance.randrange(len(records))
+        some = range(first, min(first + chance.randrange(1, 200), len(records)))
+        ended.add(merged(records[some.start : some.stop]), ())
+        places.update(some)
+        assert ended.ranges_in(frame) == ranges_of(sorted(places))
+    assert ended.places_in(frame) == sorted(places)

@@ -161,3 +161,14 @@ def test_only_so_many_replays_are_remembered() -> None:
     assert seen.see(at(1), Open()).duplicates == 1
     assert seen.see(frame_of("a", replay_id=2), Open()).duplicates == 1
     assert seen.see(frame_of("a", replay_id=1), Open()).duplicates == 0
+
+
+def test_a_frame_of_several_partitions_of_which_one_was_seen() -> None:
+    """Those before it are remembered as runs, and are new like those behind it."""
+    seen, first = SeenRecords(), Open()
+    seen.see(at(12, partition="b"), first)
+    merged = merge_frames([at(*range(10, 20), partition=name) for name in "abc"])
+    sighting = seen.see(merged, Open())
+    assert sighting.fresh == [place for place in range(30) if place != 12]
+    assert list(sighting.waits_on) == [first]
+    assert seen.see(merged, Open()).duplicates == 30

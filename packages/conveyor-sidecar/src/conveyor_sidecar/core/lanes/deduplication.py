@@ -22,11 +22,12 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict
 from dataclasses import dataclass, field
+from itertools import islice
 
-from conveyor_sdk.carrier.columns import is_uniform, neighbour_runs
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.lanes.custody import PendingAck
+from conveyor_sidecar.core.lanes.record_index import index_of
 
 REPLAYS_MAX = 256
 """Replays of which anything is remembered; one more, and the oldest is forgotten."""
@@ -144,17 +145,16 @@ class SeenRecords:
 
     def see(self, frame: Frame, ack: PendingAck) -> Sighting:
         """Remember the records of a frame that `ack` stands for; say what is new in it."""
-        if frame.count and len(frame.origins) == 1 and is_uniform(frame.paths_column):
-            memory = self._memory(frame.origins[0])
-            if memory is not None:
-                starts, ends = neighbour_runs(frame.offsets_column or bytes(8 * frame.count))
-                path = frame.paths[0] if frame.paths_column else 0
-                if starts and starts[0] >= memory.stable:
-                    added = memory.paths[path].add(starts, ends, ack)
-                    if added:
-                        memory.added += added
-                        return Sighting()
-        return self._see_each(frame, ack)
+        index, place = index_of(frame), 0
+        for origin, count, starts, ends in index.stretches():
+            memory = self._memory(origin)
+            if memory is None or not starts or starts[0] < memory.stable:
+                break
+            if not (added := memory.paths[index.path].add(starts, ends, ack)):
+                break
+            memory.added += added
+            place += count
+        return Sighting() if place == frame.count else self._see_each(frame, ack, place)
 
     def lacks(self, frame: Frame) -> bool:
         """Whether the only record of a frame is newer than all others of its origin and path."""
@@ -173,12 +173,13 @@ class SeenRecords:
             if memory is not None and path in memory.paths:
                 memory.paths[path].remove(offset)
 
-    def _see_each(self, frame: Frame, ack: PendingAck) -> Sighting:
+    def _see_each(self, frame: Frame, ack: PendingAck, begin: int) -> Sighting:
+        """See the records from a place on; those before it were new."""
         memories = [self._memory(origin) for origin in frame.origins]
         sighting = Sighting()
-        fresh: list[int] = []
+        fresh = list(range(begin))
         columns = zip(frame.origin_indexes, frame.offsets, frame.paths, strict=True)
-        for place, (index, offset, path) in enumerate(columns):
+        for place, (index, offset, path) in islice(enumerate(columns), begin, None):
             memory = memories[index]
             if memory is None:
                 sighting.superseded += 1

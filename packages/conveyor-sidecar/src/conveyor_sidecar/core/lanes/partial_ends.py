@@ -13,6 +13,7 @@ Where frames and calls end whole there is nothing of this.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
@@ -37,8 +38,8 @@ class EndedRecords:
 
     def add(self, index: RecordIndex, open_places: Collection[int]) -> None:
         """The records of `index` have ended, but for those at `open_places`."""
-        if not (open_places or self._known) and (run := index.run) is not None:
-            self._runs.append(run)
+        if not (open_places or self._known) and (runs := index.runs()):
+            self._runs += runs
             return
         self._open_runs()
         known = [self._known[origin] for origin in index.origins]
@@ -48,17 +49,23 @@ class EndedRecords:
 
     def ranges_in(self, index: RecordIndex) -> Ranges:
         """Where they stand in a frame, as ranges."""
-        frame = None if self._known else index.run
-        if frame is None:
+        parts = [] if self._known else index.runs()
+        if not parts:
             return ranges_of(self.places_in(index))
         self._join_runs()
-        return [
-            (max(run.start, frame.start) - frame.start, min(run.end, frame.end) - frame.start - 1)
-            for run in self._runs
-            if (run.origin, run.path) == (frame.origin, frame.path)
-            and run.start < frame.end
-            and frame.start < run.end
-        ]
+        ranges: Ranges = []
+        place = 0
+        for part in parts:
+            for run in self._runs_near(part):
+                first = place + max(run.start, part.start) - part.start
+                last = place + min(run.end, part.end) - part.start - 1
+                if first > last:
+                    continue
+                if ranges and ranges[-1][1] == first - 1:
+                    first = ranges.pop()[0]
+                ranges.append((first, last))
+            place += part.end - part.start
+        return ranges
 
     def places_in(self, index: RecordIndex) -> list[int]:
         """Where they stand in a frame."""
@@ -67,6 +74,15 @@ class EndedRecords:
         known = [self._known.get(origin, nothing) for origin in index.origins]
         rows = enumerate(index.rows())
         return [place for place, (origin, *record) in rows if tuple(record) in known[origin]]
+
+    def _runs_near(self, part: NeighbourRun) -> list[NeighbourRun]:
+        """The joined runs that begin within another one, and the last one before it."""
+        kind = part.origin, part.path
+        first = bisect_left(self._runs, (*kind, part.start))
+        end = bisect_left(self._runs, (*kind, part.end), first)
+        if first and self._runs[first - 1][:2] == kind:
+            first -= 1
+        return self._runs[first:end]
 
     def _join_runs(self) -> None:
         """Have the runs in order, and one where two touch: single records come to few of them."""

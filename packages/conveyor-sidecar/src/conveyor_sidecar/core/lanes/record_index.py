@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import groupby
 from typing import NamedTuple
 
 from conveyor_sdk.carrier.columns import is_uniform, neighbour_runs
 from conveyor_sdk.carrier.frame import Frame, read_u32, read_u64
 from conveyor_sdk.carrier.lineage import Origin
+
+_WORTH_RECORDS = 4
+"""A run or a stretch costs about as much as so many records one by one."""
 
 
 class NeighbourRun(NamedTuple):
@@ -31,6 +35,22 @@ class NeighbourRun(NamedTuple):
         return range(self.start, self.end)
 
 
+class Stretch(NamedTuple):
+    """Records of one origin that stand side by side in a frame, as frames were merged into it.
+
+    Attributes:
+        origin: Of all of them.
+        records: How many they are.
+        starts: Their offsets as `neighbour_runs` has them; none if they do not ascend.
+        ends: Likewise.
+    """
+
+    origin: Origin
+    records: int
+    starts: list[int]
+    ends: list[int]
+
+
 class RecordIndex(NamedTuple):
     """Which records a frame has, without the records: its columns, see `Frame`."""
 
@@ -41,15 +61,38 @@ class RecordIndex(NamedTuple):
     paths: bytes
 
     @property
-    def run(self) -> NeighbourRun | None:
-        """The same records as one run; None: they are none."""
-        if len(self.origins) != 1 or not is_uniform(self.paths):
-            return None
-        starts, ends = neighbour_runs(self.offsets)
-        if len(starts) != 1:
-            return None
-        path = read_u64(self.paths)[0] if self.paths else 0
-        return NeighbourRun(self.origins[0], path, starts[0], ends[0])
+    def path(self) -> int:
+        """Of the first record."""
+        return int.from_bytes(self.paths[:8], "little")
+
+    def stretches(self) -> list[Stretch]:
+        """Return the records as few stretches of one path; nothing if they are mixed more."""
+        if not self.records or not is_uniform(self.paths):
+            return []
+        offsets = self.offsets or bytes(8 * self.records)
+        if len(self.origins) == 1:
+            return [Stretch(self.origins[0], self.records, *neighbour_runs(offsets))]
+        found, at = [], 0
+        for origin, same in groupby(read_u32(self.origin_indexes or bytes(4 * self.records))):
+            if len(found) > self.records // _WORTH_RECORDS:
+                return []
+            count = len(list(same))
+            runs = neighbour_runs(offsets[8 * at : 8 * (at + count)])
+            found.append(Stretch(self.origins[origin], count, *runs))
+            at += count
+        return found
+
+    def runs(self) -> list[NeighbourRun]:
+        """Return the records as few runs, in their order; nothing if they are mixed more."""
+        stretches, path = self.stretches(), self.path
+        counts = [len(one.starts) for one in stretches]
+        if not all(counts) or sum(counts) > 1 + self.records // _WORTH_RECORDS:
+            return []
+        return [
+            NeighbourRun(one.origin, path, start, end)
+            for one in stretches
+            for start, end in zip(one.starts, one.ends, strict=True)
+        ]
 
     def rows(self) -> Iterator[tuple[int, int, int]]:
         """For each record the place of its origin, its offset and its path."""
