@@ -11,7 +11,7 @@ import click
 from conveyor_cli.errors import CommandFailed, ExitCode, failure_of
 from conveyor_cli.login import folder
 from conveyor_grpc.clients.identity import join_cluster
-from conveyor_grpc.errors import ControlError
+from conveyor_grpc.errors import ControlError, UnauthenticatedError
 from conveyor_grpc.identity.authority import Authority, key_pem, new_key, request_for
 from conveyor_grpc.identity.files import Cluster, IdentityFiles, write_whole
 from conveyor_grpc.identity.join_tokens import JoinToken
@@ -61,6 +61,12 @@ def login(token: str | None, data_dir: Path | None, name: str | None) -> None:
             if data_dir is not None
             else _by_token(JoinToken.parse(token or ""), name or _user(), place)
         )
+    except UnauthenticatedError as error:
+        raise CommandFailed(
+            error.message,
+            ExitCode.REFUSED,
+            "an operator makes a new token with `conveyor token create`",
+        ) from error
     except ControlError as error:
         raise failure_of(error) from error
     except (OSError, ValueError) as error:
