@@ -18,6 +18,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 
 from conveyor_sdk.carrier import wildcard_socket
+from conveyor_sdk.carrier.accepting import stop_accepting
 
 REQUEST_BYTES_MAX = 8 * 1024
 REQUEST_TIMEOUT_S = 5.0
@@ -65,7 +66,7 @@ class StatusPages:
     async def stop(self) -> None:
         """Stop serving."""
         if self._server is not None:
-            self._server.close()
+            await stop_accepting(self._server)
             await self._server.wait_closed()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

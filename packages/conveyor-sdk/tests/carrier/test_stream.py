@@ -252,3 +252,21 @@ async def test_nobody_there_is_an_os_error() -> None:
         offer = Offer(f"tcp:{probe.getsockname()[1]}", "ticket")
         with pytest.raises(ConnectionRefusedError):
             await connect(offer, "127.0.0.1", "test/1", End().receive)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("turns", range(5))
+async def test_a_connection_that_comes_while_the_listener_closes_is_ended(turns: int) -> None:
+    """Whichever turn of the loop it has reached on its way from the socket to its protocol."""
+    listener = StreamListener("test/1", End().meet)
+    port = int((await listener.listen_tcp("127.0.0.1")).removeprefix("tcp:"))
+    with socket.create_connection(("127.0.0.1", port)) as other:
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        await listener.close(within_s=0.01)
+        other.setblocking(False)
+        with contextlib.suppress(ConnectionResetError):
+            async with asyncio.timeout(2):
+                while await asyncio.get_running_loop().sock_recv(other, 100):
+                    pass
+    assert not listener.connections

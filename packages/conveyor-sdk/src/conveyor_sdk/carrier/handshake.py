@@ -15,6 +15,7 @@ import sys
 from dataclasses import dataclass
 from secrets import compare_digest, token_hex
 
+from conveyor_sdk.carrier.accepting import stop_accepting
 from conveyor_sdk.carrier.errors import StreamRefused
 from conveyor_sdk.carrier.stream import Meet, MessageStream, Receive, StreamLimits
 from conveyor_sdk.carrier.wildcard import wildcard_socket
@@ -134,7 +135,7 @@ class StreamListener:
     async def close(self, reason: str = "the process ends", within_s: float = 1.0) -> None:
         """Accept nothing more and end what is open; the other sides have `within_s` to hear it."""
         if self._server is not None:
-            self._server.close()
+            await stop_accepting(self._server)
         streams = list(self._streams)
         for stream in streams:
             stream.finish(reason)
