@@ -35,6 +35,7 @@ from conveyor_sdk.databases.database import (
     SqlTransaction,
     Transaction,
 )
+from conveyor_sdk.databases.shared_calls import committed
 from conveyor_sdk.default_database import default_database
 from conveyor_sdk.definition import Options
 from conveyor_sdk.end_handler import HIGHEST_WATERMARK, EndHandler
@@ -158,17 +159,21 @@ class DatabaseTransform(DatabaseService, Transform):
     ) -> bytes:
         """Return the serialized answer to a request; see `CalledService`."""
         time.start()
-        states: list[State] = []
         count = len(request.payloads)
         if len(request.lineage) != LINEAGE_BYTES * count:
             raise MalformedCall("a transform with a database needs the lineage of its records")
+
+        async def work(transaction: Transaction, time: CallTime) -> tuple[bytes, list[State]]:
+            states: list[State] = []
+            return await self._answer(transaction, request, traceparent, time, states), states
+
         try:
-            with self.database.transaction() as transaction:
-                whole = await self._answer(transaction, request, traceparent, time, states)
+            done = await committed(self.database, request.call, time, work)
         except handler_errors() as error:  # whatever it was, nothing has changed
             failed = failures(dict.fromkeys(range(count), error))
             answer = closed_pb2.ClosedTransformResponse(batch_id=request.batch_id, failures=failed)
             return answer.SerializeToString()
+        whole, states = done[-1][0], [state for _, some in done for state in some]
         return whole if self._at_end is None else whole + self._said_of(states, request.call)
 
     def _said_of(self, states: Sequence[State], call: record_pb2.Call) -> bytes:

@@ -9,7 +9,8 @@ from contextlib import contextmanager, nullcontext
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
-from conveyor_sdk.databases import noted_changes, versioned_states
+from conveyor_sdk.databases import noted_changes, state_commits, versioned_states
+from conveyor_sdk.databases.contention import Conflict
 from conveyor_sdk.databases.database import (
     ANSWERS,
     TABLE,
@@ -19,9 +20,11 @@ from conveyor_sdk.databases.database import (
     key,
 )
 from conveyor_sdk.databases.noted_changes import MARKS
+from conveyor_sdk.databases.optimistic_states import OptimisticStates
 from conveyor_sdk.databases.remembered_state import RememberedState
+from conveyor_sdk.databases.state_commits import COMMITS
 from conveyor_sdk.databases.state_table import STATE, Place
-from conveyor_sdk.databases.versioned_states import VERSIONS, VersionedStates
+from conveyor_sdk.databases.versioned_states import VERSIONS, StageMemory, VersionedStates, rows_of
 from conveyor_sdk.databases.written_runs import Changes
 from conveyor_sdk.errors import Busy, DefinitionError
 
@@ -41,25 +44,13 @@ _CREATE_STATE = (
     f"CREATE INDEX IF NOT EXISTS {STATE}_until ON {STATE} (stage, name, until)",
 )
 """Only where it is missing: to make an index that is there takes a lock, and the table's owner."""
+_TABLES = f"SELECT to_regclass('{STATE}'), to_regclass('{VERSIONS}'), to_regclass('{COMMITS}')"
 _LOCKS = "SELECT pg_advisory_xact_lock(one) FROM unnest(%s::bigint[]) AS one"
 STAGES_MAX = 16
 """So many stages have their states remembered: those of pipelines that are gone are forgotten."""
 _NEIGHBOURS_SHIFT = 80
 """Lineages without these last bits are equal for records of one partition and way, but for one pair
 of neighbours in 2^16 partitions; those may have to be written again."""
-
-
-class _StageMemory:
-    """What the latest transaction of this process has left of a stage's states.
-
-    Attributes:
-        turn: Held by whoever has the states, until it has left something here.
-    """
-
-    def __init__(self) -> None:
-        self.turn = threading.Lock()
-        self.remembered: RememberedState | None = None
-        self.version = 0
 
 
 class PostgresDatabase(Database):
@@ -84,7 +75,7 @@ class PostgresDatabase(Database):
         self._conninfo = conninfo
         self._lock = threading.Lock()
         self._idle: list[psycopg.Connection] = []
-        self._stages: dict[str, _StageMemory] = {}
+        self._stages: dict[str, StageMemory] = {}
         """Those used last are the last ones."""
 
     @contextmanager
@@ -109,10 +100,10 @@ class PostgresDatabase(Database):
         except (errors.OperationalError, errors.InterfaceError) as error:
             raise Busy(f"PostgreSQL: {error}", after=1) from error
 
-    def memory_of(self, stage: str) -> _StageMemory:
+    def memory_of(self, stage: str) -> StageMemory:
         """Return what is remembered of a stage's states."""
         with self._lock:
-            found = self._stages.pop(stage, None) or _StageMemory()
+            found = self._stages.pop(stage, None) or StageMemory()
             self._stages[stage] = found
             if len(self._stages) > STAGES_MAX:  # one that has it still keeps it until it ends
                 del self._stages[next(iter(self._stages))]
@@ -154,16 +145,35 @@ class PostgresTransaction(SqlTransaction):
         self._database = database
         self._connection = connection
         self._refusal = refusal
-        self._memory: _StageMemory | None = None
+        self._memory: StageMemory | None = None
         self._states: VersionedStates | None = None
         self._left: tuple[RememberedState, int] | None = None
         self._is_shared = False
+        self._may_dare = False
+        self._watermark: int | None = None
+        self.optimistic: OptimisticStates | None = None
+        """The states, if they were taken without the turn."""
 
     @property
     def connection(self) -> psycopg.Connection:
-        """What the handler is given. It may change states by it, so they are not remembered."""
+        """What the handler is given. It may change states by it, so they are not remembered.
+
+        Raises:
+            Conflict: See `allow_optimism`.
+        """
         self._is_shared = True
+        self.settle_state()
         return self._connection
+
+    def allow_optimism(self, watermark: int | None) -> None:
+        """Let a state be taken without the turn where others use it, too (`optimistic_states`).
+
+        Then the transaction may end with `Conflict`, and has to be made again.
+
+        Args:
+            watermark: Of the call, in microseconds of Unix time.
+        """
+        self._may_dare, self._watermark = True, watermark
 
     @contextmanager
     def memory(self) -> Iterator[None]:
@@ -172,48 +182,82 @@ class PostgresTransaction(SqlTransaction):
             yield
             if self._memory is not None and self._left is not None:
                 self._memory.remembered, self._memory.version = self._left
+                if self.optimistic is not None:
+                    self._memory.contention.succeeded()
+        except Exception as error:
+            states = self.optimistic
+            if self._memory is None or states is None or states.conflict is None:
+                raise
+            self._memory.contention.conflicted()
+            if states.left is not None:
+                self._memory.remembered, self._memory.version = states.left
+            raise Conflict(states.conflict.reason) from error  # whatever a handler has made of it
         finally:
             if self._memory is not None:
-                self._memory.turn.release()
+                self._memory.lock.release()
 
     def finish(self) -> None:
         """Do what comes before the commit."""
+        self.settle_state()
         if self._states is not None and not self._is_shared:
             self._left = self._states.finish()
 
     def execute(self, statement: str, values: Sequence[object]) -> Sequence[Sequence[Any]]:
         """See `Transaction`."""
-        self._prepare(statement)
-        found = self._connection.execute(statement.replace("?", "%s"), values)
-        return found.fetchall() if found.description else ()
+        if self._states is not None:
+            return self._states.execute(statement, values)
+        return rows_of(self._connection, statement, values)
 
     def execute_each(self, statement: str, rows: Sequence[Sequence[object]]) -> None:
         """See `SqlTransaction`."""
-        self._prepare(statement)
+        if self._states is not None:
+            self._states.prepare(statement)
         if rows:
             with self._connection.cursor() as cursor:
                 cursor.executemany(statement.replace("?", "%s"), rows)
 
-    def _prepare(self, statement: str) -> None:
-        if self._states is not None:
-            self._states.prepare(statement)
-
     def take_state(self, stage: str) -> None:
-        """See `SqlTransaction`; processes with one stage take turns, call by call."""
+        """See `SqlTransaction`; processes with one stage take turns, but see `allow_optimism`."""
+        if self.optimistic is not None and self.optimistic.conflict is not None:
+            raise self.optimistic.conflict
         if self._states is not None and self._states.stage == stage:
             return
-        if not self._has_table(STATE):
+        has_versions, has_commits = self._make_state_tables()
+        if self._memory is None:
+            self._memory = self._database.memory_of(stage)
+            self._memory.lock.acquire()
+        turn = _lock_number(f"{STATE} {stage}", 0)
+        if not has_versions or self._states is not None:
+            self._connection.execute(_LOCKS, ([turn],))
+            return
+        given = self._connection, stage, turn, self._memory
+        if (
+            self._memory.contention.dares()
+            and self._may_dare
+            and has_commits
+            and not self._is_shared
+        ):
+            self._states = self.optimistic = OptimisticStates(*given, self._watermark)
+        else:
+            self._states = VersionedStates(*given, has_commits=has_commits)
+        self._states.begin()
+
+    def _make_state_tables(self) -> tuple[bool, bool]:
+        """Make those that are missing; return whether versions and commits can be kept."""
+        ((state, versions, commits),) = self._connection.execute(_TABLES).fetchall()
+        if state is None:
             self._connection.execute(_CREATE[0])
             for statement in _CREATE_STATE:
                 self._connection.execute(statement)
-        is_known = self._created(VERSIONS, versioned_states.CREATE)
-        if self._memory is None:
-            self._memory = self._database.memory_of(stage)
-            self._memory.turn.acquire()
-        self._connection.execute(_LOCKS, ([_lock_number(f"{STATE} {stage}", 0)],))
-        if is_known and self._states is None:
-            memory, self._memory.remembered = self._memory.remembered, None
-            self._states = VersionedStates(self._connection, stage, memory, self._memory.version)
+        return (
+            versions is not None or self._created(VERSIONS, versioned_states.CREATE),
+            commits is not None or self._created(COMMITS, state_commits.CREATE),
+        )
+
+    def settle_state(self) -> None:
+        """See `SqlTransaction`."""
+        if self._states is not None:
+            self._states.settle()
 
     def states_of(self, place: Place) -> VersionedStates | None:
         """See `SqlTransaction`."""
@@ -247,6 +291,7 @@ class PostgresTransaction(SqlTransaction):
     def part(self) -> Iterator[None]:
         """See `Transaction`."""
         states = self._states
+        may_dare, self._may_dare = self._may_dare, False  # what it has read would not be checked
         try:
             with (
                 nullcontext() if states is None else states.part(),
@@ -256,6 +301,8 @@ class PostgresTransaction(SqlTransaction):
         except BaseException:
             self._states = states  # one that was taken within has lost its lock
             raise
+        finally:
+            self._may_dare = may_dare
 
     def record(self, stage: str, changes: Changes) -> None:
         """See `Transaction`."""
@@ -278,6 +325,7 @@ class PostgresTransaction(SqlTransaction):
 
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
         """See `Transaction`."""
+        self.settle_state()  # all wait for the turn first, so that none waits in a circle
         places = {lineage >> _NEIGHBOURS_SHIFT for lineage in lineages}
         if places:
             locks = sorted(_lock_number(stage, place) for place in places)

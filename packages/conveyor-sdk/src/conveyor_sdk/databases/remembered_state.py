@@ -19,7 +19,9 @@ from conveyor_sdk.databases.lasting_values import (
     values_from,
 )
 from conveyor_sdk.databases.state_changes import EntryChanges, StateChanges, ValueChanges
+from conveyor_sdk.databases.state_commits import Changed
 from conveyor_sdk.databases.state_table import Changes, Entry, Place, Spot
+from conveyor_sdk.databases.state_text import key_of
 
 ENTRIES_MAX = 50_000
 CHARACTERS_MAX = 20_000_000
@@ -161,6 +163,25 @@ class RememberedState:
             known.change(changes.changes, late=late)
             self._characters += sum([len(one.value) for one in changes.changes.values() if one])
 
+    def forget(self, stage: str, changed: Changed) -> None:
+        """Know nothing of what another process has changed; nothing may be late."""
+        place, earliest = (stage, changed.name), changed.earliest
+        known = self._known.get(place)
+        if known is None:
+            return
+        if known.values is None:
+            for spot in known.entries.keys() & zip(changed.keys, changed.starts, strict=True):
+                del known.entries[spot]
+        elif earliest in (None, FOREVER):
+            for form in known.values.keys() & forms_of(changed.keys):
+                del known.values[form]
+        else:
+            del self._known[place]
+        if earliest is not None and known.taken_until is not None:
+            known.taken_until = min(known.taken_until, earliest - 1)
+        if known.is_dated:
+            known.is_dated = not any(FOREVER // 2 < (end or 0) < FOREVER for end in changed.ends)
+
     def count(self, characters: int) -> None:
         """Count keys and values that were read and put into `KnownState.values`."""
         self._characters += characters
@@ -174,3 +195,13 @@ class RememberedState:
         """Know nothing."""
         self._known.clear()
         self._characters = 0
+
+
+def forms_of(keys: Sequence[str]) -> list[Key]:
+    """Return keys of the table as `KnownState.values` has them."""
+    return [
+        (key[1:-1] if "\\" not in key else key_of(key))
+        if key[0] == '"'
+        else (int(key) if key.removeprefix("-").isdecimal() else (key,))
+        for key in keys
+    ]

@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 STATE = "conveyor_state"
+WATERMARK = ""
+"""The name of the entry that ends at the latest watermark; those of users are not empty."""
 
 Place = tuple[str, str]
 """Stage and name of a state."""

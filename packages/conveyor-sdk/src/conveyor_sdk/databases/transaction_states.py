@@ -56,6 +56,9 @@ class TransactionStates(ABC):
         """
         if self._changes or self._forgets:
             return None
+        return self._remembered_values(place)
+
+    def _remembered_values(self, place: Place) -> dict[Key, Value] | None:
         known = self._remembered.of(place)
         if known.values is None and not known.entries and not self._has_ends(place):
             known.values = {}

@@ -1,0 +1,649 @@
+"""Instances that share a PostgreSQL database work at the same time, and as if one after another."""
+
+from __future__ import annotations
+
+import json
+import operator
+import random
+import threading
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from itertools import count
+from secrets import token_hex
+from typing import Any
+
+import psycopg
+import pytest
+from harness.postgresql import make_database
+
+from conveyor_sdk import Record, Reject, transform
+from conveyor_sdk.calls import run_unwaiting
+from conveyor_sdk.carrier import Origin, encode_call, lineage
+from conveyor_sdk.carrier.requests import record_field, request_parts
+from conveyor_sdk.databases import PostgresDatabase
+from conveyor_sdk.databases.contention import SHARED_CALLS, TURNS_MAX, Contention
+from conveyor_sdk.databases.database import SqlTransaction, Transaction
+from conveyor_sdk.databases.lasting_values import key_form
+from conveyor_sdk.databases.remembered_state import forms_of
+from conveyor_sdk.databases.state_commits import COMMITS, VERSIONS_KEPT
+from conveyor_sdk.databases.state_table import STATE
+from conveyor_sdk.databases.state_text import key_text
+from conveyor_sdk.record_requests import TransformRequest
+from conveyor_sdk.state import Late, State, saved_state, session, tumbling
+from conveyor_sdk.wire import record_pb2, transform_pb2
+
+BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
+ORIGIN = Origin("p", "events", "0")
+PAUSE = 4
+"""Seconds that end a session."""
+Event = dict[str, Any]
+Handler = Callable[[Event, State], Any]
+Answer = transform_pb2.TransformResponse
+
+
+def at(second: int) -> datetime:
+    return BEGIN + timedelta(seconds=second)
+
+
+def second_of(time: datetime) -> int:
+    return (time - BEGIN) // timedelta(seconds=1)
+
+
+class Stage:
+    """One stage of a database, and its instances."""
+
+    def __init__(self, uri: str) -> None:
+        self.uri, self.pipeline = uri, token_hex(4)
+        self.name = f"{self.pipeline}/count"
+        self.sql = psycopg.connect(uri, autocommit=True)
+        self.offsets = count()
+        self.made: list[Instance] = []
+
+    def instances(self, number: int, handler: Handler) -> list[Instance]:
+        """Return some that have noticed each other."""
+        made = [Instance(self, handler) for _ in range(number)]
+        self.made += made
+        for one in made * 2:
+            with one.transaction() as transaction:
+                assert isinstance(transaction, SqlTransaction)
+                state = State(transaction, self.name)
+                state.values("greetings")["hello"] = 1
+                state.leave()
+        return made
+
+    def event(self, **fields: Any) -> Event:
+        """Return the next record."""
+        return {"offset": next(self.offsets), **fields}
+
+    @property
+    def is_free(self) -> bool:
+        """Whether nobody has the turn."""
+        return not self.sql.execute("SELECT 1 FROM pg_locks WHERE locktype = 'advisory'").fetchall()
+
+    def stored(self, name: str) -> dict[Any, Any]:
+        """Return the values that the table has."""
+        question = f"SELECT key, value FROM {STATE} WHERE stage = %s AND name = %s"
+        found = self.sql.execute(question, (self.name, name))
+        return {json.loads(key): json.loads(value) for key, value in found}
+
+
+class Instance(PostgresDatabase):
+    """A process: a transform with connections and a memory of its own.
+
+    Attributes:
+        asked: The offsets that the handler has got, in order.
+        on_commit: Is given those of a transaction that is committed.
+    """
+
+    def __init__(self, stage: Stage, handler: Handler) -> None:
+        super().__init__(f"{stage.uri}&application_name=instance")
+        self._stage = stage
+        self.asked: list[int] = []
+        self.on_commit: Callable[[Sequence[int]], object] = len
+
+        def handle(event: dict, state: State) -> object:
+            self.asked.append(event["offset"])
+            return handler(event, state)
+
+        self.service: Any = transform(database=self)(handle)
+        self.service.at_end(lambda state: None)  # so that it says what is given out
+
+    @contextmanager
+    def transaction(self) -> Iterator[Transaction]:
+        before = len(self.asked)
+        with super().transaction() as transaction:
+            yield transaction
+        self.on_commit(self.asked[before:])
+
+    def call(self, events: Sequence[Event], watermark: int | None = None, ended: int = 0) -> Answer:
+        """Call it as a sidecar does."""
+        records = [record_pb2.Record(payload=json.dumps(one).encode()) for one in events]
+        body = b"".join([record_field(one.SerializeToString()) for one in records])
+        call = record_pb2.Call(pipeline=self._stage.pipeline, stage="count")
+        if watermark is not None:
+            call.watermark.FromDatetime(at(watermark))
+        known = b"".join([lineage(ORIGIN, one["offset"], 0) for one in events])
+        mark = lineage(ORIGIN, ended, 0) if ended else b""
+        parts = request_parts(encode_call(call), [body], known, 7, ended=mark)
+        request = TransformRequest.parse(b"".join(parts))
+        return Answer.FromString(run_unwaiting(self.service.answer(request)))
+
+    def outputs(self, watermark: int | None = None, *events: Event, **fields: Any) -> list[Any]:
+        """Return what comes of records, or of a new one; none of them may fail."""
+        answer = self.call(events or [self._stage.event(**fields)], watermark)
+        assert not answer.failures
+        return [json.loads(record.payload) for record in answer.records]
+
+
+@pytest.fixture(scope="module")
+def uri(postgresql: str) -> str:
+    return make_database(postgresql, "shared")
+
+
+@pytest.fixture
+def stage(uri: str) -> Iterator[Stage]:
+    made = Stage(uri)
+    yield made
+    for one in made.made:
+        one.close()
+    made.sql.close()
+
+
+def counted(event: Event, state: State) -> list[int]:
+    counts = state.values("counts")
+    counts[event["key"]] = counts.get(event["key"], 0) + 1
+    return [counts[event["key"]]]
+
+
+def meanwhile(handler: Handler, others: dict[int, Callable[[], object]]) -> Handler:
+    """Return a handler in which something else happens, once, after the record with an offset."""
+
+    def handle(event: Event, state: State) -> object:
+        found = handler(event, state)
+        others.pop(event["offset"], list)()
+        return found
+
+    return handle
+
+
+def test_calls_with_different_keys_overlap(stage: Stage) -> None:
+    """Each handler waits until all three are under way; none is asked twice."""
+    all_there = threading.Barrier(3, timeout=20)
+
+    def handle(event: Event, state: State) -> list[int]:
+        found = counted(event, state)
+        for window in state.windows(tumbling("1h")).of(event["key"], at(100)):
+            window.value = 1
+        for window in state.windows(session("1m", merge=max)).of(event["key"], at(100)):
+            window.value = 1
+        state.timers().set(event["key"], at(100))
+        state.lists(kept="1h")[event["key"]].append(1)
+        assert len(list(state.lists(kept="1h")[event["key"]])) == found[0]
+        state.maps()[event["key"]]["last"] = 1
+        state.join("a", "b", within="1m").add(
+            Record(1, type="a", event_time=at(100)), key=event["key"]
+        )
+        assert not state.windows(tumbling("1h")).closed()
+        assert not state.timers().due()
+        all_there.wait()
+        return found
+
+    def calls(number: int) -> list[Any]:
+        events = [[stage.event(key=number) for _ in range(2)] for _ in range(3)]
+        return [instances[number].outputs(9 * n + number, *events[n]) for n in range(3)]
+
+    instances = stage.instances(3, handle)
+    with ThreadPoolExecutor(3) as threads:
+        assert list(threads.map(calls, range(3))) == [[[[1], [2]], [[3], [4]], [[5], [6]]]] * 3
+    assert [len(one.asked) for one in instances] == [6] * 3
+
+
+def test_a_conflict_is_not_seen_and_does_not_happen_twice(stage: Stage) -> None:
+    """The second time the call has the turn."""
+    free = []
+
+    def handle(event: Event, state: State) -> object:
+        free.append(stage.is_free)
+        return counted(event, state)
+
+    one, other = stage.instances(2, meanwhile(handle, {0: lambda: other.outputs(key="tea")}))
+    assert one.outputs(key="tea") == [[2]]
+    assert (one.asked, other.asked, free) == ([0, 0], [1], [True, True, False])
+
+
+def test_what_others_have_not_changed_is_remembered(stage: Stage) -> None:
+    """Seen by a change that goes past the triggers."""
+    one, other = stage.instances(2, counted)
+    assert [one.outputs(key=key) for key in ("tea", "cup")] == [[[1]], [[1]]]
+    assert other.outputs(key="cup") == [[2]]
+    with stage.sql.transaction():
+        stage.sql.execute("SET LOCAL session_replication_role = replica")
+        stage.sql.execute(f"UPDATE {STATE} SET value = '10' WHERE stage = %s", (stage.name,))
+    assert [one.outputs(key=key) for key in ("tea", "cup")] == [[[2]], [[11]]]
+    assert len(one.asked) == 4
+
+
+def test_others_do_not_wait_for_the_rest_of_a_call_that_closes_windows(stage: Stage) -> None:
+    free = []
+
+    def handle(event: Event, state: State) -> list[Any]:
+        windows = state.windows(tumbling("10s"))
+        for window in windows.of(event["key"], at(event["time"])):
+            window.value = 1
+        closed = [window.key for window in windows.closed()]
+        free.append(stage.is_free)
+        return closed
+
+    one, other = stage.instances(2, handle)
+    other.outputs(0, key="cup", time=5)
+    events = [stage.event(key="tea", time=15) for _ in range(3)]
+    assert one.outputs(10, *events) == [["cup"], [], []]
+    assert (one.asked, free) == ([1, 2, 3], [True, False, True, True])
+
+
+def test_a_record_is_late_if_another_instance_has_passed_its_window_meanwhile(stage: Stage) -> None:
+    """That one has said that all is given out until then."""
+
+    def handle(event: Event, state: State) -> list[bool]:
+        found = state.windows(tumbling("10s")).of(event["key"], at(event["time"]))
+        for window in found:
+            window.value = 1
+        state.windows(tumbling("10s")).closed()
+        return [bool(found)]
+
+    passing = {0: lambda: other.outputs(10, key="cup", time=15)}
+    one, other = stage.instances(2, meanwhile(handle, passing))
+    assert one.outputs(1, key="tea", time=5) == [[False]]
+
+
+def test_a_record_is_late_if_its_partner_has_expired_meanwhile(stage: Stage) -> None:
+    """Also if that was before it looked for one: it does not go without it unnoticed."""
+
+    def handle(event: Event, state: State) -> list[object]:
+        expiring.pop(event["offset"], list)()
+        record = Record(1, type=event["type"], event_time=at(event["time"]))
+        try:
+            return [len(state.join("a", "b", within="5s").add(record, key=event["key"]))]
+        except Late:
+            return ["late"]
+
+    expiring = {1: lambda: other.outputs(8, key="cup", type="a", time=9)}
+    one, other = stage.instances(2, handle)
+    one.outputs(0, key="tea", type="a", time=1)
+    assert one.outputs(0, key="tea", type="b", time=5) == [["late"]]
+
+
+def test_a_window_that_comes_meanwhile_is_given_out_before_that_is_said(stage: Stage) -> None:
+    def handle(event: Event, state: State) -> list[Any]:
+        for window in state.windows(tumbling("10s")).of(event["key"], at(event["time"])):
+            window.value = 1
+        return [window.key for window in state.windows(tumbling("10s")).closed()]
+
+    behind = {0: lambda: other.outputs(1, key="cup", time=5)}
+    one, other = stage.instances(2, meanwhile(handle, behind))
+    assert one.outputs(10, key="tea", time=15) == [["cup"]]
+
+
+@pytest.mark.parametrize("how", ["by hand", "from a checkpoint"])
+def test_a_state_that_is_replaced_under_a_call_counts(stage: Stage, how: str) -> None:
+    def replace() -> None:
+        if how == "by hand":
+            change = f"UPDATE {STATE} SET value = '10' WHERE stage = %s"
+            stage.sql.execute(change, (stage.name,))
+            return
+        entries = [saved_state.SavedEntry("counts", '"tea"', 0, 2**63 - 1, "10")]
+        with other.transaction() as transaction:
+            assert isinstance(transaction, SqlTransaction)
+            saved_state.put_aside(transaction, stage.name, entries, first=True)
+            saved_state.replace(transaction, stage.name, 1)
+
+    one, other = stage.instances(2, meanwhile(counted, {1: replace}))
+    assert [one.outputs(key="tea") for _ in range(3)] == [[[1]], [[11]], [[12]]]
+
+
+def test_a_zombie_answers_what_its_successor_has_made(stage: Stage) -> None:
+    event = stage.event(key="tea")
+    one, other = stage.instances(2, meanwhile(counted, {0: lambda: other.outputs(None, event)}))
+    assert one.outputs(None, event) == [[1]]
+    assert stage.stored("counts") == {"tea": 1}
+
+
+def test_a_key_that_is_refused_costs_its_own_record_only(stage: Stage) -> None:
+    """Though the changes of all are written together."""
+    one, _ = stage.instances(2, counted)
+    answer = one.call([stage.event(key=key) for key in ("tea", token_hex(10_000), "cup")])
+    assert [failure.index for failure in answer.failures] == [1]
+    assert stage.stored("counts") == {"tea": 1, "cup": 1}
+
+
+def test_a_handler_with_a_connection_takes_turns(stage: Stage) -> None:
+    """What it reads by SQL cannot be checked."""
+    one, _ = stage.instances(2, counted)
+
+    @transform(database=one)
+    def with_tables(event: dict, state: State, db: Any) -> list[bool]:
+        return [stage.is_free]
+
+    one.service = with_tables
+    assert one.outputs() == [[False]]
+
+
+def test_the_list_of_commits_is_short_and_not_needed_alone(stage: Stage) -> None:
+    """An instance that has missed more than it has reads anew."""
+    rows = f"SELECT count(*) FROM {COMMITS} WHERE stage = %s"
+    (alone,) = stage.instances(1, counted)
+    alone.outputs(key="tea")
+    assert stage.sql.execute(rows, (stage.name,)).fetchone() == (0,)
+    one, other = stage.instances(2, counted)
+    assert [one.outputs(key="tea"), other.outputs(key="tea")] == [[[2]], [[3]]]
+    later = f"UPDATE {STATE}_versions SET version = version + %s WHERE stage = %s"
+    stage.sql.execute(later, (VERSIONS_KEPT, stage.name))
+    other.outputs(key="cup")
+    assert stage.sql.execute(rows, (stage.name,)).fetchone() == (1,)
+    assert one.outputs(key="tea") == [[4]]
+
+
+def test_keys_that_others_have_changed_are_found_among_those_remembered() -> None:
+    keys = [0, -7, 2**70, "", "5", "Käse", 'a "b"', "a\\b\n", "\u200b", ("a", 1), None, True, 1.5]
+    assert forms_of([key_text(key) for key in keys]) == [key_form(key) for key in keys]
+
+
+def test_who_has_conflicts_takes_turns_for_longer_and_longer() -> None:
+    contention, pauses = Contention(), []
+    assert not contention.dares()
+    for _ in range(9):
+        contention.noticed()
+        contention.conflicted()
+        pauses.append(next(calls for calls in count() if contention.dares()) - 1)
+    assert pauses == [0, 1, 3, 7, 15, 31, TURNS_MAX, TURNS_MAX, TURNS_MAX]
+    contention.noticed()
+    assert sum(contention.dares() for _ in range(2 * SHARED_CALLS)) == SHARED_CALLS
+
+
+def everything(event: Event, state: State) -> dict[str, Any]:
+    """Use all that a state has; `Plain` does the same."""
+    key, other, time = event["key"], event["other"], at(event["time"])
+    counts, timers = state.values("counts"), state.timers()
+    windows = state.windows(tumbling("10s"))
+    sessions = state.windows(session(f"{PAUSE}s", merge=operator.add))
+    found: Any = None
+    match event["kind"]:
+        case "count":
+            found = counts[key] = counts.get(key, 0) + 1
+        case "add":
+            counts.add({key: 1, other: 2})
+        case "move":
+            found = counts[other] = counts.pop(key, 0) + counts.get(other, 0)
+        case "refuse":
+            counts[key] = counts.get(key, 0) + 1
+            if counts[key] % 2:
+                raise Reject("odd")
+        case "sum":
+            found = sum(value for _, value in counts.items())
+        case "window" | "session":
+            for window in (windows if event["kind"] == "window" else sessions).of(key, time):
+                found = window.value = (window.value or 0) + 1
+        case "list":
+            state.lists()[key].append(other)
+            found = list(state.lists()[key])
+        case "map":
+            state.maps()[key][other] = event["time"]
+            found = [list(item) for item in sorted(state.maps()[key].items())]
+        case "timer":
+            timers.set(key, time + timedelta(seconds=3))
+        case "cancel":
+            timers.cancel(key)
+    due = sorted([timer.key, counts.pop(timer.key, 0)] for timer in timers.due())
+    closed = [
+        sorted([one.key, second_of(one.start), one.value] for one in some.closed())
+        for some in (windows, sessions)
+    ]
+    assert state.watermark is not None
+    return {"now": second_of(state.watermark), "found": found, "due": due, "closed": closed}
+
+
+class Plain:
+    """The same in dictionaries, one record after the other."""
+
+    def __init__(self) -> None:
+        self.counts: dict[int, int] = {}
+        self.timers: dict[int, int] = {}
+        self.lists: defaultdict[int, list[int]] = defaultdict(list)
+        self.maps: defaultdict[int, dict[int, int]] = defaultdict(dict)
+        self.windows: list[dict[tuple[int, int, int], int]] = [{}, {}]
+        """Tumbling ones and sessions, by key, start and end."""
+
+    def refuses(self, event: Event) -> bool:
+        return event["kind"] == "refuse" and self.counts.get(event["key"], 0) % 2 == 0
+
+    def handle(self, event: Event, now: int) -> dict[str, Any]:
+        found = self._change(event["kind"], event["key"], event["other"], event["time"], now)
+        keys = sorted(key for key, time in self.timers.items() if time <= now)
+        self.timers = {key: time for key, time in self.timers.items() if time > now}
+        due = [[key, self.counts.pop(key, 0)] for key in keys]
+        closed = [
+            [[*one[:2], some.pop(one)] for one in sorted(some) if one[2] <= now]
+            for some in self.windows
+        ]
+        return {"now": now, "found": found, "due": due, "closed": closed}
+
+    def _change(self, kind: str, key: int, other: int, time: int, now: int) -> object:
+        counts = self.counts
+        found: object = None
+        if kind in ("count", "refuse"):
+            counts[key] = counts.get(key, 0) + 1
+            found = counts[key] if kind == "count" else None
+        elif kind == "add":
+            for one, number in {key: 1, other: 2}.items():
+                counts[one] = counts.get(one, 0) + number
+        elif kind == "move":
+            found = counts[other] = counts.pop(key, 0) + counts.get(other, 0)
+        elif kind == "sum":
+            found = sum(counts.values())
+        elif kind == "list":
+            found = self.lists[key] = [*self.lists[key], other]
+        elif kind == "map":
+            self.maps[key][other] = time
+            found = [list(item) for item in sorted(self.maps[key].items())]
+        elif kind == "timer":
+            self.timers[key] = time + 3
+        elif kind == "cancel":
+            self.timers.pop(key, None)
+        else:
+            some = self.windows[kind == "session"]
+            start = time if kind == "session" else time - time % 10
+            end = start + (PAUSE if kind == "session" else 10)
+            touched = [one for one in some if one[0] == key and one[1] < end and one[2] > start]
+            start = min([start, *[one[1] for one in touched]])
+            end = max([end, *[one[2] for one in touched]])
+            if end > now:
+                found = some[key, start, end] = 1 + sum(some.pop(one) for one in touched)
+        return found
+
+
+KINDS = {
+    **dict.fromkeys(["count", "window", "session"], 20),
+    **dict.fromkeys(["add", "move", "timer", "cancel", "list", "map"], 5),
+    **dict.fromkeys(["refuse", "sum"], 1),
+}
+
+
+class Interleaving:
+    """Calls of several instances, of which one is made while the handler of another one runs."""
+
+    def __init__(self, stage: Stage, seed: int, keys: int) -> None:
+        self.stage, self.chance, self.keys = stage, random.Random(seed), keys
+        self.idle = stage.instances(4, self.handle)
+        self.time = 0.0
+        self.events: dict[int, Event] = {}
+        self.outputs: dict[int, Any] = {}
+        """By offset; None: it was refused."""
+        self.order: dict[int, None] = {}
+        """Of offsets, as they were committed."""
+        self.given_out: dict[int, int] = {}
+        """What an answer has said, by the last of its offsets that was committed."""
+        self.lasts: set[int] = set()
+        """The last offset of each commit."""
+        self.overlaps = 0
+        for one in self.idle:
+            one.on_commit = self.committed
+
+    def committed(self, offsets: Sequence[int]) -> None:
+        for offset in offsets:
+            self.order.pop(offset, None)
+            self.order[offset] = None
+        self.lasts.update(offsets[-1:])
+
+    def handle(self, event: Event, state: State) -> object:
+        self.perhaps_another()
+        try:
+            return everything(event, state)
+        finally:
+            self.perhaps_another()
+
+    def perhaps_another(self) -> None:
+        if self.idle and self.chance.random() < 0.1 and self.stage.is_free:
+            self.overlaps += 1
+            self.call()
+
+    def call(self) -> None:
+        chance = self.chance
+        instance = self.idle.pop(chance.randrange(len(self.idle)))
+        self.time += chance.random()
+        now = int(self.time)
+        events = [
+            self.stage.event(
+                kind=kind,
+                key=chance.randrange(self.keys),
+                other=chance.randrange(self.keys),
+                time=now + chance.randint(-3, 6),
+            )
+            for kind in chance.choices(list(KINDS), list(KINDS.values()), k=chance.randint(1, 5))
+        ]
+        offsets = [event["offset"] for event in events]
+        self.events.update(zip(offsets, events, strict=True))
+        answer = instance.call(events, now - chance.randint(0, 3))
+        for failure in answer.failures:
+            assert failure.reason == "odd", failure
+            self.outputs[offsets[failure.index]] = None
+        for record, parent in zip(answer.records, answer.parents, strict=True):
+            self.outputs[offsets[parent]] = json.loads(record.payload)
+        if answer.HasField("given_out"):
+            last = max(offsets, key=list(self.order).index)
+            self.given_out[last] = second_of(answer.given_out.ToDatetime(UTC))
+        if chance.random() < 0.02:
+            instance.abandon()
+        self.idle.append(instance)
+
+
+@pytest.mark.parametrize("keys", [4, 60])
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 4))]
+)
+def test_calls_within_each_other_are_as_one_after_the_other(
+    stage: Stage, seed: int, keys: int
+) -> None:
+    """In the order of their commits; with watermarks that differ, and records that are late."""
+    calls, plain = Interleaving(stage, seed, keys), Plain()
+    while len(calls.events) < (600 if seed else 120):
+        calls.call()
+    assert calls.overlaps > 5
+    assert calls.order.keys() == calls.events.keys() == calls.outputs.keys()
+    given_out = -100
+    for offset in calls.order:
+        event, output = calls.events[offset], calls.outputs[offset]
+        assert plain.refuses(event) == (output is None), event
+        if output is not None:
+            assert output == plain.handle(event, output["now"]), event
+        given_out = max(given_out, calls.given_out.get(offset, given_out))
+        if offset in calls.lasts:
+            assert all(end > given_out for some in plain.windows for _, _, end in some), event
+    assert stage.stored("counts") == plain.counts
+
+
+def sums(event: Event, state: State) -> dict[str, Any]:
+    key, time = event["key"], at(event["time"])
+    windows, timers = state.windows(tumbling("10s")), state.timers()
+    if key is not None:
+        (window,) = windows.of(key, time)
+        window.value = (window.value or 0) + 1
+        timers.set(event["offset"], time + timedelta(seconds=3))
+    return {
+        "count": None if key is None else counted(event, state)[0],
+        "closed": [[one.key, second_of(one.start), one.value] for one in windows.closed()],
+        "due": [one.key for one in timers.due()],
+    }
+
+
+class Load:
+    """Threads that call an instance each, as sidecars do: until it has answered."""
+
+    def __init__(self, stage: Stage, seed: int, records: int, *, keyed: bool) -> None:
+        chance = random.Random(seed)
+        self.stage, self.seed = stage, seed
+        self.events = [stage.event(key=chance.randrange(12), time=n // 8) for n in range(records)]
+        self.instances = stage.instances(3, sums)
+        self.shares = [
+            [one for one in self.events if one["key" if keyed else "offset"] % 3 == number]
+            for number in range(3)
+        ]
+        self.open = {*range(records + 1)}
+        self.outputs: defaultdict[int, list[Any]] = defaultdict(list)
+        self.lock = threading.Lock()
+
+    def run(self, number: int) -> None:
+        chance, share = random.Random(self.seed * 3 + number), self.shares[number]
+        (zombie,) = self.stage.instances(1, sums)
+        with ThreadPoolExecutor(1) as beside:
+            for first in range(0, len(share), 5):
+                events = share[first : first + 5]
+                twice = chance.random() < 0.2 and beside.submit(self.deliver, zombie, events)
+                if chance.random() < 0.1:
+                    self.stage.sql.execute(
+                        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
+                        " WHERE application_name = 'instance' ORDER BY random() LIMIT 1"
+                    )
+                self.deliver(self.instances[number], events)
+                if twice:
+                    twice.result()
+                with self.lock:
+                    self.open -= {one["offset"] for one in events}
+
+    def deliver(self, instance: Instance, events: Sequence[Event]) -> None:
+        while events:
+            with self.lock:
+                ended = min(self.open)
+            answer = instance.call(events, ended // 8, ended)
+            assert all(one.kind == record_pb2.FAILURE_KIND_BUSY for one in answer.failures), answer
+            with self.lock:
+                for record, parent in zip(answer.records, answer.parents, strict=True):
+                    self.outputs[events[parent]["offset"]].append(json.loads(record.payload))
+            events = [events[one.index] for one in answer.failures]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("keyed", [True, False])
+@pytest.mark.parametrize("seed", range(2))
+def test_all_is_exact_with_zombies_and_lost_connections(
+    stage: Stage, seed: int, keyed: bool
+) -> None:
+    """And no record loses an attempt, whether each key comes to one instance or to all."""
+    load = Load(stage, seed, 600, keyed=keyed)
+    with ThreadPoolExecutor(3) as threads:
+        list(threads.map(load.run, range(3)))
+    (last,) = stage.instances(1, sums)
+    assert all(one == some[0] for some in load.outputs.values() for one in some)
+    outputs = [load.outputs[one["offset"]][0] for one in load.events]
+    counts = sorted(
+        (one["key"], made["count"]) for one, made in zip(load.events, outputs, strict=True)
+    )
+    totals = Counter(one["key"] for one in load.events)
+    assert counts == [(key, n + 1) for key in sorted(totals) for n in range(totals[key])]
+    outputs += last.outputs(1_000, key=None, time=0)
+    windows = Counter((one["key"], one["time"] // 10 * 10) for one in load.events)
+    closed = sorted(window for one in outputs for window in one["closed"])
+    assert closed == sorted([*window, total] for window, total in windows.items())
+    assert sorted(key for one in outputs for key in one["due"]) == list(range(600))
