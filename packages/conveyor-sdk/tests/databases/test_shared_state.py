@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from itertools import count
 from secrets import token_hex
+from time import sleep
 from typing import Any
 
 import psycopg
@@ -25,7 +26,7 @@ from conveyor_sdk.carrier import Origin, encode_call, lineage
 from conveyor_sdk.carrier.requests import record_field, request_parts
 from conveyor_sdk.databases import PostgresDatabase
 from conveyor_sdk.databases.contention import SHARED_CALLS, TURNS_MAX, Contention
-from conveyor_sdk.databases.database import SqlTransaction, Transaction
+from conveyor_sdk.databases.database import SqlTransaction, Transaction, WrittenRecords
 from conveyor_sdk.databases.lasting_values import key_form
 from conveyor_sdk.databases.remembered_state import forms_of
 from conveyor_sdk.databases.state_commits import COMMITS, VERSIONS_KEPT
@@ -309,6 +310,31 @@ def test_a_zombie_answers_what_its_successor_has_made(stage: Stage) -> None:
     one, other = stage.instances(2, meanwhile(counted, {0: lambda: other.outputs(None, event)}))
     assert one.outputs(None, event) == [[1]]
     assert stage.stored("counts") == {"tea": 1}
+
+
+def test_a_call_with_nothing_new_takes_no_note_away_from_another_one(stage: Stage) -> None:
+    """By its mark it joins runs, one of which the other is making longer."""
+
+    def records(transaction: Transaction, offset: int, ended: bytes = b"") -> WrittenRecords:
+        return WrittenRecords(transaction, stage.name, lineage(ORIGIN, offset, 0), ended)
+
+    def again() -> None:
+        with other.transaction() as transaction:
+            records(transaction, 5, lineage(ORIGIN, 5, 0)).note([])
+
+    one, other = stage.instances(2, counted)
+    with one.transaction() as transaction:
+        records(transaction, 5).note([0])
+    with ThreadPoolExecutor(1) as beside:
+        with one.transaction() as transaction:
+            records(transaction, 6).note([0])
+            repeated = beside.submit(again)
+            waiting = "SELECT 1 FROM pg_locks WHERE NOT granted"
+            while not (repeated.done() or stage.sql.execute(waiting).fetchall()):
+                sleep(0.01)
+        repeated.result()
+    with one.transaction() as transaction:
+        assert not records(transaction, 6).unwritten()
 
 
 def test_a_key_that_is_refused_costs_its_own_record_only(stage: Stage) -> None:

@@ -250,7 +250,9 @@ class WrittenRecords:
             Busy: Somebody else has written some of them meanwhile: take all of it back.
         """
         written = self._at(places)
-        self._transaction.settle(self._stage, written)
+        # A mark changes the runs near it, too, though none of the records may be from there.
+        changed = written if self._transaction.is_alone else [*written, *self._marks]
+        self._transaction.settle(self._stage, changed)
         recorded = self._recorded()
         if len(unwritten(recorded, written)) < len(written):
             raise Busy("another process has written some of these records", after=0)
