@@ -312,15 +312,12 @@ class PostgresTransaction(SqlTransaction):
                     f"DELETE FROM {TABLE} WHERE stage = %s AND first = ANY(%s)",  # noqa: S608
                     (stage, [key(first) for first in changes.gone]),
                 )
-            if changes.longer:
-                cursor.executemany(
-                    f"UPDATE {TABLE} SET next = %s WHERE stage = %s AND first = %s",  # noqa: S608
-                    [(key(run.next), stage, key(run.first)) for run in changes.longer],
-                )
-            if changes.new:
-                cursor.executemany(
-                    f"INSERT INTO {TABLE} VALUES (%s, %s, %s)",  # noqa: S608
-                    [(stage, key(run.first), key(run.next)) for run in changes.new],
+            # Where records are parted by their keys, nearly each is a run of its own.
+            if runs := [*changes.longer, *changes.new]:
+                cursor.execute(
+                    f"INSERT INTO {TABLE} SELECT %s, * FROM unnest(%b::bytea[], %b::bytea[])"  # noqa: S608
+                    " ON CONFLICT (stage, first) DO UPDATE SET next = excluded.next",
+                    (stage, [key(run.first) for run in runs], [key(run.next) for run in runs]),
                 )
 
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
