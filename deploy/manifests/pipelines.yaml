@@ -179,6 +179,8 @@ spec:
                           description: 'A partition without a record for so long does not hold the watermark, until it has
                             one again. Range: 1s to 366d. Default: 1m.'
                           pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
+                    abandonDatabase:
+                      x-kubernetes-preserve-unknown-fields: true
                   required:
                   - id
               edges:

@@ -47,6 +47,7 @@ STAGES = [
         "id": "b",
         "lookup": "b",
         "parallelism": 2,
+        "abandonDatabase": "db-0f",
         "retry": {"attempts": 5, "backoff": "1s", "max": "1h", "jitter": 0.2},
         "config": {"x": "y"},
         "timeout": "30s",

@@ -107,12 +107,27 @@ async def test_what_not_all_can_read_of_a_service_is_recorded_later(
     monkeypatch.setattr("conveyor_router.common_log.FRESH_S", -1.0)
     sink = three.local("a", "sink", "out")
     sink.description.prepared_timeout.FromSeconds(60)
+    sink.description.database = "db-a"
     request = sidecar_pb2.RegisterSidecarRequest(
         sidecar_id="a", boot_id="b", endpoint="a:9091", services=[sink]
     )
-    for level, timeout_ms in ((0, 0), (levels.NEWEST, 60_000)):
+    for level, recorded in ((0, (0, "")), (levels.NEWEST, (60_000, "db-a"))):
         monkeypatch.setattr(levels, "NEWEST", level)
         answer = await three.sidecars.register_sidecar(request)
         assert answer.incomplete == (not level)
         (record,) = (await three.leader.state()).services.values()
-        assert record.prepared_timeout_ms == timeout_ms
+        assert (record.prepared_timeout_ms, record.database) == recorded
+
+
+async def test_a_router_that_was_never_heard_knows_what_the_state_has(
+    three: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else no stage would get a database under a new leader while one router is down."""
+    monkeypatch.setattr("conveyor_router.common_log.ASK_TIMEOUT_S", 0.1)
+    await three.routers[1].server.stop(0)
+    earlier = RouterCommand.RegisterService(
+        service_id="out", service_type="Sink", endpoint="a:1", database="db-a"
+    )
+    await three.leader.node.propose(earlier)
+    await three.leader.plane.propose(earlier.model_copy(update={"database": "db-b"}))
+    assert (await three.leader.state()).services["out"].database == "db-b"

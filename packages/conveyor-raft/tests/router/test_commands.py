@@ -112,6 +112,7 @@ EXAMPLES = (
     C.UseJoinToken(token_id="0f", used_for="ab"),
     C.DeleteJoinToken(token_id="0f", reason="it has expired"),
     C.RevokeIdentity(identity="/ns/default/sidecar/pod-a", until_ms=9, reason="stolen"),
+    C.SetStageDatabases(pipeline_id="p", databases={"count": "db-0f"}),
 )
 
 

@@ -6,8 +6,8 @@ the first release knows is proposed without asking anybody.
 
 Rules kept: what a newer release has brought is proposed only if every member of the present
 configuration, with a vote or without, knows it. A member that cannot be reached counts with what it
-said last; of one that has said nothing yet, nothing is assumed. All routers ask, so that the next
-leader has heard those that are away when it begins.
+said last; of one that has said nothing yet, nothing is assumed that the agreed state does not need
+already. All routers ask, so that the next leader has heard those that are away when it begins.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from conveyor_grpc.identity.call_security import CallSecurity
 from conveyor_raft.core.types import Member
 from conveyor_raft.node import RaftNode
 from conveyor_raft.router import Outcome, RouterCommand, RouterState, level_of, levels
+from conveyor_raft.router.needed_level import level_in_use
 from conveyor_raft.status import NodeEvent
 
 ASK_INTERVAL_S = 10.0
@@ -81,7 +82,7 @@ class CommonLog:
         """Raise `RefusedError` unless all members know a command."""
         state = await self._node.state()
         level = level_of(command, state)
-        if level > levels.FIRST and (why := await self._missing(level)):
+        if level > levels.FIRST and (why := await self._missing(level, state)):
             parts = command.commands if isinstance(command, RouterCommand.Batch) else (command,)
             kinds = {
                 str(getattr(one, "kind", "")) for one in parts if level_of(one, state) == level
@@ -98,19 +99,19 @@ class CommonLog:
             if self._channel is not None:
                 await self._channel.close()
 
-    async def _missing(self, level: int) -> str:
+    async def _missing(self, level: int, state: RouterState) -> str:
         """Say which members do not know a level, and what to do; empty: all do."""
         await self._ask_all()
         found = []
         for member in self._others():
             heard = self._heard.get(member)
             where = f"router {member.node_id} at {member.client_address or member.raft_address}"
-            if heard is None:
+            if heard is None and level > level_in_use(state):
                 found.append(
                     f"{where} has not been reached since this router started; start it, or remove"
                     " it from the cluster"
                 )
-            elif heard.level < level:
+            elif heard is not None and heard.level < level:
                 found.append(f"{where} runs an earlier release ({heard.version}); upgrade it")
         return "; ".join(found)
 

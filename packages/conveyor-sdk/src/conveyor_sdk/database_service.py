@@ -7,6 +7,7 @@ from typing import Any, Protocol
 
 from conveyor_sdk.calls import CalledService
 from conveyor_sdk.databases.database import Database
+from conveyor_sdk.databases.database_name import DatabaseName
 from conveyor_sdk.definition import Input, input_of, parameters
 from conveyor_sdk.handler_loop import HandlerLoop
 from conveyor_sdk.wire import info_pb2
@@ -34,6 +35,7 @@ class DatabaseService(CalledService):
     """A declared service whose handler uses a database, by one of several parameters."""
 
     database: Database
+    database_name: DatabaseName
     offered: Sequence[str] = ("db",)
     given: Sequence[str] = ()
     """Those of `offered` that the handler has."""
@@ -78,6 +80,7 @@ class DatabaseService(CalledService):
             )
         self._loop = HandlerLoop()
         self.database = database
+        self.database_name = DatabaseName(database)
 
     async def describe(self) -> info_pb2.ServiceDescription:
         """Return what `Describe` says of it."""

@@ -43,6 +43,7 @@ class DatabaseSink(DatabaseService, Sink):
             raise MalformedCall("a sink with a database needs the lineage of its records")
         try:
             with self.database.transaction() as transaction:
+                self.database_name.check(transaction, request.call.database)
                 await self._write_once(transaction, values, request, traceparent, time)
         except handler_errors() as error:  # whatever it was, nothing is written
             values.errors.update(

@@ -164,6 +164,7 @@ class DatabaseTransform(DatabaseService, Transform):
             raise MalformedCall("a transform with a database needs the lineage of its records")
 
         async def work(transaction: Transaction, time: CallTime) -> tuple[bytes, list[State]]:
+            self.database_name.check(transaction, request.call.database)
             states: list[State] = []
             return await self._answer(transaction, request, traceparent, time, states), states
 

@@ -22,6 +22,7 @@ from conveyor_sdk.call_time import CallTime
 from conveyor_sdk.calls import CalledService, MalformedCall
 from conveyor_sdk.carrier import LINEAGE_BYTES
 from conveyor_sdk.context import context_of
+from conveyor_sdk.database_service import DatabaseService
 from conveyor_sdk.definition import Service
 from conveyor_sdk.failures import handler_errors, kind_of
 from conveyor_sdk.handler_slots import NoSlotInTime
@@ -308,7 +309,7 @@ class ServiceDescribed:
 
     async def description(self) -> info_pb2.ServiceDescription | None:
         """Return the newest description, or the last one; None: there was none yet."""
-        asking = self._asking = self._asking or asyncio.create_task(self._service.describe())
+        asking = self._asking = self._asking or asyncio.create_task(self._describe())
         await asyncio.wait([asking], timeout=DESCRIBED_IN_S)
         problem = "its partitions could not be listed in time"
         if asking.done():
@@ -326,6 +327,12 @@ class ServiceDescribed:
             _log.warning("%s %s %s: %s", self._service.word, self._service.name, known, problem)
             self._said = problem
         return self._last
+
+    async def _describe(self) -> info_pb2.ServiceDescription:
+        description = await self._service.describe()
+        if isinstance(self._service, DatabaseService):
+            description.database = await self._service.database_name.said()
+        return description
 
 
 def generic_handlers(handlers: Handlers) -> dict[str, grpc.GenericRpcHandler]:

@@ -53,7 +53,7 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
             else:
                 found = saved_state.read(transaction, stage, after)
             response = wire.ReadStateResponse(
-                database=saved_state.database_id(transaction),
+                database=self._transforms[request.service].database_name.within(transaction),
                 own_tables=self._transforms[request.service].writes_tables,
             )
             add = response.entries.add  # a third of the time of messages that are copied there

@@ -69,6 +69,10 @@ class StageState:
         self.database = ""
         self._patches = False
 
+    def is_in(self, database: str) -> bool:
+        """Whether `look` has found it in a stage's database; empty: the stage takes any."""
+        return database in {"", self.database.partition("@")[0]}
+
     async def look(self) -> bool:
         """Learn where the state is; return whether there is any.
 
@@ -140,18 +144,30 @@ class StageState:
         """Yield all entries, or those that have changed since a moment, some at a time.
 
         The next ones are read meanwhile.
+
+        Raises:
+            CommandFailed: The instance has another database than `look` has found.
         """
         async with sidecar_channel(self._sidecar) as channel:
             client = StageStatesClient(channel)
             request = wire.ReadStateRequest(**self._of, since=since)
             reading = asyncio.create_task(client.read(request))
             try:
-                while found := (await reading).entries:
+                while found := self._entries_of(await reading):
                     request = wire.ReadStateRequest(**self._of, since=since, after=found[-1])
                     reading = asyncio.create_task(client.read(request))
                     yield found
             finally:
                 reading.cancel()
+
+    def _entries_of(self, answer: wire.ReadStateResponse) -> Sequence[wire.StateEntry]:
+        if answer.database != self.database:
+            raise CommandFailed(
+                f"transform {self.stage.service} has come back with another database",
+                ExitCode.UNAVAILABLE,
+                "repeat the command",
+            )
+        return answer.entries
 
     async def differences(self, mark: str) -> set[Spot] | None:
         """Return which entries may be otherwise than at a moment, while the pipeline rests.
@@ -213,11 +229,14 @@ class StageState:
             yield request
 
 
-async def states_of(client: RouterAdminClient, place: Place) -> Sequence[StageState]:
+async def states_of(
+    client: RouterAdminClient, place: Place, *, to_save: bool = False
+) -> Sequence[StageState]:
     """Return the states of a pipeline's transforms.
 
     Raises:
-        CommandFailed: One cannot be reached, or is in several databases.
+        CommandFailed: One cannot be reached, or is in several databases; or it is wanted `to_save`
+            it, and no instance has the stage's database.
     """
     status = await client.pipeline_status(place.name, namespace=place.namespace)
     if not status.summary.incarnation:
@@ -228,7 +247,14 @@ async def states_of(client: RouterAdminClient, place: Place) -> Sequence[StageSt
     sidecars = {one.name: one.sidecar.endpoint for one in (await client.list("Sidecar")).resources}
     found = []
     for stage, instances in instances_of(status, services, sidecars):
-        if state := await _shared(instances, stage.stage, stage.service_name):
+        if state := await _shared(instances, stage.stage, stage.service_name, stage.database):
+            if to_save and not state.is_in(stage.database):
+                raise CommandFailed(
+                    f"no instance of transform {stage.service_name} has the database"
+                    f" {stage.database}, with what stage {stage.stage} remembers",
+                    ExitCode.REFUSED,
+                    "bring it back, or restore an earlier checkpoint",
+                )
             found.append(state)
     return found
 
@@ -260,8 +286,13 @@ def instances_of(
         yield stage, instances
 
 
-async def _shared(instances: Sequence[StageState], stage: str, service: str) -> StageState | None:
-    """Return one of a transform's instances that share a state; None: it has none."""
+async def _shared(
+    instances: Sequence[StageState], stage: str, service: str, database: str
+) -> StageState | None:
+    """Return one of a transform's instances that share a state; None: it has none.
+
+    Where some have the stage's `database`, the others do not count.
+    """
     if not instances:
         raise CommandFailed(
             f"transform {service} of stage {stage} is not there, so nobody knows what it remembers",
@@ -269,6 +300,7 @@ async def _shared(instances: Sequence[StageState], stage: str, service: str) -> 
             "start it, then repeat the command",
         )
     known = [one for one in instances if await one.look()]
+    known = [one for one in known if one.is_in(database)] or known
     databases = {one.database for one in known}
     if len(databases) > 1:
         raise CommandFailed(

@@ -224,7 +224,7 @@ async def _take(
         progress: Hears how far this is.
         known: Checkpoints of before, the newest first.
     """
-    states = [ReadState(one) for one in await states_of(client, place)]
+    states = [ReadState(one) for one in await states_of(client, place, to_save=True)]
     marks = {one.stage: [other.mark_of(one.stage) for other in known] for one in states}
     for _ in range(READS_MAX):
         began_s = time.monotonic()

@@ -103,6 +103,7 @@ def offer_of(
         bounded=description.bounded,
         idempotent=description.idempotent,
         transactional=description.transactional,
+        database=description.database,
         prepared_timeout_ms=description.prepared_timeout.ToMilliseconds(),
         push=description.push,
         concurrency_max=description.concurrency_max,
@@ -153,6 +154,7 @@ def description_message(record: ServiceRecord) -> info_pb2.ServiceDescription:
         bounded=record.bounded,
         idempotent=record.idempotent,
         transactional=record.transactional,
+        database=record.database,
         push=record.push,
     )
     if record.call_timeout_ms:

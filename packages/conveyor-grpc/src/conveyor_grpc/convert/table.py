@@ -86,4 +86,5 @@ def head_message(
             for one in quarantine
         ],
         incarnation=record.created_ms,
+        databases=record.databases,
     )

@@ -50,6 +50,7 @@ def service_data(resource: Any) -> Data:
         "stable_offsets": description.stable_offsets,
         "idempotent": description.idempotent,
         "transactional": description.transactional,
+        "database": description.database,
         "push": description.push,
         "described": not service.undescribed,
     }

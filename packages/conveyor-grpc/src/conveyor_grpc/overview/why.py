@@ -26,6 +26,8 @@ OLD_MS = 10_000
 """A record that has not ended after it is."""
 WAITS_FOR_SECRET = ("waits for ${env:", "waits for ${file:")
 """How a sidecar says that it does not know a secret."""
+LEAVES_OUT = " leaves out "
+"""How routers say that a stage runs without instances that have another database."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,13 +111,14 @@ def explain(status: PipelineStatusResponse) -> Explanation:
     findings = list(_findings(status))
     findings.sort(key=lambda finding: not finding.blocks)  # the walk's order stays within each
     held = holder(status)
-    watermark = () if held is None else (held,)
+    remarks: tuple[str, ...] = () if held is None else (held,)
+    remarks += tuple(part for part in summary.reason.split("; ") if LEAVES_OUT in part)
     if not findings:
         flowing = _flowing(status)
-        return replace(flowing, evidence=flowing.evidence + watermark)
+        return replace(flowing, evidence=flowing.evidence + remarks)
     first, *others = findings
     return Explanation(
-        first.sentence, first.evidence + watermark, tuple(others), first.place, first.blocks
+        first.sentence, first.evidence + remarks, tuple(others), first.place, first.blocks
     )
 
 

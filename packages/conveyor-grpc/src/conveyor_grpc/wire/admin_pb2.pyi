@@ -1043,6 +1043,7 @@ class StageStatus(_message.Message):
     INSTANCES_FIELD_NUMBER: _builtins.int
     TOTAL_FIELD_NUMBER: _builtins.int
     RECORDS_PER_SECOND_FIELD_NUMBER: _builtins.int
+    DATABASE_FIELD_NUMBER: _builtins.int
     stage: _builtins.str
     kind: _builtins.str
     service_name: _builtins.str
@@ -1050,6 +1051,8 @@ class StageStatus(_message.Message):
     """instances; 0: all that are registered"""
     records_per_second: _builtins.float
     """records in, between the last two heartbeats; unset: not known yet"""
+    database: _builtins.str
+    """that its instances have to have, as in Call; empty: any"""
     @_builtins.property
     def instances(self) -> _containers.RepeatedCompositeFieldContainer[Global___InstanceStatus]: ...
     @_builtins.property
@@ -1066,10 +1069,11 @@ class StageStatus(_message.Message):
         instances: _abc.Iterable[Global___InstanceStatus] | None = ...,
         total: _sidecar_pb2.StageCounters | None = ...,
         records_per_second: _builtins.float | None = ...,
+        database: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "records_per_second", b"records_per_second", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "instances", b"instances", "kind", b"kind", "records_per_second", b"records_per_second", "service_name", b"service_name", "stage", b"stage", "total", b"total", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "database", b"database", "instances", b"instances", "kind", b"kind", "records_per_second", b"records_per_second", "service_name", b"service_name", "stage", b"stage", "total", b"total", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__records_per_second: _TypeAlias = _typing.Literal["records_per_second"]  # noqa: Y015
     _WhichOneofArgType__records_per_second: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second"]  # noqa: Y015

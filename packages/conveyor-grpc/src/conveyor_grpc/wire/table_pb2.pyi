@@ -56,6 +56,26 @@ Global___SidecarTable: _TypeAlias = SidecarTable  # noqa: Y015
 class TablePipeline(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class DatabasesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     PIPELINE_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     MANIFEST_FIELD_NUMBER: _builtins.int
@@ -65,6 +85,7 @@ class TablePipeline(_message.Message):
     PARTITIONS_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
+    DATABASES_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     """its id: "namespace/name" """
     version: _builtins.int
@@ -90,6 +111,10 @@ class TablePipeline(_message.Message):
     def quarantine(self) -> _containers.RepeatedCompositeFieldContainer[Global___QuarantinedRecord]:
         """set aside before a service is called"""
 
+    @_builtins.property
+    def databases(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """by stage: the one that its calls name"""
+
     def __init__(
         self,
         *,
@@ -102,10 +127,11 @@ class TablePipeline(_message.Message):
         partitions: _abc.Iterable[Global___SourcePartition] | None = ...,
         quarantine: _abc.Iterable[Global___QuarantinedRecord] | None = ...,
         incarnation: _builtins.int = ...,
+        databases: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["documents", b"documents", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "documents", b"documents", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

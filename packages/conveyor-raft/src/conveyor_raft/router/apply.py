@@ -99,6 +99,7 @@ RULES: Mapping[type[RouterCommand], Rule] = {
     c.EnablePipeline: pipelines.enable_pipeline,
     c.DisablePipeline: pipelines.disable_pipeline,
     c.SetPipelinePhase: pipelines.set_pipeline_phase,
+    c.SetStageDatabases: pipelines.set_stage_databases,
     c.AssignPipeline: pipelines.assign_pipeline,
     c.RevokePipeline: pipelines.revoke_pipeline,
     c.AssignSourcePartitions: pipelines.assign_source_partitions,

@@ -91,6 +91,7 @@ class RouterCommand(Part):
         EnablePipeline: ClassVar[type[EnablePipeline]]
         DisablePipeline: ClassVar[type[DisablePipeline]]
         SetPipelinePhase: ClassVar[type[SetPipelinePhase]]
+        SetStageDatabases: ClassVar[type[SetStageDatabases]]
         AssignPipelineToSidecar: ClassVar[type[AssignPipeline]]
         RevokePipelineFromSidecar: ClassVar[type[RevokePipeline]]
         AssignPipeline: ClassVar[type[AssignPipeline]]
@@ -325,6 +326,13 @@ class SetPipelinePhase(OfPipeline, RouterCommand):
     reason: Reason = ""
 
 
+class SetStageDatabases(OfPipeline, RouterCommand):
+    """Record which database each stage of a pipeline has; those that are not named have none."""
+
+    kind: Literal["set_stage_databases"] = "set_stage_databases"
+    databases: Annotated[dict[Name, Text], Field(max_length=BATCH_MAX)]
+
+
 class AssignPipeline(OfPipeline, RouterCommand):
     """Give stage instances of a pipeline to a sidecar; changed owners get the next term."""
 
@@ -517,6 +525,7 @@ SingleCommand = Annotated[
     | EnablePipeline
     | DisablePipeline
     | SetPipelinePhase
+    | SetStageDatabases
     | AssignPipeline
     | RevokePipeline
     | AssignSourcePartitions

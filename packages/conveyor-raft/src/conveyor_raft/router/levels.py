@@ -65,6 +65,7 @@ COMMANDS: Mapping[str, int] = {
     "use_join_token": 2,
     "delete_join_token": 2,
     "revoke_identity": 2,
+    "set_stage_databases": 2,
 }
 """By the command's `kind`."""
 
@@ -72,6 +73,8 @@ COMMAND_FIELDS: Mapping[str, int] = {
     "register_sidecar.worker_of": 2,
     "register_sidecar.services.prepared_timeout_ms": 2,
     "register_service.prepared_timeout_ms": 2,
+    "register_sidecar.services.database": 2,
+    "register_service.database": 2,
     "put_manifest.document_kind=Namespace": 2,
     "delete_manifest.document_kind=Namespace": 2,
 }
@@ -95,6 +98,8 @@ RECORD_FIELDS: Mapping[str, int] = {
     "sidecars.worker_of": 2,
     "manifests.kind=Namespace": 2,
     "services.prepared_timeout_ms": 2,
+    "services.database": 2,
+    "pipelines.databases": 2,
 }
 """Fields that came after their record, by table: ``sidecars.labels``."""
 

@@ -33,6 +33,14 @@ def level_of(command: RouterCommand, state: RouterState) -> int:
     return level
 
 
+def level_in_use(state: RouterState) -> int:
+    """Return a level that every member has had to know to follow the log until here, at least."""
+    named = any(one.databases for one in state.pipelines.values()) or any(
+        one.database for one in state.services.values()
+    )
+    return levels.COMMANDS["set_stage_databases"] if named else levels.FIRST
+
+
 def _of_document(document: bytes) -> int:
     try:
         spec = json.loads(document)["spec"]

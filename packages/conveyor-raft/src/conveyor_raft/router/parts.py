@@ -103,6 +103,7 @@ class ServiceOffer(Part):
     idempotent: bool = False
     transactional: bool = False
     prepared_timeout_ms: Count = 0
+    database: Text = ""
     push: bool = False
     concurrency_max: Count = 0
     batch_records_max: Count = 0

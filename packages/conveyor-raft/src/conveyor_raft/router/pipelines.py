@@ -25,6 +25,7 @@ from conveyor_raft.router.commands import (
     RevokeSourcePartitions,
     SeekPartitions,
     SetPipelinePhase,
+    SetStageDatabases,
     UpdatePipeline,
 )
 from conveyor_raft.router.outcome import Moment, Outcome
@@ -194,6 +195,13 @@ def set_pipeline_phase(state: RouterState, command: SetPipelinePhase, moment: Mo
             phase_since_ms=moment.timestamp_ms,
         )
     )
+    return Outcome()
+
+
+def set_stage_databases(state: RouterState, command: SetStageDatabases, moment: Moment) -> Outcome:
+    """Replace the databases of its stages."""
+    old = _known(state, command.pipeline_id)
+    state.put(replace(old, databases=dict(sorted(command.databases.items()))))
     return Outcome()
 
 

@@ -99,6 +99,8 @@ class ServiceRecord:
     transactional: bool = False
     prepared_timeout_ms: int = 0
     """Sinks: after so long their target gives up what is prepared; 0: never."""
+    database: str = ""
+    """Where a transactional service has its notes, as Describe gave it."""
     push: bool = False
     """Sources: records are handed to the sidecar; there are no partitions to read."""
     concurrency_max: int = 0
@@ -177,6 +179,8 @@ class PipelineRecord:
     phase: PipelinePhase = PipelinePhase.PENDING
     reason: str = ""
     phase_since_ms: int = 0
+    databases: Mapping[str, str] = field(default_factory=dict)
+    """By stage: the one that its instances have to have."""
     created_ms: int = 0
     updated_ms: int = 0
     revision: int = 0

@@ -61,6 +61,7 @@ def record_of(
         idempotent=offer.idempotent,
         transactional=offer.transactional,
         prepared_timeout_ms=offer.prepared_timeout_ms,
+        database=offer.database,
         push=offer.push,
         concurrency_max=offer.concurrency_max,
         batch_records_max=offer.batch_records_max,

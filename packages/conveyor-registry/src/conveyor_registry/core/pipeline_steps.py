@@ -35,6 +35,7 @@ from conveyor_registry.core.observations import Observations
 from conveyor_registry.core.placement import place
 from conveyor_registry.core.reasons import pointed_out, why_missing, why_short
 from conveyor_registry.core.sources import SourcePartitions
+from conveyor_registry.core.stage_databases import databases_of, recording
 from conveyor_registry.model import DocumentRefused, Pipeline, Severity, Stage, document_of
 from conveyor_registry.model.policies import Delivery
 from conveyor_registry.model.service_kind import ServiceKind
@@ -133,6 +134,9 @@ class PipelineSteps:
             stage.id: self._matcher.candidates(pipeline.namespace, stage)
             for stage in pipeline.stages
         }
+        databases = databases_of(self._state, self._record, pipeline, candidates)
+        candidates |= {stage: one.admitted for stage, one in databases.items()}
+        left_out = {stage: one.reason for stage, one in databases.items() if one.reason}
         placement = self._place(pipeline, candidates, sources)
         read = [stage for stage, parts in sources.items() if parts.completed(placement[stage])]
         missing = [one for one in pipeline.stages if not placement[one.id] and one.id not in read]
@@ -147,6 +151,9 @@ class PipelineSteps:
             self._revoke_all()
             self._phase(PipelinePhase.COMPLETED, "every partition of every source is finished")
             return
+        if ready:  # until then no record comes, and any database will do
+            names = {stage: one.name for stage, one in databases.items()}
+            self._commands += recording(self._record, names)
         self._assign_stages(placement)
         for stage, parts in sources.items():
             self._commands += parts.commands(placement[stage], ready=ready)
@@ -163,12 +170,17 @@ class PipelineSteps:
                 candidates[self.lacks.id],
                 self._record.reason,
             )
+            if self.lacks.id in left_out and not candidates[self.lacks.id]:
+                reason = left_out.pop(self.lacks.id)
             self.meant = pointed_out(reason)
+            if not self.meant:
+                reason = "; ".join([reason, *left_out.values()])
             self._phase(PipelinePhase.RUNNING if goes_on else PipelinePhase.PENDING, reason)
         else:
             remark = seen.remarks.get(self._record.pipeline_id, "")
             shortage = why_short(pipeline, placement, candidates, self._leaving)
-            self._phase(PipelinePhase.RUNNING, "; ".join(filter(None, (remark, shortage))))
+            reasons = filter(None, (remark, shortage, *left_out.values()))
+            self._phase(PipelinePhase.RUNNING, "; ".join(reasons))
 
     def _errors(self, pipeline: Pipeline) -> str:
         wrong = errors_of(self._record.manifest)

@@ -11,7 +11,7 @@ from functools import cached_property
 from itertools import pairwise
 from typing import Annotated, Any, ClassVar, Literal, NamedTuple, Self
 
-from pydantic import ConfigDict, Field, field_validator, model_validator
+from pydantic import ConfigDict, Field, WithJsonSchema, field_validator, model_validator
 from pydantic_core import PydanticCustomError
 
 from conveyor_registry.model.document import Absent, Config, Document
@@ -47,6 +47,14 @@ MAX_OUTAGE_DEFAULT_MS = 3_600_000
 SHORT_KEYS = ("source", "steps", "sink")
 _KIND_KEYS = tuple((kind, kind.lower()) for kind in ServiceKind)
 """By which key a stage names a service of each kind."""
+
+
+DatabaseName = Annotated[
+    str,
+    Field(min_length=1, max_length=256),
+    WithJsonSchema({"type": ["string", "number", "boolean"], "minLength": 1, "maxLength": 256}),
+]
+"""What a service calls its database; a number needs no quotes."""
 
 
 class ResolvedStage(NamedTuple):
@@ -119,6 +127,9 @@ class Stage(ManifestPart):
     once."""
     watermark: WatermarkPolicy | None = None
     """Of a source: what is expected of the event times of its records."""
+    abandon_database: DatabaseName | None = None
+    """With `exactly-once`: the database that the stage waits for, by the name in the pipeline's
+    status. The stage goes on with another one, without what it remembered and had noted there."""
 
     @model_validator(mode="after")
     def _check_kind(self) -> Self:

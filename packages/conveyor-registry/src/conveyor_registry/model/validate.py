@@ -212,6 +212,9 @@ def _check_idle_keys(pipeline: Pipeline) -> Iterable[Problem]:
     message = "has no effect without delivery: exactly-once"
     if pipeline.spec.max_outage_ms is not None:
         yield Problem.warning(("spec", "maxOutage"), message)
+    for index, stage in enumerate(pipeline.stages):
+        if stage.abandon_database is not None:
+            yield Problem.warning(("spec", "stages", index, "abandonDatabase"), message)
 
 
 def _check_order(pipeline: Pipeline, graph: Graph) -> Iterable[Problem]:

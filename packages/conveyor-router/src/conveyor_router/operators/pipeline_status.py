@@ -126,6 +126,7 @@ class PipelineStatuses:
                     kind=stage.kind.value,
                     service_name=stage.service,
                     wanted=stage.parallelism or 0,
+                    database=record.databases.get(stage.id, ""),
                     total=plane.counters.total(pipeline_id, stage.id),
                     records_per_second=plane.counters.rate(pipeline_id, stage.id, plane.now_ms()),
                 )

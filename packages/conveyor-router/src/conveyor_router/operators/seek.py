@@ -3,7 +3,8 @@
 What for: a source has forgotten the records at the committed position, a file is to be read once
 more, a stretch that nobody wants is skipped. What was committed is replaced under the next terms,
 so neither an owner that still reads nor a late commit can undo it. In the same step the end of
-input is taken back from the stages behind the source.
+input is taken back from the stages behind the source, and those that need nothing of a database
+that is gone take another one.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from conveyor_raft.router import (
 )
 from conveyor_registry import instances_of, model
 from conveyor_registry.core.ends_of_input import ends_taken_back
+from conveyor_registry.core.stage_databases import databases_given_up
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.operators.status import pipeline_record
 
@@ -61,8 +63,11 @@ async def seek(plane: ControlPlane, request: wire.SeekRequest) -> wire.SeekRespo
             pipeline_id=pipeline_id, stage=stage, partitions=tuple(seeks)
         )
         pipeline = model.Pipeline.parse(record.manifest)
-        ends = tuple(ends_taken_back(state, pipeline_id, pipeline, stage))
-        await plane.propose(RouterCommand.Batch(commands=(*ends, read_on)) if ends else read_on)
+        also = (
+            *ends_taken_back(state, pipeline_id, pipeline, stage),
+            *databases_given_up(state, record, stage, seeks, restored=bool(request.positions)),
+        )
+        await plane.propose(RouterCommand.Batch(commands=(*also, read_on)) if also else read_on)
         state = await plane.leader_state()
     return wire.SeekResponse(before=before, revision=state.revision)
 

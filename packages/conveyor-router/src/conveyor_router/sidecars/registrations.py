@@ -198,7 +198,8 @@ def is_incomplete(request: wire.RegisterSidecarRequest, state: RouterState) -> b
     """Whether a registration was recorded without some of what its services say."""
     return any(
         record.sidecar_id == request.sidecar_id
-        and one.description.prepared_timeout.ToMilliseconds() != record.prepared_timeout_ms
+        and (one.description.database, one.description.prepared_timeout.ToMilliseconds())
+        != (record.database, record.prepared_timeout_ms)
         for one in request.services
         if (record := state.services.get(one.service_id)) is not None
     )
@@ -206,7 +207,7 @@ def is_incomplete(request: wire.RegisterSidecarRequest, state: RouterState) -> b
 
 def _without_later_fields(command: RegisterSidecar) -> RegisterSidecar:
     """Return a registration without what routers of the first release do not know of services."""
-    unsaid = {"prepared_timeout_ms": 0}
+    unsaid = {"database": "", "prepared_timeout_ms": 0}
     services = tuple(one.model_copy(update=unsaid) for one in command.services)
     return command.model_copy(update={"services": services})
 

@@ -215,6 +215,13 @@ class Database(ABC):
         """
         self.close()
 
+    def named_by(self) -> Database | None:
+        """Return the database that has its notes, and so its name (`database_name`).
+
+        None: it has no name, and routers take every instance to have the same.
+        """
+        return None
+
     def flush(self) -> None:  # noqa: B027 - most have it there at once
         """Have everything that is committed in its table, for those who read it by other means."""
 

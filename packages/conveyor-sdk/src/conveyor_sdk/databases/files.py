@@ -185,6 +185,12 @@ class FileDatabase(Database):
         except sqlite3.Error as error:
             raise self._notes.fault(error) from error
 
+    def named_by(self) -> Database:
+        """See `Database`."""
+        with self._faults():
+            self._folder.mkdir(parents=True, exist_ok=True)
+        return self._notes
+
     def close(self) -> None:
         """See `Database`."""
         self._notes.close()

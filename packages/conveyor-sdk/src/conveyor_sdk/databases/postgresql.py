@@ -109,6 +109,10 @@ class PostgresDatabase(Database):
                 del self._stages[next(iter(self._stages))]
             return found
 
+    def named_by(self) -> Database:
+        """See `Database`."""
+        return self
+
     def close(self) -> None:
         """See `Database`."""
         with self._lock:

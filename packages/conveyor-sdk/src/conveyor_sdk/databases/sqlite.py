@@ -76,6 +76,15 @@ class SqliteDatabase(Database):
         with self._lock, self._transaction() as transaction:
             yield transaction
 
+    def named_by(self) -> Database:
+        """See `Database`."""
+        return self
+
+    @property
+    def file(self) -> tuple[int, int] | None:
+        """Device and inode of the file that the latest transaction had open."""
+        return self._file
+
     def flush(self) -> None:
         """See `Database`; the table of states is the only one that may wait."""
         with self._lock:

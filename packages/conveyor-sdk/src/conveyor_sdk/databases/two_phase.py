@@ -199,6 +199,10 @@ class TwoPhaseDatabase(Database):
                 raise ValueError(f"target {self._name} has no open decision with the token {token}")
             self._end(notes, decision, committed=committed)
 
+    def named_by(self) -> Database:
+        """See `Database`."""
+        return self._decisions
+
     def close(self) -> None:
         """See `Database`."""
         self._decisions.close()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeVar
-from uuid import uuid4
 
 from conveyor_sdk.databases.database import SqlTransaction
 from conveyor_sdk.databases.state_table import PUT, STATE
@@ -99,20 +98,6 @@ def _that_fit(some: Callable[[Place, int], Sequence[E]], after: SavedEntry | Non
             taken.append(entry)
         place = found[-1][:3]
     return taken
-
-
-def database_id(transaction: SqlTransaction) -> str:
-    """Return a name for the database that it has had since it was first asked for one."""
-    transaction.take_state("")
-    place = "", "database", ""
-    question = f"SELECT value FROM {STATE} WHERE stage = ? AND name = ? AND key = ?"  # noqa: S608
-    if not transaction.read_state(question, place):  # to write here makes SQLite's memory forget
-        transaction.execute(
-            f"INSERT INTO {STATE} VALUES (?, ?, ?, 0, 0, ?) ON CONFLICT DO NOTHING",  # noqa: S608
-            (*place, uuid4().hex),
-        )
-    ((found,),) = transaction.read_state(question, place)
-    return str(found)
 
 
 def put_aside(

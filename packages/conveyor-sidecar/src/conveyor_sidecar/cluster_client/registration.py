@@ -240,6 +240,7 @@ def description(service: DescribedService) -> info_pb2.ServiceDescription:
         bounded=service.hears_of_end if service.kind == "transform" else service.bounded,
         idempotent=service.idempotent,
         transactional=service.transactional,
+        database=service.database,
         push=service.push,
     )
     if service.call_timeout_ms:

@@ -79,6 +79,7 @@ class DescribedService:
     hears_of_end: bool = False
     call_timeout_ms: int = 0
     prepared_timeout_ms: int = 0
+    database: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,6 +230,7 @@ def _service(endpoint: str, item: info_pb2.ServiceDescription) -> DescribedServi
         bounded=item.bounded,
         idempotent=item.idempotent,
         transactional=item.transactional,
+        database=item.database,
         push=item.push,
         hears_of_end=item.hears_of_end and kind == "transform",
         call_timeout_ms=item.call_timeout.ToMilliseconds() if item.HasField("call_timeout") else 0,

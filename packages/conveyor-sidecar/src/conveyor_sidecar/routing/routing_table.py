@@ -68,6 +68,8 @@ class StageFacts:
     miss: model.Miss = model.Miss.PASS
     incarnation: int = 0
     """Of the pipeline."""
+    database: str = ""
+    """In which its service has to handle records; empty: any."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,6 +203,7 @@ def _part(
             cache_ms=stage.cache_ms or 0,
             miss=stage.on_miss,
             incarnation=entry.incarnation,
+            database=entry.databases.get(stage.id, ""),
         )
     services: dict[str, LocalService] = {}
     for item in entry.instances:

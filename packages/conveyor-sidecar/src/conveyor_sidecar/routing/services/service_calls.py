@@ -456,6 +456,7 @@ class ServiceCalls:
             config=service_config(effect.config),
             sidecar=self._sidecar_id,
             incarnation=0 if facts is None else facts.incarnation,
+            database="" if facts is None else facts.database,
         )
         call.timeout.FromMilliseconds(effect.timeout_ms)
         if effect.watermark_us is not None:

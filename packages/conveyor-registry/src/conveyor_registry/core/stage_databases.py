@@ -1,0 +1,192 @@
+"""Which database each stage of an exactly-once pipeline has, and who is left out for another one.
+
+What for: a stage knows what it has written, and what it remembers, from its database. An instance
+with another one counts from nothing and writes records again, and nothing fails by that.
+
+The promise: the database that a stage has when its pipeline first runs is recorded, and the stage
+is given to no instance that names another one. If none has it, the stage waits. Only an operator
+changes that: by having the stage's sources read from the start, by restoring a transform's state,
+or by `abandonDatabase`. Of instances that have copies of one file, those with one of them are used.
+
+A service that names no database is never left out. One that has not reached its database yet is
+used only where nobody else can be, and once the stage's is recorded: calls name it, so the service
+itself refuses them in another one.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+from conveyor_raft.router import (
+    PartitionSeek,
+    PipelineRecord,
+    RouterCommand,
+    RouterState,
+)
+from conveyor_raft.router.commands import SingleCommand
+from conveyor_registry.core.matching import Candidate, Matcher, ServiceKey, parsed_pipeline
+from conveyor_registry.model import Graph, Pipeline, Stage
+from conveyor_registry.model.policies import Delivery
+from conveyor_registry.model.service_kind import ServiceKind
+
+NOT_REACHED = "?"
+"""What a service says of a database that has not answered yet."""
+_NAMED_MAX = 3
+"""Instances that a reason names."""
+
+
+def name_of(said: str) -> str:
+    """Return the database in what a service says, whichever copy it has; empty: not known."""
+    return "" if said == NOT_REACHED else said.partition("@")[0]
+
+
+class StageDatabase:
+    """One stage's database, for one plan.
+
+    Args:
+        stage: Of an exactly-once pipeline.
+        recorded: Its database so far; empty: none.
+        candidates: Who could run the stage, sorted by service id.
+        running: Those that do.
+
+    Attributes:
+        name: Its database from now on; empty: none yet.
+        admitted: Who may run the stage.
+    """
+
+    def __init__(
+        self,
+        stage: Stage,
+        recorded: str,
+        candidates: Sequence[Candidate],
+        running: Collection[ServiceKey] = (),
+    ) -> None:
+        self._stage = stage
+        self._recorded = "" if recorded == stage.abandon_database else recorded
+        best = _best_first(stage, candidates, running)
+        self.name = self._recorded or next(map(name_of, best), "")
+        self._copy = next((one for one in best if name_of(one) == self.name), "")
+        """What those say who are used; empty: nobody usable has the database."""
+        self.admitted = [one for one in candidates if not self._objection(one)]
+        self._left_out = [one for one in candidates if one.usable and self._objection(one)]
+
+    @property
+    def reason(self) -> str:
+        """Who is left out, why, and what to do; empty: nobody is."""
+        if not self._left_out:
+            return ""
+        stage, named = self._stage, self._left_out[:_NAMED_MAX]
+        who = ", ".join(f"{one.service_id} {self._objection(one)}" for one in named)
+        if more := len(self._left_out) - len(named):
+            who += f", and {more} more"
+        if not self.name:
+            return f"stage {stage.id!r} waits for a database: {who}"
+        if self.admitted:
+            return (
+                f"stage {stage.id!r} leaves out instances without its database {self.name}: {who}"
+                " (let all share one, or stop these)"
+            )
+        restore = "`conveyor checkpoint restore`, " if stage.kind is ServiceKind.TRANSFORM else ""
+        return (
+            f"stage {stage.id!r} waits for its database {self.name}, which has what it has done so"
+            f" far: {who}. Bring it back; if it is lost, go on by {restore}`conveyor seek --to"
+            f" start` of each source, or without it by `abandonDatabase: {self.name}` in the stage"
+        )
+
+    def _objection(self, one: Candidate) -> str:
+        """Return why a service is left out; empty: it is not."""
+        said = one.service.database
+        if not said or said == self._copy:
+            return ""
+        if said == NOT_REACHED:
+            return "" if self._recorded and not self._copy else "has not reached its own yet"
+        if name_of(said) == self._stage.abandon_database:
+            return f"has the abandoned {name_of(said)}"
+        if name_of(said) != self.name:
+            return f"has {name_of(said)}"
+        return "has a copy of it" if self._copy and one.usable else ""
+
+
+def _best_first(
+    stage: Stage, candidates: Iterable[Candidate], running: Collection[ServiceKey]
+) -> list[str]:
+    """Return what usable services say of their databases: of those that run, then of the most."""
+    named = [
+        one
+        for one in candidates
+        if one.usable and name_of(one.service.database) not in {"", stage.abandon_database}
+    ]
+    counts = Counter(one.service.database for one in named)
+    in_use = {one.service.database for one in named if one.key in running}
+    return sorted(counts, key=lambda said: (said not in in_use, -counts[said]))
+
+
+def databases_of(
+    state: RouterState,
+    record: PipelineRecord,
+    pipeline: Pipeline,
+    candidates: Mapping[str, Sequence[Candidate]],
+) -> dict[str, StageDatabase]:
+    """Return them by stage, for the stages that have or had one."""
+    if pipeline.delivery is not Delivery.EXACTLY_ONCE:
+        return {}
+    return {
+        stage.id: StageDatabase(
+            stage,
+            record.databases.get(stage.id, ""),
+            candidates[stage.id],
+            {
+                (row.sidecar_id, row.service_id)
+                for row in state.instances_of(record.pipeline_id, stage.id)
+            },
+        )
+        for stage in pipeline.stages
+        if stage.id in record.databases or any(one.service.database for one in candidates[stage.id])
+    }
+
+
+def recording(record: PipelineRecord, names: Mapping[str, str]) -> Iterator[SingleCommand]:
+    """Return what makes these the databases of a pipeline's stages, unless they are."""
+    named = {stage: name for stage, name in names.items() if name}
+    if named != record.databases:
+        yield RouterCommand.SetStageDatabases(pipeline_id=record.pipeline_id, databases=named)
+
+
+def databases_given_up(
+    state: RouterState,
+    record: PipelineRecord,
+    source: str,
+    seeks: Sequence[PartitionSeek],
+    *,
+    restored: bool,
+) -> Iterator[SingleCommand]:
+    """Return what has to be recorded in one step with a source's being read from elsewhere.
+
+    A stage behind it whose database is gone takes the one that is there, if all its records are to
+    come again, or if it is a transform whose state has been `restored`. All stages then begin
+    anew, under other terms: what has waited for that stage would count beside what is read again.
+    """
+    if not record.databases:
+        return
+    pipeline, names = parsed_pipeline(record.manifest), dict(record.databases)
+    graph, matcher = Graph.of(pipeline), Matcher(state)
+    places = {
+        (row.stage, row.partition): row.ordinal > 0
+        for row in state.positions_of(record.pipeline_id)
+    } | {(source, one.partition): one.position is not None for one in seeks}
+    sources = {one.id for one in pipeline.stages if one.kind is ServiceKind.SOURCE}
+    begun = {stage for (stage, _), has_moved in places.items() if has_moved} & sources
+    for stage in map(pipeline.stage, names.keys() & graph.descendants([source])):
+        is_restored = restored and stage.kind is ServiceKind.TRANSFORM
+        if is_restored or begun.isdisjoint(graph.ancestors([stage.id])):
+            candidates = matcher.candidates(pipeline.namespace, stage)
+            there = [name_of(said) for said in _best_first(stage, candidates, ())]
+            there = there or [name_of(one.service.database) for one in candidates]
+            if names[stage.id] not in there:
+                names[stage.id] = next(iter(there), "")
+    if names != record.databases:
+        of = record.pipeline_id
+        for sidecar_id in sorted({row.sidecar_id for row in state.instances_of(of)}):
+            yield RouterCommand.RevokePipeline(pipeline_id=of, sidecar_id=sidecar_id)
+        yield from recording(record, names)
