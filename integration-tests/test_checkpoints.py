@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
+import shlex
 import sqlite3
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
+from typing import Any
 
+import boto3
 import pytest
 from harness.apps import app
 from harness.deployment import Deployment, deployed
 
-from conveyor_cli.processes import wait_until
+from conveyor_cli.processes import LocalProcess, free_ports, wait_until
 
 pytestmark = pytest.mark.asyncio
 
@@ -33,9 +37,10 @@ spec: {delivery: exactly-once, source: endless, steps: [label, count], sink: sum
 RECORDS_BETWEEN = 100
 SHORT_PAUSE = """
 import sys
-from conveyor_cli.checkpoints import rest
+from conveyor_cli.checkpoints import reports, rest
 from conveyor_cli.main import main
 rest.PAUSE_S = 5
+reports.SLOW_S = 1
 main()
 """
 
@@ -50,6 +55,7 @@ async def counting(folder: Path) -> AsyncIterator[tuple[Deployment, sqlite3.Conn
         "ENDLESS_ENOUGH": str(folder / "enough"),
         "SUM_OUTPUT": str(folder / "sums.sqlite"),
         "COUNT_STATE": str(folder / "counts.sqlite"),
+        "TALLY_STATE": str(folder / "tally.sqlite"),
         "COUNT_OTHERS": "250",
         "HEARTBEAT_INTERVAL_SECS": "1",
     }
@@ -61,12 +67,44 @@ async def counting(folder: Path) -> AsyncIterator[tuple[Deployment, sqlite3.Conn
         yield running, table
 
 
-async def killed_while_it_rests(running: Deployment, target: Path) -> None:
+def command_line(running: Deployment, *words: str) -> list[str]:
+    """`conveyor`, with less patience."""
+    return [sys.executable, "-c", SHORT_PAUSE, "--endpoint", running.cluster.endpoints, *words]
+
+
+async def more_records(table: sqlite3.Connection) -> None:
+    """Wait until the sink has written some."""
+
+    def written() -> int:
+        return sum(row[0] for row in table.execute("SELECT records FROM sums"))
+
+    due = written() + RECORDS_BETWEEN
+    await wait_until(lambda: written() >= due, f"{due} records", timeout_seconds=60)
+
+
+async def to_the_end(running: Deployment, folder: Path) -> dict[str, int]:
+    """Have the source end; return how many records each partition has had."""
+    (folder / "enough").touch()
+    await running.wait_for_phase("sums", "Completed", timeout_seconds=90)
+    return {part: int((folder / f"enough-{part}").read_text()) for part in "ab"}
+
+
+def assert_once(table: sqlite3.Connection, starts: dict[str, int], ends: dict[str, int]) -> None:
+    """The sink has each record between these offsets once, with its own number."""
+    for part, end in ends.items():
+        offsets = range(starts.get(part, 0), end)
+        found = table.execute("SELECT records, total, numbers FROM sums WHERE part = ?", (part,))
+        assert found.fetchall() == [(len(offsets), sum(offsets), sum(offsets) + len(offsets))]
+
+
+def offsets_of(described: dict[str, Any]) -> dict[str, int]:
+    """Where the partitions stand in a checkpoint."""
+    return {one["partition"]: one["ordinal"] for one in described["positions"]}
+
+
+async def killed_while_it_rests(running: Deployment, *words: str) -> None:
     """Begin a checkpoint, and kill the command when the pipeline rests for it."""
-    words = ["--endpoint", running.cluster.endpoints, "checkpoint", "trigger", "sums"]
-    command = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", SHORT_PAUSE, *words, "--to", str(target)
-    )
+    command = await asyncio.create_subprocess_exec(*command_line(running, *words))
     while (await running.admin.pipeline_status("sums")).summary.enabled:
         assert command.returncode is None, "it has ended before it was seen to rest"
         await asyncio.sleep(0.02)
@@ -79,57 +117,46 @@ async def test_a_pipeline_goes_back_to_a_checkpoint(tmp_path: Path) -> None:
     at the offset that had it, and a stage that was added since then has gone.
     """
     saved = tmp_path / "saved"
-
-    def sums() -> dict[str, list[int]]:
-        return {part: row for part, *row in table.execute("SELECT * FROM sums")}
-
     async with counting(tmp_path) as (running, table):
-
-        async def goes_on() -> None:
-            due = sum(row[0] for row in sums().values()) + RECORDS_BETWEEN
-            await wait_until(
-                lambda: sum(row[0] for row in sums().values()) >= due,
-                f"{due} records",
-                timeout_seconds=60,
-            )
-
         await running.apply(PIPELINE.replace("label, ", ""))
-        await goes_on()
+        await more_records(table)
         await running.conveyor("checkpoint", "trigger", "sums", "--to", f"{saved}/")
-        await goes_on()
-        await killed_while_it_rests(running, tmp_path / "killed.checkpoint")
-        await goes_on()
+        await more_records(table)
+        await killed_while_it_rests(
+            running, "checkpoint", "trigger", "sums", "--to", f"{tmp_path}/killed.checkpoint"
+        )
+        await more_records(table)
         trigger = ["checkpoint", "trigger", "sums", "--to", f"{saved}", "--keep", "1"]
         told = json.loads(await running.conveyor(*trigger, "-o", "json"))
         assert [one["stage"] for one in told["stages"]] == ["count"]
         assert told["new_bytes"] < told["size"] / 4, "the first one is not written again"
+        _, listed = await running.said("checkpoint", "ls", f"{saved}", "-o", "json")
+        assert [one["name"] for one in json.loads(listed)["items"]] == [told["name"]]
+        _, described = await running.said("checkpoint", "describe", told["name"], "-o", "json")
+        assert json.loads(described).items() <= told.items()
+        await running.tells(f"the last checkpoint was stored in {saved} ", "why", "sums")
         await running.conveyor("pause", "sums")
         await running.wait_for_phase("sums", "Stopped")
         await running.apply(PIPELINE)
-        await goes_on()
+        await more_records(table)
         await running.conveyor("pause", "sums")
         await running.wait_for_phase("sums", "Stopped")
         with table:  # what sinks have written is for the operator to remove
             table.execute("DELETE FROM sums")
         told_so = await running.conveyor("checkpoint", "restore", told["name"], "--document")
         assert "stays paused" in told_so
+        assert re.search(r"count remembers what it did: \d entries had changed", told_so)
         status = json.loads(await running.conveyor("status", "sums", "-o", "json"))
         stages = [one["stage"] for one in status["pipelines"][0]["stages"]]
         assert stages == ["endless", "count", "sums"]
         await running.conveyor("resume", "sums")
-        await goes_on()
-        (tmp_path / "enough").touch()
-        await running.wait_for_phase("sums", "Completed", timeout_seconds=90)
-        ends = {part: int((tmp_path / f"enough-{part}").read_text()) for part in "ab"}
+        await more_records(table)
+        ends = await to_the_end(running, tmp_path)
         elsewhere = {"COUNT_STATE": str(tmp_path / "others.sqlite")}
         running.cluster.add_service("count-2", app(STAGES["count"]), elsewhere)
         running.cluster.start()
         await running.tells("transform count: its 2 instances have 2 databases", "doctor")
-    positions = {one["partition"]: one["ordinal"] for one in told["positions"]}
-    for part, (records, total, numbers) in sums().items():
-        offsets = range(positions[part], ends[part])
-        assert (records, total) == (len(offsets), sum(offsets))
-        assert numbers == sum(range(offsets.start + 1, offsets.stop + 1))
+    assert_once(table, offsets_of(told), ends)
 
 
 @pytest.mark.long
@@ -161,3 +188,188 @@ async def test_no_checkpoint_counts_records_twice_after_a_crash(tmp_path: Path) 
         assert "has not caught up since a crash: waiting" in told
         (tmp_path / "enough").touch()
         await running.wait_for_phase("sums", "Completed", timeout_seconds=90)
+
+
+async def with_more_transforms(running: Deployment, table: sqlite3.Connection) -> None:
+    """Have the pipeline run with `count` alone, and the transforms of later versions there."""
+    running.cluster.add_service("added", app("added_transforms"))
+    running.cluster.start()
+    await running.wait_for_services(len(STAGES) + 3)
+    await running.apply(PIPELINE.replace("label, ", ""))
+    await more_records(table)
+
+
+def switch_to(folder: Path, steps: str, watch: str = "4s") -> list[str]:
+    """The words that switch to a version with these steps."""
+    path = folder / "new.yaml"
+    path.write_text(PIPELINE.replace("label, count", steps))
+    return ["switch", "-f", f"{path}", "--to", f"{folder}/savepoints", "--watch", watch]
+
+
+async def stages_of(running: Deployment) -> list[str]:
+    """The transforms of the pipeline."""
+    return [one.stage for one in (await running.admin.pipeline_status("sums")).stages][1:-1]
+
+
+def data_in(said: str) -> dict[str, Any]:
+    """What a command has printed before its remarks."""
+    found: dict[str, Any] = json.JSONDecoder().raw_decode(said)[0]
+    return found
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+async def test_a_version_that_does_not_run_is_taken_back(tmp_path: Path) -> None:
+    """Whether it cannot start, makes dead letters or is stuck, no record is lost or counted twice.
+
+    `tally` has had records in those versions, and knows none of them when a good one has it.
+    """
+    async with counting(tmp_path) as (running, table):
+        await with_more_transforms(running, table)
+        for last, reason in (
+            ("absent", "is pending"),
+            ("picky", "have become dead letters"),
+            ("stuck", "the warehouse is closed"),
+        ):
+            words = switch_to(tmp_path, f"count, tally, {last}")
+            code, said = await running.said(*words)
+            assert (code, reason in said, "goes on in its old version" in said) == (
+                1,
+                True,
+                True,
+            ), said
+            assert await stages_of(running) == ["count"]
+            await more_records(table)
+        told = data_in(await running.conveyor(*switch_to(tmp_path, "count, tally"), "-o", "json"))
+        assert (told["outcome"], await stages_of(running)) == ("switched", ["count", "tally"])
+        ends = await to_the_end(running, tmp_path)
+        assert_once(table, {}, ends)
+        saved = data_in(
+            await running.conveyor("checkpoint", "describe", told["savepoint"], "-o", "json")
+        )
+        with closing(sqlite3.connect(tmp_path / "tally.sqlite", timeout=30)) as state:
+            since = f"{sum(ends.values()) - sum(offsets_of(saved).values())}"
+            counted = "SELECT value FROM conveyor_state WHERE name = 'tally'"
+            await wait_until(lambda: state.execute(counted).fetchall() == [(since,)], since)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+async def test_a_switch_may_be_killed_and_its_savepoint_outlives_it(tmp_path: Path) -> None:
+    """Killed at rest, the old version goes on; later, the new one; while going back, it has said
+    how. The savepoint of the old version is then restored into the new one.
+    """
+
+    async def killed_at(line: str, *words: str) -> str:
+        process = LocalProcess("switch", command_line(running, *words), tmp_path / f"{line}.log")
+        process.start()
+        try:
+            await wait_until(
+                lambda: line in process.tail(), line, timeout_seconds=60, needs=[process]
+            )
+        finally:
+            process.kill()
+        return re.findall("`conveyor (checkpoint restore [^`]*)`", process.tail())[-1]
+
+    async with counting(tmp_path) as (running, table):
+        await with_more_transforms(running, table)
+        await killed_while_it_rests(running, *switch_to(tmp_path, "tally, count"))
+        await more_records(table)
+        assert await stages_of(running) == ["count"]
+
+        way_back = await killed_at("going back", *switch_to(tmp_path, "count, absent"))
+        await running.conveyor(*shlex.split(way_back))
+        await running.conveyor("resume", "sums")
+        await more_records(table)
+        assert await stages_of(running) == ["count"]
+
+        way_back = await killed_at("is watched", *switch_to(tmp_path, "tally, count", "1m"))
+        await more_records(table)
+        assert await stages_of(running) == ["tally", "count"]
+        assert "has this version already" in await running.conveyor(
+            *switch_to(tmp_path, "tally, count")
+        )
+
+        savepoint = shlex.split(way_back)[2]
+        await running.conveyor("pause", "sums")
+        await running.wait_for_phase("sums", "Stopped")
+        with table:
+            table.execute("DELETE FROM sums")
+        await running.conveyor("checkpoint", "restore", savepoint)
+        await running.conveyor("resume", "sums")
+        await more_records(table)
+        assert await stages_of(running) == ["tally", "count"]
+        saved = data_in(await running.conveyor("checkpoint", "describe", savepoint, "-o", "json"))
+        assert_once(table, offsets_of(saved), await to_the_end(running, tmp_path))
+
+        await running.apply(PIPELINE.replace("label, count", "tally"))
+        refused = await running.conveyor("checkpoint", "restore", savepoint, expect=1)
+        assert "--without STAGE" in refused
+        await running.conveyor("checkpoint", "restore", savepoint, "--without", "count")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+async def test_a_store_that_is_missing_or_slow_stops_checkpoints_alone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An S3 server is not there, then comes, then stands still; `why` and `status` say which."""
+    keys = {"AWS_ACCESS_KEY_ID": "app", "AWS_SECRET_ACCESS_KEY": "none", "AWS_REGION": "us-east-1"}
+    for name, value in keys.items():
+        monkeypatch.setenv(name, value)
+    async with counting(tmp_path) as (running, table):
+        await running.apply(PIPELINE.replace("label, ", ""))
+        await more_records(table)
+        (port,) = free_ports(1)
+        url = f"s3://kept/prod?endpoint=http://127.0.0.1:{port}"
+        version = (await running.admin.pipeline_status("sums")).version
+        often = "--to", url, "--every", "2s", "--keep", "2"
+        command = command_line(running, "checkpoint", "trigger", "sums", *often)
+        taking = running.cluster.add("checkpoints", command, keys)
+        taking.start()
+        await running.tells("no checkpoint is stored in s3://kept/prod, and", "why", "sums")
+        await running.tells("no checkpoint is stored in s3://kept/prod, and", "status")
+        await more_records(table)
+        assert (await running.admin.pipeline_status("sums")).version == version, "it never rested"
+
+        moto = [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", f"{port}"]
+        server = running.cluster.add("s3", moto)
+        server.start()
+        await wait_until(lambda: "Running on" in server.tail(), "S3", timeout_seconds=90)
+        with closing(boto3.client("s3", endpoint_url=url.partition("=")[2])) as client:
+            await asyncio.to_thread(client.create_bucket, Bucket="kept")
+        said = await running.tells(
+            "the last checkpoint was stored in s3://kept/prod", "why", "sums"
+        )
+        assert "no checkpoint is stored" not in said
+
+        server.pause()
+        await running.tells("s3://kept/prod is slow", "why", "sums")
+        await more_records(table)
+        server.resume()
+        assert "s3://kept/prod is slow" in taking.log.read_text()
+        stored = taking.log.read_text().count("rested")
+        await wait_until(
+            lambda: taking.log.read_text().count("rested") > stored + 1, "more", timeout_seconds=60
+        )
+        taking.stop()
+        status = data_in(await running.conveyor("status", "sums", "-o", "json"))
+        (report,) = status["pipelines"][0]["checkpoints"]
+        assert (report["place"], report["failure"], report["every_s"]) == (
+            "s3://kept/prod",
+            None,
+            None,
+        )
+
+        listed = data_in(await running.conveyor("checkpoint", "ls", url, "-o", "json"))["items"]
+        name = listed[1]["name"]
+        saved = data_in(await running.conveyor("checkpoint", "describe", name, "-o", "json"))
+        await running.conveyor("pause", "sums")
+        await running.wait_for_phase("sums", "Stopped")
+        with table:
+            table.execute("DELETE FROM sums")
+        said = await running.conveyor("checkpoint", "restore", name)
+        assert re.search(r"count remembers 5\d\d entries", said)
+        await running.conveyor("resume", "sums")
+        await more_records(table)
+        assert_once(table, offsets_of(saved), await to_the_end(running, tmp_path))

@@ -6,10 +6,12 @@ from conveyor_cli.errors import shown
 from conveyor_cli.lines import STYLES, Group, Printable, Text
 from conveyor_cli.output import table
 from conveyor_cli.views import VIEWS
+from conveyor_grpc.overview.checkpoints import last_stored, pause_words
 from conveyor_grpc.overview.cluster import ClusterView, incomplete_since, told_tables, uncommitted
 from conveyor_grpc.overview.data import rate_of
 from conveyor_grpc.overview.figures import age, age_of, count, dead_letters_command
 from conveyor_grpc.overview.watermarks import behind
+from conveyor_grpc.overview.why import checkpoint_findings
 from conveyor_grpc.wire import admin_pb2 as wire
 
 IN_FULL_MAX = 50
@@ -54,6 +56,8 @@ def _in_full(view: ClusterView, status: wire.PipelineStatusResponse) -> Iterator
     yield _pipeline_line(status, view.taken_at)
     yield from _waiting_lines(view, status)
     yield _stage_table(status, view.taken_at)
+    yield from (Text(shown(last_stored(report))) for report in status.checkpoints)
+    yield from _checkpoint_lines(status)
     yield from _dead_letter_lines(status)
     yield from _set_aside_lines(status)
     yield from _imbalance_lines(status, view.taken_at)
@@ -72,14 +76,18 @@ def _many_pipelines(view: ClusterView) -> Iterator[Printable]:
                 count(totals[0].records_out if totals else 0),
                 count(sum(total.dead_lettered for total in totals)),
                 count(sum(total.open_records for total in totals)),
-                summary.reason,
+                pause_words(summary) or summary.reason,
             )
         )
     columns = ("PIPELINE", "PHASE", "SINCE", "READ", "DEAD", "OPEN", "REASON")
     yield Text("")
     yield table(columns, rows)
     for status in view.pipelines:
-        wrong = [*_set_aside_lines(status), *_imbalance_lines(status, view.taken_at)]
+        wrong = [
+            *_checkpoint_lines(status),
+            *_set_aside_lines(status),
+            *_imbalance_lines(status, view.taken_at),
+        ]
         if wrong:
             yield Text(f"pipeline {status.pipeline}", style="bold")
             yield from wrong
@@ -113,8 +121,8 @@ def _pipeline_line(status: wire.PipelineStatusResponse, now: float) -> Text:
     line.append(f"  since {age_of(status.summary.changed_at, now)}  version {status.version}", "")
     if since := incomplete_since(status, now):
         line.append(f"  counts complete since {since}")
-    if status.summary.reason:
-        line.append(f"  {shown(status.summary.reason)}", style="yellow")
+    if reason := pause_words(status.summary) or status.summary.reason:
+        line.append(f"  {shown(reason)}", style="yellow")
     return line
 
 
@@ -125,6 +133,11 @@ def _waiting_lines(view: ClusterView, status: wire.PipelineStatusResponse) -> li
         return []
     said = f"{count(waiting)} records have ended and wait for their positions to be committed"
     return [Text(said, style="yellow")]
+
+
+def _checkpoint_lines(status: wire.PipelineStatusResponse) -> list[Text]:
+    """Checkpoints that fail, or are late."""
+    return [Text(shown(one.sentence), style="yellow") for one in checkpoint_findings(status)]
 
 
 def _dead_letter_lines(status: wire.PipelineStatusResponse) -> list[Text]:

@@ -53,6 +53,10 @@ COMMANDS: dict[str, tuple[str, str]] = {
         "checkpoint",
         "Save where a pipeline is and what its transforms remember; go back to it.",
     ),
+    "switch": (
+        "switch",
+        "Have a running pipeline become another version, and go back if that does not run.",
+    ),
     "set": ("set", "Change settings of routers and sidecars while they run, or show them."),
     "doctor": ("doctor", "Look over the whole cluster, and say what to do about what is wrong."),
     "report": (

@@ -78,6 +78,7 @@ control.v1.RouterAdmin/Delete oA oA
 control.v1.RouterAdmin/Get roA roA
 control.v1.RouterAdmin/List roAR roAR
 control.v1.RouterAdmin/PipelineStatus roAR roAR
+control.v1.RouterAdmin/ReportCheckpoints oA oA
 control.v1.RouterAdmin/Seek oA oA
 control.v1.RouterAdmin/WatchEvents roA roA
 control.v1.Settings/ChangeSettings A oA

@@ -255,3 +255,35 @@ def test_full_disks_are_the_answer_when_positions_wait_for_them(full: int, said:
         assert any("does not answer" in other for other in others)
     else:
         assert "router 1 cannot write: full" in others
+
+
+def test_of_a_pipeline_that_comes_to_rest_it_says_who_has_not() -> None:
+    """The stage nearest to the sinks that has records, and what is the matter with it."""
+    pause = {"paused_for": "checkpoint 1", "phase": "Draining"}
+    found = explain(status_of({"read": FULL, "parse": {**FULL, "put_off": 3}}, **pause))
+    assert found.sentence == "default/p comes to rest for a checkpoint, and waits for stage parse"
+    assert found.culprit == "parse"
+    assert "records are tried again" in found.others[0].sentence
+    assert "positions" in explain(status_of({"read": {"uncommitted": 5}}, **pause)).sentence
+    rests = explain(status_of(paused_for="checkpoint 1", phase="Stopped"))
+    assert (rests.sentence, rests.culprit) == ("default/p rests for a checkpoint", "")
+
+
+@pytest.mark.parametrize(
+    ("told", "words"),
+    [
+        ({"stored_ago_ms": 70_000, "every_ms": 10_000}, ""),
+        ({"stored_ago_ms": 90_000}, ""),
+        ({"stored_ago_ms": 90_000, "every_ms": 10_000}, "overdue in s3://kept"),
+        ({"slow": True}, "s3://kept is slow"),
+        ({"failure": "no such bucket", "slow": True}, "do not wait for it: no such bucket"),
+    ],
+)
+def test_checkpoints_are_never_the_culprit(told: dict[str, Any], words: str) -> None:
+    """What is wrong with them is said besides."""
+    status = status_of()
+    status.checkpoints.add(place="s3://kept", **told)
+    found = explain(status)
+    assert (found.culprit, found.blocks) == ("", False)
+    assert "s3://kept" in found.evidence[-1]
+    assert [words in one.sentence for one in found.others] == ([True] if words else [])

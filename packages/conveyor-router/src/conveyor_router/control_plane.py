@@ -34,6 +34,7 @@ from conveyor_raft.router import (
 from conveyor_registry.core.quotas import Quotas
 from conveyor_registry.liveness import Liveness
 from conveyor_router.common_log import CommonLog
+from conveyor_router.operators.checkpoint_reports import CheckpointReports
 from conveyor_router.sidecars.counters import CountersBook
 from conveyor_router.sidecars.ledger_history import AuditBook
 from conveyor_router.state_feed import StateFeed
@@ -100,6 +101,7 @@ class ControlPlane:
         self.liveness = Liveness()
         self.counters = CountersBook()
         self.audit = AuditBook()
+        self.checkpoints = CheckpointReports()
         self.told_tables: dict[str, tuple[int, int]] = {}
         self.told_settings: Mapping[str, str] = {}
         """Those that all routers should have alike, as they are at the moment."""
@@ -128,6 +130,7 @@ class ControlPlane:
         self.liveness.begin(await self.node.state(), self.now_ms())
         self.counters.restart(self.wall_ms())
         self.audit.restart(self.wall_ms())
+        self.checkpoints.clear()
         self._ready_term = term
 
     def end_leading(self) -> None:

@@ -257,3 +257,17 @@ async def test_what_a_forecast_has_no_room_for_is_counted(
     assert response.forecast.moves_left_out == 3
     (pipeline,) = response.forecast.pipelines
     assert [stage.instances_after for stage in pipeline.stages] == [1, 1, 1]
+
+
+@pytest.mark.asyncio
+async def test_stages_change_under_records_only_for_who_sets_a_stopped_pipeline_back(
+    cluster: Any,
+) -> None:
+    """While it runs, the word that nothing is under way counts for a dry run alone."""
+    await cluster.run_flights()
+    for enabled in (True, False):
+        other = cluster.pipeline(delivery="exactly-once", source="in", sink="out", enabled=enabled)
+        for dry_run in (True, False):
+            answer = await cluster.admin.apply([other], dry_run=dry_run, nothing_under_way=True)
+            told = " ".join(one.message for one in answer.documents[0].problems)
+            assert ("no record is under way" in told) != dry_run

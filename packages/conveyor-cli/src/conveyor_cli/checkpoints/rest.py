@@ -21,6 +21,7 @@ from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ConflictError, ControlError
 from conveyor_grpc.operations.enabled_pipelines import OtherPauseError, enable
+from conveyor_grpc.operations.single_documents import apply_one
 from conveyor_grpc.wire import admin_pb2
 from conveyor_registry.core.pipeline_steps import NOT_DRAINED
 from conveyor_registry.model.short_pause import holder_of, label_text
@@ -117,7 +118,34 @@ class Rest:
         Raises:
             CommandFailed: Somebody has resumed it.
         """
-        if not _is_paused_for(await document_now(self._client, self._place), self._holder):
+        self._check(await document_now(self._client, self._place))
+
+    async def go_on_as(self, document: bytes) -> None:
+        """Have it go on with another document, in one step.
+
+        Raises:
+            CommandFailed: Somebody has resumed it or paused it, or applies something all the time.
+            ControlError: The routers refuse the document, or cannot take it now.
+        """
+        client, place = self._client, self._place
+        if not self.goes_on:
+            raise CommandFailed(
+                f"somebody has paused {place}", ExitCode.REFUSED, "resume it, then repeat this"
+            )
+        for _ in range(SWITCH_TRIES):
+            found = await client.get_at_revision("Pipeline", place.name, namespace=place.namespace)
+            self._check(json.loads(found.resource.document))
+            with contextlib.suppress(ConflictError):
+                refusal = f"pipeline {place.name} stays as it is"
+                await apply_one(client, document, refusal, expected_revision=found.revision)
+                self.goes_on, self._holder = False, ""
+                return
+        raise CommandFailed(
+            "others apply documents all the time", ExitCode.UNAVAILABLE, "repeat the command"
+        )
+
+    def _check(self, document: Mapping[str, Any]) -> None:
+        if not _is_paused_for(document, self._holder):
             raise CommandFailed(
                 f"somebody has resumed {self._place} meanwhile, so its state and its positions do"
                 " not belong together",

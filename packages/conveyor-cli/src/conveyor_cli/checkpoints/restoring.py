@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from conveyor_cli.checkpoints.file import SavedPosition
 from conveyor_cli.checkpoints.places import AnyCheckpoint, store_failures
 from conveyor_cli.checkpoints.progress import Progress, Say
 from conveyor_cli.checkpoints.rest import Place, resting
-from conveyor_cli.checkpoints.stage_states import Spot, StageState, states_of
+from conveyor_cli.checkpoints.stage_states import Spot, StageState, instances_now, states_of
 from conveyor_cli.checkpoints.taking import positions_of
 from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError, RefusedError
 from conveyor_grpc.operations.single_documents import apply_one
-from conveyor_grpc.wire import checkpoint_pb2
+from conveyor_grpc.wire import admin_pb2, checkpoint_pb2
 from conveyor_registry.model import DocumentRefused, document_of
 
 
@@ -26,6 +26,8 @@ class Restored(NamedTuple):
     runs: bool
     """It was not paused before, and is not now."""
     rested_s: float
+    before: admin_pb2.PipelineStatusResponse
+    """How it was when it had come to rest."""
 
 
 async def restore(
@@ -36,10 +38,20 @@ async def restore(
     progress: Progress,
     *,
     with_document: bool,
+    without: Collection[str] = (),
 ) -> Restored:
     """Have a pipeline go on from a checkpoint.
 
     A transform that knows what has changed since the checkpoint is sent only that.
+
+    Args:
+        client: Of the routers.
+        checkpoint: To go on from.
+        place: The pipeline.
+        patience_s: So long it may take to come to rest.
+        progress: Hears how far this is.
+        with_document: It gets the checkpoint's document, too.
+        without: Stages of the checkpoint that it need not have any more.
 
     Raises:
         CommandFailed: It cannot, and goes on as it was; or it stays paused with a part of it.
@@ -57,15 +69,16 @@ async def restore(
                 await rest.stay()
                 changing = True
                 try:
-                    await apply_one(
-                        client, document, "the pipeline's document of that time is refused"
-                    )
+                    refusal = "the pipeline's document of that time is refused"
+                    added = await _added_states(client, checkpoint, rest.status)
+                    await apply_one(client, document, refusal, nothing_under_way=True)
                 except ControlError as error:
                     if error.retry_safe or isinstance(error, RefusedError):
                         changing, rest.goes_on = False, ran
                     raise
+                await _clear(added, progress)
             states = {one.stage.stage: one for one in await states_of(client, place)}
-            _check_stages(checkpoint, place, states)
+            _check_stages(checkpoint, place, [*states, *without])
             sources = await _sought(client, checkpoint, place, say)
             differences = {
                 name: await stage.differences(checkpoint.mark_of(name))
@@ -86,13 +99,37 @@ async def restore(
                 )
             await rest.check()
             changing, rest.goes_on = False, ran
-        return Restored(ran, time.monotonic() - began_s)
+        return Restored(ran, time.monotonic() - began_s, rest.status)
     finally:
         if changing:
             say(
                 f"only a part of pipeline {place.name} is restored: repeat the command, then"
                 f" `conveyor resume {place.name}`"
             )
+
+
+async def _added_states(
+    client: RouterAdminClient, checkpoint: AnyCheckpoint, status: admin_pb2.PipelineStatusResponse
+) -> list[StageState]:
+    """Return where transforms may remember something that the checkpoint's pipeline had not."""
+    known = {(one.stage, one.service) for one in checkpoint.header.stages}
+    found = await instances_now(client, status)
+    return [
+        one
+        for stage, instances in found
+        if (stage.stage, stage.service_name) not in known
+        for one in instances
+    ]
+
+
+async def _clear(states: Sequence[StageState], progress: Progress) -> None:
+    """Have stages remember nothing: if they come again, so do the records that they have had."""
+    for state in states:
+        try:
+            if await state.look():
+                await state.replace((), progress)
+        except (ControlError, CommandFailed) as error:
+            progress.say(f"stage {state.stage.stage} keeps what it remembers: {error.message}")
 
 
 async def _restore_state(
@@ -117,7 +154,7 @@ def _check_stages(checkpoint: AnyCheckpoint, place: Place, states: Collection[st
             f"pipeline {place.name} has no stage {', '.join(lost)} with a state, and the"
             " checkpoint has what it remembers",
             ExitCode.REFUSED,
-            "--document restores the pipeline's document, too",
+            "--document restores the pipeline's document, too; --without STAGE leaves a stage out",
         )
 
 

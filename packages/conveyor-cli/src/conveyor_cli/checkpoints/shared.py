@@ -169,6 +169,10 @@ class Shelf(NamedTuple):
                 return SharedCheckpoint(f"{self.name}{moment}", header)
         raise StoreUnavailable(f"{self.name} has a checkpoint of each second of a minute")
 
+    async def remove(self, checkpoint: SharedCheckpoint) -> None:
+        """Remove one; runs that no other one names go with the next `keep`."""
+        await self.store.delete([f"{self.prefix}{checkpoint.name.removeprefix(self.name)}"])
+
     @asynccontextmanager
     async def writing(self) -> AsyncIterator[None]:
         """Keep others from removing runs meanwhile."""

@@ -243,10 +243,8 @@ async def states_of(
         raise CommandFailed(
             "the routers know no checkpoints", ExitCode.REFUSED, "upgrade them, then repeat this"
         )
-    services = [one.service for one in (await client.list("Service")).resources]
-    sidecars = {one.name: one.sidecar.endpoint for one in (await client.list("Sidecar")).resources}
     found = []
-    for stage, instances in instances_of(status, services, sidecars):
+    for stage, instances in await instances_now(client, status):
         if state := await _shared(instances, stage.stage, stage.service_name, stage.database):
             if to_save and not state.is_in(stage.database):
                 raise CommandFailed(
@@ -257,6 +255,15 @@ async def states_of(
                 )
             found.append(state)
     return found
+
+
+async def instances_now(
+    client: RouterAdminClient, status: admin_pb2.PipelineStatusResponse
+) -> Iterator[tuple[admin_pb2.StageStatus, Sequence[StageState]]]:
+    """Return `instances_of` a pipeline, with what is registered at the moment."""
+    services = [one.service for one in (await client.list("Service")).resources]
+    sidecars = {one.name: one.sidecar.endpoint for one in (await client.list("Sidecar")).resources}
+    return instances_of(status, services, sidecars)
 
 
 def instances_of(

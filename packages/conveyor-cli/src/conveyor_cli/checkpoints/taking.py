@@ -12,18 +12,20 @@ import contextlib
 import secrets
 import tempfile
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
+from typing import Any
 
 from conveyor_cli.checkpoints.file import CheckpointWriter, Header, SavedPosition
 from conveyor_cli.checkpoints.progress import Progress
 from conveyor_cli.checkpoints.reached import reached
-from conveyor_cli.checkpoints.rest import Place, document_now, resting
+from conveyor_cli.checkpoints.rest import Place, Rest, document_now, resting
 from conveyor_cli.checkpoints.runs import LINES_AT_ONCE, Run, RunFile, grown_together, merge, merged
 from conveyor_cli.checkpoints.shared import SharedCheckpoint, SharedHeader, SharedStage, Shelf
 from conveyor_cli.checkpoints.stage_states import NotCaughtUp, StageState, states_of
+from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import NotFoundError
 from conveyor_grpc.wire import admin_pb2, checkpoint_pb2
@@ -110,12 +112,14 @@ class Taken:
     Attributes:
         header: Of the checkpoint.
         states: Of its transforms.
-        rested_s: For so long it read nothing.
+        rest: Of the pipeline.
+        rested_s: For so long it read nothing; known when it goes on.
     """
 
     header: Header
     states: Sequence[ReadState]
-    rested_s: float
+    rest: Rest
+    rested_s: float = 0.0
 
 
 async def take_whole(
@@ -128,7 +132,8 @@ async def take_whole(
         OSError: The file cannot be written.
     """
     with tempfile.TemporaryDirectory() as folder:
-        taken = await _take(client, place, patience_s, Path(folder), progress)
+        async with _take(client, place, patience_s, Path(folder), progress) as taken:
+            pass
         await asyncio.to_thread(_pack, taken, path)
     for one in taken.states:
         await one.forget(one.mark)
@@ -144,9 +149,23 @@ def _pack(taken: Taken, path: Path) -> None:
 
 
 async def take_shared(
-    client: RouterAdminClient, place: Place, shelf: Shelf, patience_s: float, progress: Progress
+    client: RouterAdminClient,
+    place: Place,
+    shelf: Shelf,
+    patience_s: float,
+    progress: Progress,
+    *,
+    then: Callable[[SharedCheckpoint, Rest], Awaitable[None]] | None = None,
 ) -> tuple[SharedCheckpoint, Taken]:
     """Write a checkpoint beside others, with what has changed since them.
+
+    Args:
+        client: Of the routers.
+        place: The pipeline.
+        shelf: Where the others are.
+        patience_s: So long it may take to come to rest.
+        progress: Hears how far this is.
+        then: Is done when it is stored; the pipeline rests until then.
 
     Raises:
         CommandFailed: The pipeline does not come to rest, or a transform does not tell its state.
@@ -154,24 +173,33 @@ async def take_shared(
     """
     async with shelf.writing():
         known = await shelf.newest(MOMENTS_MAX)
-        with tempfile.TemporaryDirectory() as folder:
-            taken = await _take(client, place, patience_s, Path(folder), progress, known=known)
-            before = {
-                (stage.stage, stage.mark): stage for one in known for stage in one.header.stages
-            }
-            stages, new_bytes = [], 0
-            for one in taken.states:
-                runs = before[one.stage, one.since].runs if one.since else ()
-                added = await _add(shelf, runs, one, Path(folder), progress)
-                new_bytes += sum(run.size for run in added if run not in runs)
-                changed = sum(file.entries for file in one.files)
-                told = one.state.stage.model_dump()
-                stages.append(SharedStage(**told, mark=one.mark, changed=changed, runs=added))
-            told = taken.header.model_dump(exclude={"conveyor_checkpoint", "stages"})
-            written = await shelf.add(SharedHeader(**told, stages=stages, new_bytes=new_bytes))
+        with tempfile.TemporaryDirectory() as name:
+            folder = Path(name)
+            async with _take(client, place, patience_s, folder, progress, known=known) as taken:
+                if then is not None:
+                    written = await _store(shelf, known, taken, folder, progress)
+                    await then(written, taken.rest)
+            if then is None:
+                written = await _store(shelf, known, taken, folder, progress)
     for one in taken.states:
         await one.forget()
     return written, taken
+
+
+async def _store(
+    shelf: Shelf, known: Sequence[SharedCheckpoint], taken: Taken, folder: Path, progress: Progress
+) -> SharedCheckpoint:
+    before = {(stage.stage, stage.mark): stage for one in known for stage in one.header.stages}
+    stages, new_bytes = [], 0
+    for one in taken.states:
+        runs = before[one.stage, one.since].runs if one.since else ()
+        added = await _add(shelf, runs, one, folder, progress)
+        new_bytes += sum(run.size for run in added if run not in runs)
+        changed = sum(file.entries for file in one.files)
+        told = one.state.stage.model_dump()
+        stages.append(SharedStage(**told, mark=one.mark, changed=changed, runs=added))
+    told = taken.header.model_dump(exclude={"conveyor_checkpoint", "stages"})
+    return await shelf.add(SharedHeader(**told, stages=stages, new_bytes=new_bytes))
 
 
 async def _add(
@@ -203,6 +231,7 @@ async def _add(
     return [*runs[:left], *[await shelf.runs.save(one) for one in new]]
 
 
+@contextlib.asynccontextmanager
 async def _take(
     client: RouterAdminClient,
     place: Place,
@@ -211,10 +240,11 @@ async def _take(
     progress: Progress,
     *,
     known: Sequence[SharedCheckpoint] = (),
-) -> Taken:
+) -> AsyncIterator[Taken]:
     """Read what a checkpoint has, into files in a folder; wait until the pipeline has caught up.
 
     States are read while records move, and what has changed since then when the pipeline rests.
+    It rests until the context ends.
 
     Args:
         client: Of the routers.
@@ -224,6 +254,7 @@ async def _take(
         progress: Hears how far this is.
         known: Checkpoints of before, the newest first.
     """
+    before = await document_now(client, place)
     states = [ReadState(one) for one in await states_of(client, place, to_save=True)]
     marks = {one.stage: [other.mark_of(one.stage) for other in known] for one in states}
     for _ in range(READS_MAX):
@@ -235,21 +266,34 @@ async def _take(
     end_s = time.monotonic() + patience_s
     while True:
         began_s = time.monotonic()
-        try:
-            async with resting(client, place, patience_s, drained=True) as rest:
-                goes_on = rest.goes_on
-                header, stages = await _header(client, place, rest.status)
+        async with resting(client, place, patience_s, drained=True) as rest:
+            header, stages = await _header(client, place, rest.status)
+            _check_states(place, header, before)
+            try:
                 for one in states:
                     await one.read(folder, progress, reached=stages[one.stage])
+            except NotCaughtUp:
+                if not rest.goes_on or time.monotonic() > end_s:
+                    raise
+            else:
                 await rest.check()
-        except NotCaughtUp:
-            if not goes_on or time.monotonic() > end_s:
-                raise
-            progress.say(f"pipeline {place.name} has not caught up since a crash: waiting")
-            await asyncio.sleep(CATCH_UP_S)
-            continue
-        header = header.model_copy(update={"stages": [one.state.stage for one in states]})
-        return Taken(header, states, time.monotonic() - began_s)
+                header = header.model_copy(update={"stages": [one.state.stage for one in states]})
+                taken = Taken(header, states, rest)
+                yield taken
+                break
+        progress.say(f"pipeline {place.name} has not caught up since a crash: waiting")
+        await asyncio.sleep(CATCH_UP_S)
+    taken.rested_s = time.monotonic() - began_s
+
+
+def _check_states(place: Place, header: Header, before: Mapping[str, Any]) -> None:
+    """Refuse a checkpoint whose states were chosen by another document than it has."""
+    if {**header.document["spec"], "enabled": True} != {**before["spec"], "enabled": True}:
+        raise CommandFailed(
+            f"somebody has changed pipeline {place.name} while its states were read",
+            ExitCode.UNAVAILABLE,
+            "repeat the command",
+        )
 
 
 async def _header(

@@ -1,10 +1,11 @@
 """``conveyor checkpoint``: a pipeline's positions and what its transforms remember, to go back."""
 
+import contextlib
 import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -16,11 +17,10 @@ from conveyor_cli.checkpoints.places import (
     is_bucket,
     listed,
     read,
-    shelf_of,
     store_failures,
-    told,
 )
 from conveyor_cli.checkpoints.progress import Progress
+from conveyor_cli.checkpoints.reports import Reporter
 from conveyor_cli.checkpoints.rest import Place
 from conveyor_cli.checkpoints.restoring import restore
 from conveyor_cli.checkpoints.shared import SharedCheckpoint
@@ -36,6 +36,8 @@ from conveyor_raft.cli.output import print_table, size_of, time_of
 from conveyor_registry.model import DEFAULT_NAMESPACE
 
 FOLDER = Path("checkpoints")
+REPORT_S = 30.0
+"""So often routers are told of the last checkpoint: another one may lead by then."""
 
 wait_option = click.option(
     "--wait",
@@ -106,23 +108,33 @@ def trigger(
     keeps_many = is_bucket(target) or target.endswith("/") or Path(target).is_dir()
     if not keeps_many and (every_s or keep):
         raise click.UsageError(f"--every and --keep need a folder or a URL: {target}/, for example")
-    _end_in_order()
+    end_in_order()
+    path = Path(target).expanduser()
+    reporter = Reporter(place, target if keeps_many else f"{path.parent}", _say, every_s or 0.0)
 
     def taken() -> None:
         try:
             if keeps_many:
-                _trigger_shared(context, place, target, patience_s, keep)
+                _trigger_shared(context, place, reporter, patience_s)
+                if keep is not None:
+                    _remove_older(context, reporter, keep)
             else:
-                _trigger_whole(context, place, Path(target).expanduser(), patience_s)
+                _trigger_whole(context, place, path, reporter, patience_s)
         except (OSError, CheckpointError) as error:
             raise CommandFailed(f"no checkpoint is written: {error}", ExitCode.REFUSED) from error
 
     if every_s:
-        _repeat(taken, every_s)
+        try:
+            _repeat(taken, every_s, lambda: context.run(reporter.tell))
+        finally:
+            with contextlib.suppress(CommandFailed):
+                context.run(reporter.stop)
     taken()
 
 
-def _repeat(taken: Callable[[], None], every_s: float) -> NoReturn:
+def _repeat(
+    taken: Callable[[], None], every_s: float, meanwhile: Callable[[], None] = lambda: None
+) -> NoReturn:
     """Take a checkpoint so often, whatever becomes of the one before, until this is stopped."""
     try:
         while True:
@@ -131,41 +143,57 @@ def _repeat(taken: Callable[[], None], every_s: float) -> NoReturn:
                 taken()
             except CommandFailed as failure:
                 failure.show()
+            while next_s - time.monotonic() > REPORT_S:
+                time.sleep(REPORT_S)
+                with contextlib.suppress(CommandFailed):
+                    meanwhile()
             time.sleep(max(0.0, next_s - time.monotonic()))
     except KeyboardInterrupt:
         raise click.exceptions.Exit(int(ExitCode.INTERRUPTED)) from None
 
 
-def _end_in_order() -> None:
+def end_in_order() -> None:
     """Have SIGTERM end this process as Ctrl-C does: a pipeline that rests for it goes on."""
     if threading.current_thread() is threading.main_thread():
         signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
 
 
-def _trigger_whole(context: CommandContext, place: Place, path: Path, patience_s: float) -> None:
+def _trigger_whole(
+    context: CommandContext, place: Place, path: Path, reporter: Reporter, patience_s: float
+) -> None:
     if path.exists():
         raise CommandFailed(f"{path} exists", ExitCode.REFUSED, "choose another name")
-    progress = Progress(_say)
-    taken = context.run(lambda client: take_whole(client, place, path, patience_s, progress))
+
+    async def work(client: RouterAdminClient) -> Taken:
+        async with reporter.attempt(client):
+            taken = await take_whole(client, place, path, patience_s, Progress(_say))
+            reporter.stored(taken.rested_s)
+        return taken
+
+    taken = context.run(work)
     _tell(context, f"{path}", Checkpoint(path), taken)
 
 
 def _trigger_shared(
-    context: CommandContext, place: Place, target: str, patience_s: float, keep: int | None
+    context: CommandContext, place: Place, reporter: Reporter, patience_s: float
 ) -> None:
-    shelf = shelf_of(target, f"{place}")
-
     async def work(client: RouterAdminClient) -> tuple[SharedCheckpoint, Taken]:
-        with store_failures():
-            return await take_shared(client, place, shelf, patience_s, Progress(_say))
+        async with reporter.attempt(client):
+            shelf = reporter.shelf(client)
+            found, taken = await take_shared(client, place, shelf, patience_s, Progress(_say))
+            reporter.stored(taken.rested_s)
+        return found, taken
 
     found, taken = context.run(work)
     _tell(context, found.name, found, taken)
-    if keep is not None:
-        try:
-            told(shelf.keep(keep))
-        except (CheckpointError, CommandFailed) as error:
-            _say(f"older checkpoints stay where they are: {error}")
+
+
+def _remove_older(context: CommandContext, reporter: Reporter, keep: int) -> None:
+    try:
+        with store_failures():
+            context.run(lambda client: reporter.shelf(client).keep(keep))
+    except (CheckpointError, CommandFailed) as error:
+        _say(f"older checkpoints stay where they are: {error}")
 
 
 def _tell(context: CommandContext, name: str, found: AnyCheckpoint, taken: Taken) -> None:
@@ -275,6 +303,12 @@ def _describe(context: CommandContext, name: str, found: AnyCheckpoint) -> None:
 @click.argument("saved", metavar="FILE|NAME")
 @click.option("--pipeline", default="", help="Another one than it was taken of.")
 @click.option("--document", is_flag=True, help="Apply the pipeline's document of that time, too.")
+@click.option(
+    "--without",
+    multiple=True,
+    metavar="STAGE",
+    help="A stage with a state that the pipeline has no more. Repeatable.",
+)
 @click.option("-y", "--yes", is_flag=True, help="Do not ask on a terminal.")
 @wait_option
 @connected_command
@@ -284,6 +318,7 @@ def restore_command(
     saved: str,
     pipeline: str,
     document: bool,
+    without: Sequence[str],
     yes: bool,
     patience_s: float,
 ) -> None:
@@ -299,9 +334,9 @@ def restore_command(
         if not yes and sys.stdin.isatty():
             click.confirm(f"Have pipeline {place.name} go on from {moment}?", abort=True, err=True)
         progress = Progress(_say)
-        runs, rested_s = context.run(
+        runs, rested_s, _ = context.run(
             lambda client: restore(
-                client, found, place, patience_s, progress, with_document=document
+                client, found, place, patience_s, progress, with_document=document, without=without
             )
         )
     if context.output == "table":

@@ -30,6 +30,7 @@ class RouterAdminClient:
         dry_run: bool = False,
         expected_revision: int = 0,
         forecast: bool = False,
+        nothing_under_way: bool = False,
     ) -> wire.ApplyResponse:
         """Apply documents, all or none.
 
@@ -38,6 +39,8 @@ class RouterAdminClient:
             dry_run: tell what would happen, change nothing.
             expected_revision: refuse if anything was applied since this revision; 0 takes any.
             forecast: with `dry_run`, also tell what would become of what runs.
+            nothing_under_way: stages and edges of an exactly-once pipeline may change in any case:
+                with `dry_run`, or if it is stopped and stays so, and the caller sets it back.
 
         Returns:
             One entry per document. Refused documents are entries with problems, not exceptions.
@@ -53,6 +56,7 @@ class RouterAdminClient:
                 dry_run=dry_run,
                 expected_revision=expected_revision,
                 forecast=forecast,
+                nothing_under_way=nothing_under_way,
             ),
             timeout_s=self._timeout_s,
             repeatable=expected_revision == 0,
@@ -263,6 +267,21 @@ class RouterAdminClient:
         return await self._channel.call(
             lambda channel: RouterAdminStub(channel).Seek,
             request,
+            timeout_s=self._timeout_s,
+            repeatable=True,
+        )
+
+    async def report_checkpoints(
+        self, name: str, *, namespace: str, report: wire.CheckpointReport
+    ) -> None:
+        """Tell the leader how the checkpoints of a pipeline fare in one place.
+
+        Raises:
+            NotFoundError: there is no such pipeline.
+        """
+        await self._channel.call(
+            lambda channel: RouterAdminStub(channel).ReportCheckpoints,
+            wire.ReportCheckpointsRequest(namespace=namespace, name=name, report=report),
             timeout_s=self._timeout_s,
             repeatable=True,
         )

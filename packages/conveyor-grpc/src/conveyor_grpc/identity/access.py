@@ -31,6 +31,7 @@ _SERVICES: Mapping[str, Mapping[str, frozenset[Role]]] = {
         "Apply": _OPERATORS,
         "Delete": _OPERATORS,
         "Seek": _OPERATORS,
+        "ReportCheckpoints": _OPERATORS,
         "List": _READERS | _ROUTERS,
         "Get": _READERS,
         "ClusterStatus": _READERS | _ROUTERS,

@@ -8,7 +8,12 @@ from conveyor_grpc.wire import admin_pb2 as wire
 
 
 async def apply_one(
-    client: RouterAdminClient, document: bytes, refusal: str, *, expected_revision: int = 0
+    client: RouterAdminClient,
+    document: bytes,
+    refusal: str,
+    *,
+    expected_revision: int = 0,
+    nothing_under_way: bool = False,
 ) -> wire.AppliedDocument:
     """Apply a document; see `RouterAdminClient.apply`.
 
@@ -17,13 +22,16 @@ async def apply_one(
         document: Canonical JSON.
         refusal: What the error says before the reasons.
         expected_revision: Refuse if anything was applied since; 0 takes any.
+        nothing_under_way: The pipeline is stopped, and the caller sets its sources back.
 
     Raises:
         ConflictError: The revision is another one.
         RefusedError: The routers do not take it, for reasons that the error has.
         ControlError: The routers cannot do it now.
     """
-    response = await client.apply([document], expected_revision=expected_revision)
+    response = await client.apply(
+        [document], expected_revision=expected_revision, nothing_under_way=nothing_under_way
+    )
     (answer,) = response.documents
     if answer.outcome == wire.APPLY_OUTCOME_REFUSED:
         reasons = "; ".join(problem.message for problem in answer.problems) or answer.reason

@@ -178,10 +178,24 @@ def status_data(status: wire.PipelineStatusResponse) -> Data:
         "counters_since": since.ToJsonString() if seconds_of(since) else None,
         "counters_complete": status.counters_complete,
         "dead_letters_kept": status.dead_letters_kept,
+        "paused_for": status.summary.paused_for or None,
+        "checkpoints": [_checkpoint_data(report) for report in status.checkpoints],
         "stages": [_stage_data(stage) for stage in status.stages],
         "edges": [_edge_data(edge) for edge in status.edges],
         "imbalances": [span_data(span) for span in status.imbalances],
         "problems": [problem.message for problem in status.problems],
+    }
+
+
+def _checkpoint_data(report: wire.CheckpointReport) -> Data:
+    is_stored = report.HasField("stored_ago_ms")
+    return {
+        "place": report.place,
+        "age_s": report.stored_ago_ms / 1_000 if is_stored else None,
+        "rested_s": report.rested_ms / 1_000 if is_stored else None,
+        "every_s": report.every_ms / 1_000 or None,
+        "failure": report.failure or None,
+        "slow": report.slow,
     }
 
 

@@ -14,6 +14,7 @@ again, calls that take long, a stage that is busy), wherever the two stand.
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from conveyor_grpc.overview.checkpoints import is_overdue, last_stored, pause_words
 from conveyor_grpc.overview.cluster import ClusterView, incomplete_since, told_tables, uncommitted
 from conveyor_grpc.overview.figures import age, count, dead_letters_command
 from conveyor_grpc.overview.watermarks import holder
@@ -104,6 +105,58 @@ class _Graph:
 
 def explain(status: PipelineStatusResponse) -> Explanation:
     """Say in one sentence why a pipeline is slow or stuck, or that it is neither."""
+    found = _resting(status) if status.summary.paused_for else _explain_records(status)
+    return replace(
+        found,
+        evidence=(*found.evidence, *map(last_stored, status.checkpoints)),
+        others=(*found.others, *checkpoint_findings(status)),
+    )
+
+
+def checkpoint_findings(status: PipelineStatusResponse) -> Iterator[Finding]:
+    """Yield what is wrong with a pipeline's checkpoints. None of it holds records back."""
+    for one in status.checkpoints:
+        if one.failure:
+            yield Finding(
+                "checkpoints",
+                f"no checkpoint is stored in {one.place}, and records do not wait for it: "
+                f"{one.failure}",
+            )
+        elif one.slow:
+            yield Finding(
+                "checkpoints", f"{one.place} is slow: checkpoints wait for it, and records do not"
+            )
+        elif is_overdue(one):
+            yield Finding(
+                "checkpoints",
+                f"a checkpoint is overdue in {one.place}: one was taken every "
+                f"{age(one.every_ms / 1_000)}",
+            )
+
+
+def _resting(status: PipelineStatusResponse) -> Explanation:
+    """A pipeline that is paused for a checkpoint, and who has not come to rest."""
+    said = f"{status.pipeline} {pause_words(status.summary)}"
+    after = "it goes on by itself, within a minute if the command that takes it was killed"
+    if status.summary.phase == "Stopped":
+        return Explanation(said, (after,))
+    busy = [stage for stage in reversed(status.stages) if stage.total.open_records]
+    held = tuple(f"stage {stage.stage}: {line}" for stage in busy for line in _held(stage))
+    if not busy:
+        waits = "its positions to be committed" if uncommitted(status) else "word from its sidecars"
+        return Explanation(f"{said}, and waits for {waits}", (after,))
+    findings = sorted(_findings(status), key=lambda finding: not finding.blocks)
+    last = busy[0].stage
+    return Explanation(
+        f"{said}, and waits for stage {last}",
+        (*held, after),
+        tuple(findings),
+        last,
+        any(finding.blocks for finding in findings),
+    )
+
+
+def _explain_records(status: PipelineStatusResponse) -> Explanation:
     summary = status.summary
     if summary.phase != "Running":
         reason = f": {summary.reason}" if summary.reason else ""

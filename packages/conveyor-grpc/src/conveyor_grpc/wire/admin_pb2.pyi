@@ -103,11 +103,16 @@ class ApplyRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _builtins.int
     EXPECTED_REVISION_FIELD_NUMBER: _builtins.int
     FORECAST_FIELD_NUMBER: _builtins.int
+    NOTHING_UNDER_WAY_FIELD_NUMBER: _builtins.int
     dry_run: _builtins.bool
     expected_revision: _builtins.int
     """0: any; else refused if anything was applied by somebody else since"""
     forecast: _builtins.bool
     """with dry_run: tell what would become of what runs"""
+    nothing_under_way: _builtins.bool
+    """Stages and edges of an exactly-once pipeline may change though records were under way. It counts with dry_run, and for a
+    pipeline that is Stopped and stays disabled: the caller sets its sources back.
+    """
     @_builtins.property
     def documents(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """canonical JSON, one document each"""
@@ -119,10 +124,11 @@ class ApplyRequest(_message.Message):
         dry_run: _builtins.bool = ...,
         expected_revision: _builtins.int = ...,
         forecast: _builtins.bool = ...,
+        nothing_under_way: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["documents", b"documents", "dry_run", b"dry_run", "expected_revision", b"expected_revision", "forecast", b"forecast"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["documents", b"documents", "dry_run", b"dry_run", "expected_revision", b"expected_revision", "forecast", b"forecast", "nothing_under_way", b"nothing_under_way"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -650,11 +656,14 @@ class PipelineSummary(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     CHANGED_AT_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
+    PAUSED_FOR_FIELD_NUMBER: _builtins.int
     enabled: _builtins.bool
     phase: _builtins.str
     reason: _builtins.str
     incarnation: _builtins.int
     """another one after the pipeline was deleted and applied again"""
+    paused_for: _builtins.str
+    """"checkpoint …", if it is disabled and goes on by itself"""
     @_builtins.property
     def changed_at(self) -> _timestamp_pb2.Timestamp:
         """of the phase"""
@@ -667,14 +676,101 @@ class PipelineSummary(_message.Message):
         reason: _builtins.str = ...,
         changed_at: _timestamp_pb2.Timestamp | None = ...,
         incarnation: _builtins.int = ...,
+        paused_for: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["changed_at", b"changed_at"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_at", b"changed_at", "enabled", b"enabled", "incarnation", b"incarnation", "phase", b"phase", "reason", b"reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_at", b"changed_at", "enabled", b"enabled", "incarnation", b"incarnation", "paused_for", b"paused_for", "phase", b"phase", "reason", b"reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PipelineSummary: _TypeAlias = PipelineSummary  # noqa: Y015
+
+@_typing.final
+class ReportCheckpointsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    REPORT_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """empty: default"""
+    name: _builtins.str
+    @_builtins.property
+    def report(self) -> Global___CheckpointReport: ...
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        name: _builtins.str = ...,
+        report: Global___CheckpointReport | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["report", b"report"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "namespace", b"namespace", "report", b"report"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportCheckpointsRequest: _TypeAlias = ReportCheckpointsRequest  # noqa: Y015
+
+@_typing.final
+class ReportCheckpointsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportCheckpointsResponse: _TypeAlias = ReportCheckpointsResponse  # noqa: Y015
+
+@_typing.final
+class CheckpointReport(_message.Message):
+    """The checkpoints of one pipeline in one place."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PLACE_FIELD_NUMBER: _builtins.int
+    STORED_AGO_MS_FIELD_NUMBER: _builtins.int
+    RESTED_MS_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    SLOW_FIELD_NUMBER: _builtins.int
+    EVERY_MS_FIELD_NUMBER: _builtins.int
+    place: _builtins.str
+    """a folder or a bucket"""
+    stored_ago_ms: _builtins.int
+    """the last one; unset: none is known"""
+    rested_ms: _builtins.int
+    """the pipeline, for that one"""
+    failure: _builtins.str
+    """of the last attempt; empty: it has not failed"""
+    slow: _builtins.bool
+    """the store has left a call unanswered for seconds, in the last attempt or the present one"""
+    every_ms: _builtins.int
+    """so often one is taken; 0: nobody has said"""
+    def __init__(
+        self,
+        *,
+        place: _builtins.str = ...,
+        stored_ago_ms: _builtins.int | None = ...,
+        rested_ms: _builtins.int = ...,
+        failure: _builtins.str = ...,
+        slow: _builtins.bool = ...,
+        every_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_stored_ago_ms", b"_stored_ago_ms", "stored_ago_ms", b"stored_ago_ms"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_stored_ago_ms", b"_stored_ago_ms", "every_ms", b"every_ms", "failure", b"failure", "place", b"place", "rested_ms", b"rested_ms", "slow", b"slow", "stored_ago_ms", b"stored_ago_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__stored_ago_ms: _TypeAlias = _typing.Literal["stored_ago_ms"]  # noqa: Y015
+    _WhichOneofArgType__stored_ago_ms: _TypeAlias = _typing.Literal["_stored_ago_ms", b"_stored_ago_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__stored_ago_ms) -> _WhichOneofReturnType__stored_ago_ms | None: ...
+
+Global___CheckpointReport: _TypeAlias = CheckpointReport  # noqa: Y015
 
 @_typing.final
 class ClusterStatusRequest(_message.Message):
@@ -977,6 +1073,7 @@ class PipelineStatusResponse(_message.Message):
     IMBALANCES_FIELD_NUMBER: _builtins.int
     COUNTERS_COMPLETE_FIELD_NUMBER: _builtins.int
     DEAD_LETTERS_KEPT_FIELD_NUMBER: _builtins.int
+    CHECKPOINTS_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     pipeline: _builtins.str
     version: _builtins.int
@@ -1008,6 +1105,10 @@ class PipelineStatusResponse(_message.Message):
     def imbalances(self) -> _containers.RepeatedCompositeFieldContainer[Global___AuditSpan]:
         """of the last hour"""
 
+    @_builtins.property
+    def checkpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___CheckpointReport]:
+        """as far as this leader was told"""
+
     def __init__(
         self,
         *,
@@ -1023,10 +1124,11 @@ class PipelineStatusResponse(_message.Message):
         imbalances: _abc.Iterable[Global___AuditSpan] | None = ...,
         counters_complete: _builtins.bool = ...,
         dead_letters_kept: _builtins.int = ...,
+        checkpoints: _abc.Iterable[Global___CheckpointReport] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["counters_since", b"counters_since", "summary", b"summary"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counters_complete", b"counters_complete", "counters_since", b"counters_since", "dead_letters_kept", b"dead_letters_kept", "edges", b"edges", "imbalances", b"imbalances", "pipeline", b"pipeline", "positions", b"positions", "problems", b"problems", "revision", b"revision", "stages", b"stages", "summary", b"summary", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoints", b"checkpoints", "counters_complete", b"counters_complete", "counters_since", b"counters_since", "dead_letters_kept", b"dead_letters_kept", "edges", b"edges", "imbalances", b"imbalances", "pipeline", b"pipeline", "positions", b"positions", "problems", b"problems", "revision", b"revision", "stages", b"stages", "summary", b"summary", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

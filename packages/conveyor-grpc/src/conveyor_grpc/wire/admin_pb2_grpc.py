@@ -74,6 +74,11 @@ class RouterAdminStub(object):
                 request_serializer=conveyor__grpc_dot_wire_dot_admin__pb2.SeekRequest.SerializeToString,
                 response_deserializer=conveyor__grpc_dot_wire_dot_admin__pb2.SeekResponse.FromString,
                 _registered_method=True)
+        self.ReportCheckpoints = channel.unary_unary(
+                '/conveyor.control.v1.RouterAdmin/ReportCheckpoints',
+                request_serializer=conveyor__grpc_dot_wire_dot_admin__pb2.ReportCheckpointsRequest.SerializeToString,
+                response_deserializer=conveyor__grpc_dot_wire_dot_admin__pb2.ReportCheckpointsResponse.FromString,
+                _registered_method=True)
         self.WatchEvents = channel.unary_stream(
                 '/conveyor.control.v1.RouterAdmin/WatchEvents',
                 request_serializer=conveyor__grpc_dot_wire_dot_admin__pb2.WatchEventsRequest.SerializeToString,
@@ -137,6 +142,13 @@ class RouterAdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReportCheckpoints(self, request, context):
+        """How the checkpoints of a pipeline fare. The leader remembers it for PipelineStatus; it does not enter the log.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def WatchEvents(self, request, context):
         """What changes from now on, in the order of the log. A watcher that falls behind gets RESOURCE_EXHAUSTED: list again.
         """
@@ -186,6 +198,11 @@ def add_RouterAdminServicer_to_server(servicer, server):
                     servicer.Seek,
                     request_deserializer=conveyor__grpc_dot_wire_dot_admin__pb2.SeekRequest.FromString,
                     response_serializer=conveyor__grpc_dot_wire_dot_admin__pb2.SeekResponse.SerializeToString,
+            ),
+            'ReportCheckpoints': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReportCheckpoints,
+                    request_deserializer=conveyor__grpc_dot_wire_dot_admin__pb2.ReportCheckpointsRequest.FromString,
+                    response_serializer=conveyor__grpc_dot_wire_dot_admin__pb2.ReportCheckpointsResponse.SerializeToString,
             ),
             'WatchEvents': grpc.unary_stream_rpc_method_handler(
                     servicer.WatchEvents,
@@ -409,6 +426,33 @@ class RouterAdmin(object):
             '/conveyor.control.v1.RouterAdmin/Seek',
             conveyor__grpc_dot_wire_dot_admin__pb2.SeekRequest.SerializeToString,
             conveyor__grpc_dot_wire_dot_admin__pb2.SeekResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReportCheckpoints(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/conveyor.control.v1.RouterAdmin/ReportCheckpoints',
+            conveyor__grpc_dot_wire_dot_admin__pb2.ReportCheckpointsRequest.SerializeToString,
+            conveyor__grpc_dot_wire_dot_admin__pb2.ReportCheckpointsResponse.FromString,
             options,
             channel_credentials,
             insecure,

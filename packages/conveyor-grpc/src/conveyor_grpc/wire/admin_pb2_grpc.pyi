@@ -44,6 +44,8 @@ class RouterAdminStub:
     """What the ledger has found on a pipeline's edges since this leader began to listen."""
     Seek: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SeekRequest, _admin_pb2.SeekResponse]
     """Have source partitions read on from elsewhere; a pipeline that had completed runs again."""
+    ReportCheckpoints: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ReportCheckpointsRequest, _admin_pb2.ReportCheckpointsResponse]
+    """How the checkpoints of a pipeline fare. The leader remembers it for PipelineStatus; it does not enter the log."""
     WatchEvents: _grpc.UnaryStreamMultiCallable[_admin_pb2.WatchEventsRequest, _admin_pb2.Event]
     """What changes from now on, in the order of the log. A watcher that falls behind gets RESOURCE_EXHAUSTED: list again."""
 
@@ -63,6 +65,8 @@ class RouterAdminAsyncStub(RouterAdminStub):
     """What the ledger has found on a pipeline's edges since this leader began to listen."""
     Seek: _aio.UnaryUnaryMultiCallable[_admin_pb2.SeekRequest, _admin_pb2.SeekResponse]  # type: ignore[assignment]
     """Have source partitions read on from elsewhere; a pipeline that had completed runs again."""
+    ReportCheckpoints: _aio.UnaryUnaryMultiCallable[_admin_pb2.ReportCheckpointsRequest, _admin_pb2.ReportCheckpointsResponse]  # type: ignore[assignment]
+    """How the checkpoints of a pipeline fare. The leader remembers it for PipelineStatus; it does not enter the log."""
     WatchEvents: _aio.UnaryStreamMultiCallable[_admin_pb2.WatchEventsRequest, _admin_pb2.Event]  # type: ignore[assignment]
     """What changes from now on, in the order of the log. A watcher that falls behind gets RESOURCE_EXHAUSTED: list again."""
 
@@ -127,6 +131,14 @@ class RouterAdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.SeekResponse, _abc.Awaitable[_admin_pb2.SeekResponse]]:
         """Have source partitions read on from elsewhere; a pipeline that had completed runs again."""
+
+    @_abc_1.abstractmethod
+    def ReportCheckpoints(
+        self,
+        request: _admin_pb2.ReportCheckpointsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ReportCheckpointsResponse, _abc.Awaitable[_admin_pb2.ReportCheckpointsResponse]]:
+        """How the checkpoints of a pipeline fare. The leader remembers it for PipelineStatus; it does not enter the log."""
 
     @_abc_1.abstractmethod
     def WatchEvents(

@@ -29,6 +29,7 @@ from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_grpc.wire.errors_pb2 import SEVERITY_WARNING, Problem
 from conveyor_raft.router import (
     PipelinePhase,
+    PipelineRecord,
     RouterCommand,
     RouterState,
     SingleCommand,
@@ -98,7 +99,7 @@ class Applier:
         self._plane.require_leading()
         candidates = await _parse(request.documents)
         async with self._lock:
-            await _judge(candidates, await self._plane.leader_state())
+            await _judge(candidates, await self._plane.leader_state(), request)
             state = await self._plane.leader_state()
             if state.waiting_parts:  # of an apply whose router died: it has not happened
                 await self._plane.propose(clearing_part(uuid.uuid4().hex))
@@ -246,7 +247,9 @@ def _unseen_in_labels(labels: Mapping[str, str]) -> Iterator[model.Problem]:
             )
 
 
-async def _judge(candidates: Sequence[_Candidate], state: RouterState) -> None:
+async def _judge(
+    candidates: Sequence[_Candidate], state: RouterState, request: wire.ApplyRequest
+) -> None:
     """Validate each pipeline beside the other documents of the request and what is recorded."""
     matcher = Matcher(state)
     given = [c.document for c in candidates if isinstance(c.document, model.ServiceDocument)]
@@ -273,10 +276,20 @@ async def _judge(candidates: Sequence[_Candidate], state: RouterState) -> None:
                     (), f"pipeline {document.id} is being deleted; apply it again when it is gone"
                 )
             )
-        elif recorded is not None and (
-            why := changed_ways.reason_against(state, recorded, document)
+        elif (
+            recorded is not None
+            and not _is_set_back(request, recorded, document)
+            and (why := changed_ways.reason_against(state, recorded, document))
         ):
             candidate.problems.append(model.Problem.error(("spec",), why))
+
+
+def _is_set_back(
+    request: wire.ApplyRequest, recorded: PipelineRecord, document: model.Pipeline
+) -> bool:
+    """Whether the caller sees to it that no record comes again that was under way."""
+    stays_stopped = recorded.phase is PipelinePhase.STOPPED and not document.spec.enabled
+    return request.nothing_under_way and (request.dry_run or stays_stopped)
 
 
 def _hold_to_quotas(candidates: Sequence[_Candidate], state: RouterState) -> None:

@@ -137,6 +137,7 @@ class PipelineStatuses:
             edges=[plane.audit.total(pipeline_id, edge.id) for edge in pipeline.edges],
             imbalances=self._imbalances(pipeline_id, pipeline),
             dead_letters_kept=self._dead_letters_kept[pipeline_id],
+            checkpoints=plane.checkpoints.of(record, plane.now_ms()),
         )
 
     def _imbalances(self, pipeline_id: str, pipeline: model.Pipeline) -> list[wire.AuditSpan]:

@@ -20,8 +20,9 @@ from conveyor_raft.router import (
     ServiceRecord,
     SidecarRecord,
 )
-from conveyor_registry import model
+from conveyor_registry import model, parsed_pipeline
 from conveyor_registry.core.quotas import Use, uses_of
+from conveyor_registry.model.short_pause import holder_of
 from conveyor_router.control_plane import ControlPlane
 
 MADE_AT_ONCE = 100
@@ -39,7 +40,18 @@ def summary_message(record: PipelineRecord) -> wire.PipelineSummary:
         reason="being deleted" if record.deleting and not record.reason else record.reason,
         changed_at=timestamp(record.phase_since_ms),
         incarnation=record.created_ms,
+        paused_for=_paused_for(record),
     )
+
+
+def _paused_for(record: PipelineRecord) -> str:
+    """For whom a pipeline pauses that goes on by itself."""
+    if record.enabled or record.deleting:
+        return ""
+    try:
+        return holder_of(parsed_pipeline(record.manifest).metadata.labels)
+    except model.DocumentRefused:
+        return ""
 
 
 def pipeline_resource(record: PipelineRecord) -> wire.Resource:

@@ -72,6 +72,17 @@ class RouterAdminServicer(_Servicer):
         """Have source partitions read on from elsewhere."""
         return await seek(self._plane, request)
 
+    async def ReportCheckpoints(  # noqa: N802
+        self, request: wire.ReportCheckpointsRequest, context: Context
+    ) -> wire.ReportCheckpointsResponse:
+        """Remember how the checkpoints of a pipeline fare."""
+        plane = self._plane
+        state = await plane.leader_state()
+        record = status.pipeline_record(state, request.namespace, request.name)
+        plane.checkpoints.keep_only(state.pipelines)
+        plane.checkpoints.take(record, request.report, plane.now_ms())
+        return wire.ReportCheckpointsResponse()
+
     async def WatchEvents(  # noqa: N802
         self, request: wire.WatchEventsRequest, context: Context
     ) -> AsyncIterator[wire.Event]:

@@ -1,0 +1,75 @@
+"""`conveyor switch`: what it refuses, and when a new version counts as running."""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import Result
+
+from conveyor_cli.checkpoints.trial import Trial
+from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_grpc.wire.sidecar_pb2 import StageCounters
+
+WATCH_S = 20
+
+
+def status_of(
+    phase: str = "Running", paused_for: str = "", **sink: int
+) -> wire.PipelineStatusResponse:
+    """Of a pipeline whose sink has counted this."""
+    stage = wire.StageStatus(
+        stage="out", kind="Sink", instances=[wire.InstanceStatus()], total=StageCounters(**sink)
+    )
+    summary = wire.PipelineSummary(phase=phase, paused_for=paused_for)
+    return wire.PipelineStatusResponse(pipeline="default/p", summary=summary, stages=[stage])
+
+
+@pytest.mark.parametrize(
+    ("at", "second", "words"),
+    [
+        (lambda s: status_of(), 20, ""),
+        (lambda s: status_of(records_out=s, oldest_open_ms=60_000), 20, ""),
+        (lambda s: status_of(oldest_open_ms=100 * (s == 20)), 20, ""),
+        (lambda s: status_of(deserted=int(s in {19, 20, 21})), 22, ""),
+        (lambda s: status_of("Stopped", "checkpoint") if s < 23 else status_of(), 23, ""),
+        (lambda s: status_of("Completed" if s > 2 else "Running"), 3, ""),
+        (lambda s: status_of("Pending"), 20, "is pending"),
+        (lambda s: status_of(deserted=int(s > 18)), 23, "does not answer"),
+        (
+            lambda s: status_of(records_out=min(s, 3), oldest_open_ms=s * 1_000),
+            20,
+            "no record ends",
+        ),
+        (lambda s: status_of("Draining", "checkpoint", oldest_open_ms=s * 1_000), 20, "no record"),
+        (lambda s: status_of(dead_lettered=7 + s), 3, "3 records have become dead letters"),
+    ],
+)
+def test_the_verdict_on_a_new_version(at: Callable[[int], Any], second: int, words: str) -> None:
+    """A backlog, a calm source, a short outage and another checkpoint are no reason to go back."""
+    trial = Trial(status_of("Stopped", dead_lettered=7), WATCH_S, dead_letters_max=2)
+    verdicts = [trial.verdict(at(passed_s), passed_s) for passed_s in range(second + 1)]
+    assert verdicts[:-1] == [None] * second
+    assert words in verdicts[-1] if words else verdicts[-1] == ""
+
+
+def test_what_cannot_be_switched_is_left_alone(
+    run: Callable[..., Result], flights: Path, tmp_path: Path
+) -> None:
+    """Nothing is applied, and no savepoint is begun."""
+    text = flights.read_text().replace("name: flights", "name: switched")
+    paused = text.replace("spec:\n", "spec:\n  enabled: false\n")
+
+    def switch(manifest: str, code: int = 1) -> str:
+        to = f"{tmp_path}/savepoints"
+        return run("switch", "-f", "-", "--to", to, stdin=manifest, code=code).output
+
+    assert "switched" in switch(text, code=3)
+    assert "one pipeline, and no other" in switch(f"{text}---\n{flights.read_text()}")
+    assert "enabled: false" in switch(paused)
+    run("apply", "-f", "-", stdin=paused)
+    try:
+        assert "does not run" in switch(text)
+    finally:
+        run("delete", "pipeline", "switched")
+    assert not (tmp_path / "savepoints").exists()

@@ -1,0 +1,76 @@
+"""What commands that take checkpoints have told of them, in the leader's memory.
+
+It never enters the log. A new leader knows what it is told from then on: `--every` repeats it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from conveyor_grpc.wire.admin_pb2 import CheckpointReport
+from conveyor_raft.router import PipelineRecord
+
+PLACES_MAX = 4
+"""Of one pipeline: those of which something was told last."""
+TEXT_MAX = 512
+
+
+class _Heard(NamedTuple):
+    report: CheckpointReport
+    at_ms: int
+
+    def as_of(self, now_ms: int) -> CheckpointReport:
+        """Return the report with its ages at a later moment."""
+        report = CheckpointReport()
+        report.CopyFrom(self.report)
+        if report.HasField("stored_ago_ms"):
+            report.stored_ago_ms = min(report.stored_ago_ms + now_ms - self.at_ms, 2**63)
+        return report
+
+
+class CheckpointReports:
+    """The latest report of each place where a pipeline has checkpoints; times by a steady clock."""
+
+    def __init__(self) -> None:
+        self._heard: dict[tuple[str, int], dict[str, _Heard]] = {}
+        """By pipeline and its incarnation."""
+
+    def clear(self) -> None:
+        """Forget all: another leader may have heard later ones."""
+        self._heard.clear()
+
+    def keep_only(self, pipelines: Mapping[str, PipelineRecord]) -> None:
+        """Forget the reports of pipelines that are gone."""
+        for name, created_ms in [*self._heard]:
+            if name not in pipelines or pipelines[name].created_ms != created_ms:
+                del self._heard[name, created_ms]
+
+    def take(self, record: PipelineRecord, told: CheckpointReport, now_ms: int) -> None:
+        """Hear a report; one that knows of no stored checkpoint leaves the last one as it was."""
+        places = self._heard.setdefault((record.pipeline_id, record.created_ms), {})
+        report = CheckpointReport(
+            place=told.place[:TEXT_MAX],
+            failure=told.failure[:TEXT_MAX],
+            slow=told.slow,
+            every_ms=told.every_ms,
+        )
+        before = places.pop(report.place, None)
+        stored = told
+        if before is not None and not told.HasField("stored_ago_ms"):
+            stored = before.as_of(now_ms)
+        if stored.HasField("stored_ago_ms"):
+            report.stored_ago_ms, report.rested_ms = stored.stored_ago_ms, stored.rested_ms
+        if told.HasField("stored_ago_ms") and not told.failure and not told.every_ms:
+            # Whoever has mistyped a place, and then typed another one, is not reminded for ever.
+            for place, one in [*places.items()]:
+                if not one.report.HasField("stored_ago_ms") and not one.report.every_ms:
+                    del places[place]
+        places[report.place] = _Heard(report, now_ms)
+        if len(places) > PLACES_MAX:
+            del places[next(iter(places))]
+
+    def of(self, record: PipelineRecord, now_ms: int) -> list[CheckpointReport]:
+        """Return those of a pipeline, by the names of their places."""
+        places = self._heard.get((record.pipeline_id, record.created_ms), {})
+        return [places[place].as_of(now_ms) for place in sorted(places)]
