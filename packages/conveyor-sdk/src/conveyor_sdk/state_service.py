@@ -38,6 +38,8 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
 
     def __init__(self, transforms: Mapping[str, DatabaseTransform]) -> None:
         self._transforms = transforms
+        self._running: dict[bytes, asyncio.Future[Any]] = {}
+        """Transactions that are under way, by their requests."""
 
     async def ReadState(  # noqa: N802 - the name of the RPC
         self, request: wire.ReadStateRequest, context: Context
@@ -81,7 +83,7 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
             elif request.HasField("total"):
                 saved_state.replace(transaction, stage, request.total, request.mark)
 
-        await self._done(request, context, write)
+        await self._done(request, context, write, outlasts=not entries)
         return wire.WriteStateResponse()
 
     async def MarkState(  # noqa: N802 - the name of the RPC
@@ -105,9 +107,17 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
         return await self._done(request, context, mark)
 
     async def _done(
-        self, request: Request, context: Context, work: Callable[[SqlTransaction], T]
+        self,
+        request: Request,
+        context: Context,
+        work: Callable[[SqlTransaction], T],
+        *,
+        outlasts: bool = False,
     ) -> T:
-        """Do something in a transaction of a transform's database."""
+        """Do something in a transaction of a transform's database.
+
+        If it `outlasts` calls, whoever repeats the request meanwhile waits for the same one.
+        """
         transform = self._transforms.get(request.service)
         if transform is None:
             await context.abort(
@@ -121,9 +131,19 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
                 return work(transaction)
 
         try:
+            if outlasts:
+                return await self._once(request.SerializeToString(deterministic=True), transacted)
             return await asyncio.to_thread(transacted)
         except Busy as busy:
             await context.abort(grpc.StatusCode.UNAVAILABLE, busy.reason)
         except (IncompleteState, UnknownMoment) as error:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
         raise AssertionError("abort has raised")
+
+    async def _once(self, request: bytes, work: Callable[[], T]) -> T:
+        running = self._running.get(request)
+        if running is None:
+            running = self._running[request] = asyncio.create_task(asyncio.to_thread(work))
+            running.add_done_callback(lambda _: self._running.pop(request))
+        found: T = await asyncio.shield(running)
+        return found

@@ -16,7 +16,7 @@ from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_cli.login import sidecar_channel
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.clients.stage_states import StageStatesClient
-from conveyor_grpc.errors import ControlError, NotFoundError
+from conveyor_grpc.errors import ControlError, DeadlineError, NotFoundError
 from conveyor_grpc.wire import admin_pb2, registry_pb2
 from conveyor_sdk.wire import info_pb2
 from conveyor_sdk.wire import state_pb2 as wire
@@ -25,6 +25,8 @@ BYTES_AT_ONCE = 3_000_000
 """Of one message, which is one transaction: gRPC takes 4 MiB."""
 _ENTRY_BYTES = 48
 """What an entry takes in a message beside its texts, at most."""
+WRITE_TRIES = 60
+"""Of a minute each."""
 DIFFERENCES_MAX = 250_000
 """If more entries have changed since a checkpoint, all of it is written: they are in memory."""
 
@@ -207,12 +209,22 @@ class StageState:
             while request is not None:
                 total += len(request.entries)
                 _, request = await asyncio.gather(
-                    client.write(request), asyncio.to_thread(next, requests, None)
+                    self._write(client, request, progress), asyncio.to_thread(next, requests, None)
                 )
                 progress.tell(f"{self.stage.stage}: {total:,} entries are written")
             last = wire.WriteStateRequest(**self._of, total=total, mark=mark, since=since)
-            await client.write(last)
+            await self._write(client, last, progress)
         return total
+
+    async def _write(
+        self, client: StageStatesClient, request: wire.WriteStateRequest, progress: Progress
+    ) -> None:
+        """Have it done, though to move or delete a large state outlasts the call of a sidecar."""
+        for _ in range(WRITE_TRIES - 1):
+            with contextlib.suppress(DeadlineError):
+                return await client.write(request)
+            progress.say(f"{self.stage.stage}: its database is still at work")
+        return await client.write(request)
 
     def _requests(self, entries: Iterable[Entry]) -> Iterator[wire.WriteStateRequest]:
         """Yield entries in parts that one message can have."""

@@ -115,9 +115,11 @@ class WriteStateRequest(_message.Message):
     first: _builtins.bool
     """forget what was written before and never took its place"""
     total: _builtins.int
-    """that was all: they take the place of what the stage remembers, if they are so many"""
+    """that was all: they take the place of what the stage remembers, if they are so many."""
     endpoint: _builtins.str
-    """as in ReadStateRequest"""
+    """It is repeated if that outlasts the call
+    as in ReadStateRequest
+    """
     mark: _builtins.str
     """with total: of the moment at which the state was like this; empty: nobody knows"""
     since: _builtins.str
