@@ -146,7 +146,9 @@ def test_no_seek_takes_a_stage_from_a_database_that_is_there(running) -> None:
     for sidecar_id in "ab":
         start(running, sidecar_id, "db-a")
     for source in ("src", "clock"):
-        seek(running, source, restored=True)
+        seek(running, source)
+    running.raft.apply(C.DrainSidecar(sidecar_id="m"))
+    seek(running, "src", 3, restored=True)
     assert runners(running) == ["m"]
 
 

@@ -178,13 +178,16 @@ def databases_given_up(
     sources = {one.id for one in pipeline.stages if one.kind is ServiceKind.SOURCE}
     begun = {stage for (stage, _), has_moved in places.items() if has_moved} & sources
     for stage in map(pipeline.stage, names.keys() & graph.descendants([source])):
-        is_restored = restored and stage.kind is ServiceKind.TRANSFORM
-        if is_restored or begun.isdisjoint(graph.ancestors([stage.id])):
-            candidates = matcher.candidates(pipeline.namespace, stage)
-            there = [name_of(said) for said in _best_first(stage, candidates, ())]
-            there = there or [name_of(one.service.database) for one in candidates]
-            if names[stage.id] not in there:
-                names[stage.id] = next(iter(there), "")
+        candidates = matcher.candidates(pipeline.namespace, stage)
+        registered = {name_of(one.service.database) for one in candidates}
+        if restored and stage.kind is ServiceKind.TRANSFORM:
+            # Among several databases, a restore has written into the stage's own.
+            if len(registered) == 1:
+                names[stage.id] = registered.pop() or names[stage.id]
+        elif begun.isdisjoint(graph.ancestors([stage.id])):
+            usable = [name_of(said) for said in _best_first(stage, candidates, ())]
+            if names[stage.id] not in (usable or registered):
+                names[stage.id] = next(iter(usable), "")
     if names != record.databases:
         of = record.pipeline_id
         for sidecar_id in sorted({row.sidecar_id for row in state.instances_of(of)}):
