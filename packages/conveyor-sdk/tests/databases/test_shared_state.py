@@ -372,6 +372,45 @@ def test_the_list_of_commits_is_short_and_not_needed_alone(stage: Stage) -> None
     assert one.outputs(key="tea") == [[4]]
 
 
+def test_a_key_is_found_without_reading_the_others(postgresql: str) -> None:
+    """Also while PostgreSQL has no statistics of the stage, and takes it for one row."""
+    database = PostgresDatabase(make_database(postgresql, f"young{token_hex(4)}"))
+
+    def handle(state: State, key: int, second: int) -> None:
+        state.values("kept", kept="1h").add({key: 1})
+        state.lists(kept="1h")[key].append(1)
+        assert len(state.lists(kept="1h")[key]) == len(list(state.lists(kept="1h")[key]))
+        state.timers().cancel(key - 1)
+        state.timers().set(key, at(second))
+        for kind in (tumbling("1h"), session("1m", merge=max)):
+            state.window(kind, key=key, time=at(second)).value = 1
+            assert not state.windows(kind).closed()
+
+    with database.transaction() as transaction:
+        assert isinstance(transaction, SqlTransaction)
+        state = State(transaction, "shop/young", BEGIN)
+        handle(state, 0, 100)
+        state.leave()
+        transaction.execute(
+            f"INSERT INTO {STATE} SELECT stage, name, 'key' || number, start, until, value"
+            f" FROM {STATE} CROSS JOIN generate_series(1, 300) AS number WHERE name <> ''",
+            (),
+        )
+    database.abandon()
+    with database.transaction() as transaction:
+        assert isinstance(transaction, SqlTransaction)
+        state = State(transaction, "shop/young", BEGIN)
+        for key in range(1, 13):  # so often that statements are prepared
+            handle(state, key, 100)
+            state.leave()
+        ((read,),) = transaction.execute(
+            "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = ?",
+            (STATE,),
+        )
+    database.close()
+    assert read < 300
+
+
 def test_keys_that_others_have_changed_are_found_among_those_remembered() -> None:
     keys = [0, -7, 2**70, "", "5", "Käse", 'a "b"', "a\\b\n", "\u200b", ("a", 1), None, True, 1.5]
     assert forms_of([key_text(key) for key in keys]) == [key_form(key) for key in keys]

@@ -18,7 +18,15 @@ from conveyor_sdk.databases.lasting_values import FOREVER, Key, Value
 from conveyor_sdk.databases.remembered_state import KnownState, RememberedState, forms_of
 from conveyor_sdk.databases.state_changes import latest
 from conveyor_sdk.databases.state_commits import Changed
-from conveyor_sdk.databases.state_table import STATE, WATERMARK, Changes, Entry, Place, Spot
+from conveyor_sdk.databases.state_table import (
+    FIRST_END,
+    STATE,
+    WATERMARK,
+    Changes,
+    Entry,
+    Place,
+    Spot,
+)
 from conveyor_sdk.databases.versioned_states import Rows, StageMemory, VersionedStates, entries_of
 
 if TYPE_CHECKING:
@@ -41,8 +49,8 @@ _WITH_OWN = (
 """Before such a query: it finds some entries of the table as the transaction has changed them."""
 _WITHIN = f"FROM {STATE} WHERE stage = ? AND name = ?"
 _ENDS = (
-    f"SELECT (SELECT min(until) {_WITHIN}),"
-    f" (SELECT min(until) {_WITHIN} AND until > {FOREVER // 2})"
+    f"SELECT ({FIRST_END}),"
+    f" (SELECT until {_WITHIN} AND until > {FOREVER // 2} ORDER BY until LIMIT 1)"
 )
 """The first end of a state's entries, and the first of those that may wait for a date."""
 _WATERMARK_ENTRY = f"SELECT key, start, until, value {_WITHIN} AND key = '' AND start = 0"

@@ -41,7 +41,10 @@ _CREATE = (
 _CREATE_STATE = (
     f"CREATE TABLE IF NOT EXISTS {STATE} (stage text, name text, key text, start bigint,"
     " until bigint, value text, PRIMARY KEY (stage, name, key, start))",
-    f"CREATE INDEX IF NOT EXISTS {STATE}_until ON {STATE} (stage, name, until)",
+    # All have an end. The condition keeps queries for a key from this index, which is as good as
+    # the other one to a server without statistics: they would read the entries of all keys.
+    f"CREATE INDEX IF NOT EXISTS {STATE}_until ON {STATE} (stage, name, until)"
+    " WHERE until IS NOT NULL",
 )
 """Only where it is missing: to make an index that is there takes a lock, and the table's owner."""
 _TABLES = f"SELECT to_regclass('{STATE}'), to_regclass('{VERSIONS}'), to_regclass('{COMMITS}')"

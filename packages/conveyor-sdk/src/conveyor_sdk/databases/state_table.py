@@ -42,6 +42,11 @@ PUT = (
 _PUT_WITH_SAME_END = PUT.replace(" until = excluded.until,", "")
 """Does the same with one that keeps its end: the index of ends is left alone, at half the cost."""
 ENTRIES_WITH_END = f"SELECT 1 FROM {STATE} WHERE stage = ? AND name = ? AND until < ? LIMIT 1"  # noqa: S608
+FIRST_END = (
+    f"SELECT until FROM {STATE} WHERE stage = ? AND name = ? AND until IS NOT NULL"  # noqa: S608
+    " ORDER BY until LIMIT 1"
+)
+"""For `min` PostgreSQL reads all entries of a stage of which it has no statistics yet."""
 _DELETE = f"DELETE FROM {STATE} WHERE stage = ? AND name = ? AND key = ? AND start = ?"  # noqa: S608
 
 

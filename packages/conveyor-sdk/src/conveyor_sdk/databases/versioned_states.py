@@ -54,9 +54,11 @@ _PUT = (
     " DO UPDATE SET until = excluded.until, value = excluded.value"
 )
 _DELETE = (
-    f"DELETE FROM {STATE} WHERE stage = %s AND name = %s"  # noqa: S608
-    " AND (key, start) IN (SELECT * FROM unnest(%s::text[], %s::bigint[]))"
+    f"DELETE FROM {STATE} WHERE ctid = ANY(ARRAY(SELECT (SELECT ctid FROM {STATE}"  # noqa: S608
+    " WHERE stage = %s AND name = %s AND key = gone.key AND start = gone.start)"
+    " FROM unnest(%s::text[], %s::bigint[]) AS gone (key, start)))"
 )
+"""Each is sought by itself: without statistics a join compares each with all of the state."""
 _LOCK = "SELECT pg_advisory_xact_lock(%s)"
 _LOCK_IF_FREE = "SELECT pg_try_advisory_xact_lock(%s)"
 

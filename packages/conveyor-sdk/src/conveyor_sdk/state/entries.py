@@ -13,6 +13,7 @@ from typing import Any
 from conveyor_sdk.databases.database import SqlTransaction
 from conveyor_sdk.databases.remembered_state import KnownState, Read
 from conveyor_sdk.databases.state_table import (
+    FIRST_END,
     STATE,
     Changes,
     Entry,
@@ -27,8 +28,9 @@ FORGOTTEN_AT_LEAST = 100
 """Entries whose time is over, in each call that looks; and as many as it has put."""
 _NEVER = 2**63 - 1
 _WITHIN = f"FROM {STATE} WHERE stage = ? AND name = ?"
-_OF_KEY = f"{_WITHIN} AND key = ? AND start BETWEEN ? AND ? AND until + 0 > ?"
-"""The sum keeps a database from the index of ends, by which it would read those of all keys."""
+_OUTLASTS = "coalesce(until, 0) > ?"
+"""So written, it keeps a database from the index of ends, by which it would read all keys."""
+_OF_KEY = f"{_WITHIN} AND key = ? AND start BETWEEN ? AND ? AND {_OUTLASTS}"
 
 
 class Entries:
@@ -115,7 +117,7 @@ class Entries:
         self.save()
         found = self._transaction.execute(
             f"SELECT start, until, value {_WITHIN}"
-            " AND key = ? AND start < ? AND until > ? ORDER BY start",
+            f" AND key = ? AND start < ? AND {_OUTLASTS} ORDER BY start",
             (*self._place, key, end, start),
         )
         return [Entry(key, *row) for row in found]
@@ -232,7 +234,7 @@ class Entries:
         """Return until when no entry ends, if none does until a moment."""
         if self._states is None:
             return moment
-        ((earliest,),) = self._transaction.execute(f"SELECT min(until) {_WITHIN}", self._place)
+        ((earliest,),) = self._transaction.execute(f"SELECT ({FIRST_END})", self._place)
         return _NEVER if earliest is None else max(moment, earliest - 1)
 
     def date(self, undated: int, moment: int) -> None:
