@@ -215,6 +215,41 @@ def test_a_conflict_is_not_seen_and_does_not_happen_twice(stage: Stage) -> None:
     assert (one.asked, other.asked, free) == ([0, 0], [1], [True, True, False])
 
 
+def test_a_remembered_window_that_another_changes_is_a_conflict(stage: Stage) -> None:
+    def handle(event: Event, state: State) -> list[int]:
+        window = state.window(tumbling("1h"), key="tea", time=BEGIN)
+        window.value = (window.value or 0) + 1
+        return [window.value]
+
+    one, other = stage.instances(2, meanwhile(handle, {1: lambda: other.outputs()}))
+    assert [one.outputs(), one.outputs()] == [[[1]], [[3]]]
+
+
+def test_the_stage_keeps_the_later_watermark_of_two_calls(stage: Stage) -> None:
+    """Without a conflict."""
+
+    def handle(event: Event, state: State) -> list[int]:
+        assert state.watermark is not None
+        return [second_of(state.watermark)]
+
+    one, other = stage.instances(2, meanwhile(handle, {0: lambda: other.outputs(9)}))
+    assert [one.outputs(5), one.outputs(6)] == [[[5]], [[9]]]
+
+
+def test_a_record_that_fails_after_it_took_the_turn_is_handled_with_the_turn(stage: Stage) -> None:
+    """PostgreSQL gives a lock up with the part of a transaction that has taken it."""
+
+    def handle(event: Event, state: State) -> None:
+        counted(event, state)
+        raise Reject(f"{len(state.values('counts'))} is too few")
+
+    one, _ = stage.instances(2, handle)
+    assert [failure.reason for failure in one.call([stage.event(key=1)]).failures] == [
+        "1 is too few"
+    ]
+    assert (one.asked, stage.stored("counts")) == ([0, 0], {})
+
+
 def test_what_others_have_not_changed_is_remembered(stage: Stage) -> None:
     """Seen by a change that goes past the triggers."""
     one, other = stage.instances(2, counted)
