@@ -196,7 +196,9 @@ class VersionedStates(TransactionStates):
         for statement, rows in ((_DELETE, gone), (_PUT, there)):
             if rows:
                 columns = map(list, zip(*sorted(rows), strict=True))
-                self._connection.execute(statement, (*place, *columns))
+                # A plan to delete that was made for a small table would go on reading all of it.
+                prepare = False if statement is _DELETE else None
+                self._connection.execute(statement, (*place, *columns), prepare=prepare)
         self._written.append((place[1], changes))
 
     def _has_ends(self, place: Place) -> bool:
