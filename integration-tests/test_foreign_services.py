@@ -6,15 +6,24 @@ import asyncio
 import json
 import os
 import shutil
+import sqlite3
 import subprocess
 import sys
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 
+import grpc
 import pytest
 from harness.apps import app
 from harness.deployment import deployed
 
+from conveyor_cli.processes import wait_until
 from conveyor_sdk import PushClient
+from conveyor_sdk.carrier import Origin, lineage
+from conveyor_sdk.wire import record_pb2, state_pb2, transform_pb2
+from conveyor_sdk.wire.state_pb2_grpc import StageStateStub
+from conveyor_sdk.wire.transform_pb2_grpc import TransformStub
 
 ROOT = Path(__file__).parent.parent
 COUNT = 400
@@ -25,6 +34,13 @@ metadata: {name: shop}
 spec: {source: orders, steps: [priced, label], sink: journal}
 """
 UNREACHABLE = ("ENOTFOUND", "EAI_AGAIN", "ECONNREFUSED", "ETIMEDOUT", "ENETUNREACH")
+VICTIMS = (
+    ("totals",),
+    ("sales-sidecar", "priced"),
+    ("counted", "counted-sidecar", "totals", "totals-sidecar"),
+    ("router-1", "sales-sidecar", "counted"),
+)
+"""Killed in one moment, one group after the other."""
 
 
 @pytest.fixture(scope="module")
@@ -45,6 +61,24 @@ def node_example(tmp_path_factory: pytest.TempPathFactory) -> Path:
         pytest.skip("the npm registry cannot be reached")
     assert done.returncode == 0, done.stderr
     return directory
+
+
+@pytest.fixture(scope="module")
+def with_sqlite(node_example: Path) -> Path:
+    """The same with SQLite, compiled here: a binary would come from outside of the registry."""
+    prefix = Path(shutil.which("node") or "").resolve().parent.parent
+    if not (prefix / "include" / "node").is_dir() or not shutil.which("g++"):
+        pytest.skip("the headers of Node.js, or g++, are not installed")
+    done = subprocess.run(
+        ["npm", "run", "build-release"],
+        cwd=node_example / "node_modules" / "better-sqlite3",
+        env={**os.environ, "npm_config_nodedir": str(prefix), "CFLAGS": "-O0", "CXXFLAGS": "-O0"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return node_example
 
 
 @pytest.mark.asyncio
@@ -97,3 +131,134 @@ def written(journal: Path) -> list[dict[str, int]]:
     """The orders in the journal; one that came again has its lineage again."""
     lines = dict(line.split(" ", 1) for line in journal.read_text().splitlines())
     return [json.loads(order) for order in lines.values()]
+
+
+def totals_of(first: int, end: int) -> dict[str, list[int]]:
+    """What the table has of the sales at these offsets; they are numbered from offset 0 on."""
+    totals = {}
+    for place, product in enumerate(("tea", "cup", "pot")):
+        every = [offset for offset in range(place, end, 3) if offset % 4]
+        sums = [offset % 4 * offset for offset in every if offset >= first]
+        totals[product] = [len(sums), sum(sums), len(every)]
+    return totals
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.asyncio
+async def test_node_counts_exactly_once_whoever_is_killed(
+    tmp_path: Path, with_sqlite: Path
+) -> None:
+    """Its notes stay few, and it goes back to a checkpoint."""
+    environment = {
+        "CONVEYOR_PROTOS": str(ROOT / "proto"),
+        "HEARTBEAT_INTERVAL_SECS": "1",
+        "COUNTS": str(tmp_path / "counts.sqlite"),
+        "TOTALS": str(tmp_path / "totals.sqlite"),
+    }
+
+    def rows(statement: str, file: str = "TOTALS") -> list[tuple]:
+        with closing(sqlite3.connect(environment[file], timeout=30)) as database, database:
+            return database.execute(statement).fetchall()
+
+    def sold() -> int:
+        return rows("SELECT coalesce(sum(sales), 0) FROM totals")[0][0]
+
+    async def goes_on() -> None:
+        due = sold() + 300
+        await wait_until(lambda: sold() >= due, f"{due} sales", timeout_seconds=90)
+
+    async def is_right_since(first: int) -> None:
+        await running.conveyor("pause", "totals")
+        await running.wait_for_phase("totals", "Stopped", timeout_seconds=60)
+        (position,) = await running.checkpoints.get_positions("default/totals")
+        found = {product: row for product, *row in rows("SELECT * FROM totals")}
+        assert found == totals_of(first, position.ordinal)
+
+    async with deployed(tmp_path, routers=1, environment=environment) as running:
+        cluster = running.cluster
+        cluster.add_service("sales", [sys.executable, str(with_sqlite / "sales.py")])
+        for name in ("priced", "counted", "totals"):
+            cluster.add_service(name, ["node", str(with_sqlite / f"{name}.js")])
+        cluster.start()
+        await running.wait_for_services(4)
+        await running.apply((with_sqlite / "totals.yaml").read_text())
+        await goes_on()
+        for names in VICTIMS:
+            if "router-1" in names:  # positions stay behind: much comes again
+                cluster.processes["router-1"].pause()
+                await goes_on()
+            for name in names:
+                cluster.processes[name].kill()
+            for name in names:
+                cluster.processes[name].start()
+            await goes_on()
+        trigger = ["checkpoint", "trigger", "totals", "--to", f"{tmp_path}/saved/", "-o", "json"]
+        saved = json.loads(await running.conveyor(*trigger))
+        await goes_on()
+        await is_right_since(0)
+        for file in ("COUNTS", "TOTALS"):
+            assert len(rows("SELECT * FROM notes", file)) < sold() / 2
+            assert len(rows("SELECT * FROM marks", file)) == 1
+        rows("DELETE FROM totals")
+        await running.conveyor("checkpoint", "restore", saved["name"])
+        await running.conveyor("resume", "totals")
+        await goes_on()
+        await is_right_since(saved["positions"][0]["ordinal"])
+
+
+@contextmanager
+def counted(example: Path, file: Path) -> Iterator[grpc.Channel]:
+    """The transform by itself; it is killed in the end."""
+    own = {"CONVEYOR_PROTOS": str(ROOT / "proto"), "COUNTS": str(file), "PORT": "0"}
+    command = ["node", str(example / "counted.js")]
+    with subprocess.Popen(command, env={**os.environ, **own}, stdout=subprocess.PIPE) as process:
+        try:
+            port = int(process.stdout.readline().split()[-1])
+            with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
+                yield channel
+        finally:
+            process.kill()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_node_keeps_each_rule_of_the_page(tmp_path: Path, with_sqlite: Path) -> None:
+    """Those that a kill meets only by chance."""
+    origin, stage = Origin("p", "sales", "0"), {"pipeline": "p", "stage": "s", "incarnation": 1}
+
+    def numbers(offsets: Iterable[int], ended: int = 0, **call: object) -> list[int | str]:
+        """Those of the outputs, then the kinds of the failures; offset 9 is no JSON."""
+        request = transform_pb2.TransformRequest(
+            call=record_pb2.Call(**{**stage, **call}),
+            records=[record_pb2.Record(payload=b"?" if one == 9 else b"{}") for one in offsets],
+            lineage=b"".join(lineage(origin, one, 0) for one in offsets),
+            ended=lineage(origin, ended, 0) if ended else b"",
+        )
+        answer = TransformStub(channel).Process(request, timeout=30)
+        kinds = [record_pb2.FailureKind.Name(one.kind)[13:] for one in answer.failures]
+        return [*(json.loads(one.payload)["number"] for one in answer.records), *kinds]
+
+    def is_ahead(offset: int) -> bool:
+        request = state_pb2.MarkStateRequest(**stage, reached=[lineage(origin, offset, 0)])
+        return StageStateStub(channel).MarkState(request, timeout=30).ahead
+
+    with counted(with_sqlite, tmp_path / "counts.sqlite") as channel:
+        assert numbers([1, 0, 1]) == [1, 2, 1]
+    with counted(with_sqlite, tmp_path / "counts.sqlite") as channel:
+        assert numbers([0, 9, 3, 1]) == [2, 3, 1, "REJECT"]
+        assert (is_ahead(3), is_ahead(4)) == (True, False)
+        assert numbers([4], ended=3) == [4]
+        assert numbers([0, 1, 2, 3], ended=1) == [3]
+        assert numbers([0], incarnation=2) == [1]
+        write, entry = StageStateStub(channel).WriteState, {"name": "counts", "key": "null"}
+        entries = [state_pb2.StateEntry(**entry, value="70")]
+        write(state_pb2.WriteStateRequest(**stage, first=True, entries=entries))
+        with pytest.raises(grpc.RpcError, match="1 entries have arrived of 2"):
+            write(state_pb2.WriteStateRequest(**stage, total=2))
+        assert numbers([5]) == [5]
+        for _ in range(2):
+            write(state_pb2.WriteStateRequest(**stage, total=1))
+        assert numbers([6]) == [71]
+        write(state_pb2.WriteStateRequest(**stage, total=0))
+        assert numbers([7]) == [1]

@@ -21,14 +21,15 @@ const KINDS = {
  * @param kind "Transform" or "Sink"
  * @param description as Describe says it: name, and what else the service promises
  * @param handle takes a request, returns the response (or a promise of it)
+ * @param stageState the methods of StageState, for a transform that remembers something; each as `handle`
  */
-async function serve(kind, description, handle) {
+async function serve(kind, description, handle, stageState) {
   const { file, unary, stream } = KINDS[kind];
   const definition = loader.loadSync(
-    ["info", file].map((name) => `conveyor_sdk/wire/${name}.proto`),
+    ["info", file, ...(stageState ? ["state"] : [])].map((name) => `conveyor_sdk/wire/${name}.proto`),
     { includeDirs: [PROTOS], keepCase: true, longs: String, defaults: true, arrays: true },
   );
-  const { [kind]: called, ServiceInfo } = grpc.loadPackageDefinition(definition).conveyor.service.v1;
+  const { [kind]: called, ServiceInfo, StageState } = grpc.loadPackageDefinition(definition).conveyor.service.v1;
   const answer = async (request) => ({ ...(await handle(request)), batch_id: request.batch_id });
   const streams = new Set();
   const server = new grpc.Server({ "grpc.max_receive_message_length": MESSAGE_BYTES_MAX });
@@ -48,6 +49,13 @@ async function serve(kind, description, handle) {
       call.on("end", finish);
     },
   });
+  if (stageState) {
+    const methods = Object.entries(stageState).map(([name, method]) => [
+      name,
+      (call, callback) => Promise.resolve(call.request).then(method).then((response) => callback(null, response), callback),
+    ]);
+    server.addService(StageState.service, Object.fromEntries(methods));
+  }
   const services = [{ kind: `KIND_${kind.toUpperCase()}`, ...description }];
   server.addService(ServiceInfo.service, {
     Describe: (call, callback) => callback(null, { services, sdk: "node-example/0.1.0" }),

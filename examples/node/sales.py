@@ -1,0 +1,18 @@
+"""A source that makes up sales, the same one for the same offset; each fourth is of nothing."""
+
+import asyncio
+import itertools
+
+from conveyor_sdk import run, source
+
+PRODUCTS = ("tea", "cup", "pot")
+
+
+@source(stable_offsets=True)
+async def sales(resume: int | None):
+    for offset in itertools.count(resume or 0):
+        yield {"product": PRODUCTS[offset % 3], "quantity": offset % 4, "price": offset}, offset
+        await asyncio.sleep(0.002)
+
+
+run()
