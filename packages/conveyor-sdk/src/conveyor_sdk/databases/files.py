@@ -132,6 +132,9 @@ class Files:
 class FileDatabase(Database):
     """A folder of files. Handlers get `Files`; one of them writes at a time.
 
+    Who reads them meanwhile can see half a line, and after a crash rows that are taken back. No
+    reader of an `ObjectDatabase` does.
+
     Args:
         folder: It is made if it does not exist. Files that are there already are only added to.
     """
