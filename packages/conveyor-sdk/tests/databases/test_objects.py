@@ -301,7 +301,7 @@ def test_records_wait_for_a_manifest_that_is_damaged_or_locked(
 
 @pytest.mark.parametrize("ignored", ["If-None-Match", "If-Match"])
 def test_a_server_without_conditional_writes_gets_no_commit(call_of: CallOf, ignored: str) -> None:
-    """Some take the header and do not look at it."""
+    """Some take the header and do not look at it. This one also drops each such put once."""
     puts: list[str] = []
 
     class Careless(BaseHTTPRequestHandler):
@@ -311,6 +311,8 @@ def test_a_server_without_conditional_writes_gets_no_commit(call_of: CallOf, ign
         def do_PUT(self) -> None:
             self.rfile.read(int(self.headers["Content-Length"]))
             puts.append(self.path)
+            if self.path.endswith(".probe") and len(puts) > 2 and len(puts) % 2:
+                return
             refuses = any(one in self.headers for one in {"If-None-Match", "If-Match"} - {ignored})
             self.answer(412 if refuses else 200)
 

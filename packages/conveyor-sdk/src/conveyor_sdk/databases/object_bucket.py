@@ -11,6 +11,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, urlsplit
 
@@ -108,9 +109,14 @@ class ObjectBucket:
 
     def _put_if(self, key: str, data: bytes, version: str | None) -> bool:
         mode: PutMode = "create" if version is None else {"e_tag": version}
+        put = partial(obstore.put, self._store, key, data, mode=mode, use_multipart=False)
         with _faults():
             try:
-                obstore.put(self._store, key, data, mode=mode, use_multipart=False)
+                try:
+                    put()
+                except exceptions.GenericError:
+                    # MinIO ends the connection after a refusal, and obstore repeats no such put.
+                    put()
             except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
                 return False
         return True
