@@ -184,6 +184,9 @@ async def test_node_counts_exactly_once_whoever_is_killed(
         await running.wait_for_services(4)
         await running.apply((with_sqlite / "totals.yaml").read_text())
         await goes_on()
+        stages = (await running.admin.pipeline_status("totals")).stages
+        databases = [rows("SELECT name FROM name", file)[0][0] for file in ("COUNTS", "TOTALS")]
+        assert [one.database for one in stages] == ["", "", *databases]
         for names in VICTIMS:
             if "router-1" in names:  # positions stay behind: much comes again
                 cluster.processes["router-1"].pause()
@@ -194,7 +197,8 @@ async def test_node_counts_exactly_once_whoever_is_killed(
                 cluster.processes[name].start()
             await goes_on()
         trigger = ["checkpoint", "trigger", "totals", "--to", f"{tmp_path}/saved/", "-o", "json"]
-        saved = json.loads(await running.conveyor(*trigger))
+        # Behind the JSON it may say that it has waited for the pipeline to catch up.
+        saved, _ = json.JSONDecoder().raw_decode(await running.conveyor(*trigger))
         await goes_on()
         await is_right_since(0)
         for file in ("COUNTS", "TOTALS"):
@@ -251,6 +255,7 @@ def test_node_keeps_each_rule_of_the_page(tmp_path: Path, with_sqlite: Path) -> 
         assert numbers([4], ended=3) == [4]
         assert numbers([0, 1, 2, 3], ended=1) == [3]
         assert numbers([0], incarnation=2) == [1]
+        assert numbers([5], database="another") == ["BUSY"]
         write, entry = StageStateStub(channel).WriteState, {"name": "counts", "key": "null"}
         entries = [state_pb2.StateEntry(**entry, value="70")]
         write(state_pb2.WriteStateRequest(**stage, first=True, entries=entries))

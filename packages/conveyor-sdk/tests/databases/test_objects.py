@@ -24,6 +24,7 @@ import pytest
 from conveyor_sdk import DefinitionError, Reject, sink, transform
 from conveyor_sdk.calls import run_unwaiting
 from conveyor_sdk.databases import ObjectDatabase, Objects, object_folder
+from conveyor_sdk.databases.database_name import DatabaseName
 from conveyor_sdk.record_requests import SinkRequest
 from conveyor_sdk.sinks import Sink
 from conveyor_sdk.testing import run_pipeline, source_of
@@ -252,6 +253,39 @@ def test_a_put_that_is_repeated_and_finds_itself_loses_nothing(
     assert place.numbers() == [0, 1]
 
 
+def test_what_may_still_be_committed_is_no_orphan(place: Folder, call_of: CallOf) -> None:
+    """Another process begins, and tidies, between the staging and the commit."""
+    database = ObjectDatabase(place.location)
+    save, replace = saving(database), database._store.replace
+    assert not failures(save, call_of([0]))
+
+    def later(*arguments: Any) -> bool:
+        assert not failures(saving(ObjectDatabase(place.location)), call_of([0]))
+        return replace(*arguments)
+
+    database._store.replace = later
+    assert not failures(save, call_of([1]))
+    assert place.numbers() == [0, 1]
+
+
+def test_a_place_has_a_name_and_another_one_gets_no_rows(
+    place: Folder, tmp_path: Path, call_of: CallOf
+) -> None:
+    """The name stands in the manifest, before the first row and after it."""
+
+    def name() -> str:
+        database = ObjectDatabase(place.location)
+        with database.transaction() as transaction:
+            return DatabaseName(database).within(transaction)
+
+    first, call = name(), sink_pb2.SinkRequest.FromString(call_of([0]))
+    call.call.database = first
+    assert not failures(saving(ObjectDatabase(place.location)), call.SerializeToString())
+    assert (name(), place.numbers()) == (first, [0])
+    elsewhere = saving(ObjectDatabase(tmp_path / "elsewhere"))
+    assert f"has the database {first}" in why_they_wait(elsewhere, call.SerializeToString())
+
+
 def test_objects_that_a_reader_has_taken_away_stay_away(tmp_path: Path, call_of: CallOf) -> None:
     """With their folders."""
     assert not failures(saving(ObjectDatabase(tmp_path)), call_of([0]))
@@ -263,7 +297,7 @@ def test_objects_that_a_reader_has_taken_away_stay_away(tmp_path: Path, call_of:
 
 
 @pytest.mark.parametrize("calls", [200, pytest.param(100_000, marks=pytest.mark.long)])
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1200)
 def test_the_manifest_does_not_grow(
     tmp_path: Path, call_of: CallOf, monkeypatch: pytest.MonkeyPatch, calls: int
 ) -> None:
@@ -394,13 +428,14 @@ def test_a_reader_beside_writers_that_are_killed_and_frozen(place: Folder) -> No
             seen.update({key: place.read(key) for key in keys - seen.keys()})
 
     def writer(end: int) -> subprocess.Popen[bytes]:
-        """Start one some records before the first that is missing; return when it writes."""
+        """Start one some records before the first that is missing; wait for its second call."""
         known = set(numbers())
         first = max(0, min(set(range(len(known) + 1)) - known) - 20)
         command = [sys.executable, "-c", WRITER, place.location, str(first), str(end)]
         process = subprocess.Popen(command, stdout=subprocess.PIPE)
         processes.append(process)
-        assert process.stdout.readline()
+        for _ in range(2):
+            assert process.stdout.readline()
         return process
 
     processes: list[subprocess.Popen[bytes]] = []

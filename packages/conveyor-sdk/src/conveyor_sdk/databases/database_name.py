@@ -36,7 +36,7 @@ FRESH_S = 10.0
 WAIT_S = 0.2
 """So long a sidecar that asks is kept waiting for a name that is not known."""
 
-_STAGE = ""
+NAME_STAGE = ""
 _NUMBERS = Run(0, REACH)
 _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
@@ -73,10 +73,10 @@ class DatabaseName:
     def within(self, transaction: Transaction) -> str:
         """Return it as `said` does, from a transaction of the database; it is drawn if need be."""
         if not _name_in(transaction):
-            transaction.settle(_STAGE, [0])
+            transaction.settle(NAME_STAGE, [0])
             if not _name_in(transaction):
                 number = secrets.randbelow(REACH)
-                transaction.record(_STAGE, Changes([], [], [Run(number, number + 1)]))
+                transaction.record(NAME_STAGE, Changes([], [], [Run(number, number + 1)]))
         return _name_in(transaction) + _which_file(self._database.named_by())
 
     def check(self, transaction: Transaction, wanted: str) -> None:
@@ -111,7 +111,7 @@ class DatabaseName:
 
 def _name_in(transaction: Transaction) -> str:
     """Return the name that a database has; empty: none yet."""
-    runs = transaction.recorded(_STAGE, _NUMBERS)
+    runs = transaction.recorded(NAME_STAGE, _NUMBERS)
     return f"db-{runs[0].first:016x}" if runs else ""
 
 

@@ -41,8 +41,9 @@ class ObjectFolder:
         sync_folder(path.parent)
 
     def replace(self, key: str, data: bytes, version: str | None) -> bool:
-        """See `ObjectStore`; its folder is there."""
+        """See `ObjectStore`."""
         path = self._folder / key
+        _make(path.parent)
         with _locked(path.with_suffix(".lock")):
             found = self.read(key)
             if (None if found is None else found[1]) != version:

@@ -24,6 +24,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 
 from conveyor_sdk.databases.database import Database, Transaction
+from conveyor_sdk.databases.database_name import NAME_STAGE
 from conveyor_sdk.databases.object_folder import ObjectFolder
 from conveyor_sdk.databases.object_manifest import MANIFEST, NO_COMMIT, OWN, Manifest
 from conveyor_sdk.databases.object_rows import Objects
@@ -70,8 +71,9 @@ class ObjectDatabase(Database):
                     self._publish(manifest, tidy=True)
             transaction = ObjectTransaction(manifest)
             yield transaction
-            # Where there are no rows, no note is needed: none can come twice.
-            if objects := transaction.connection.whole():
+            objects = transaction.connection.whole()
+            # Without rows no note is needed, since none can come twice; but the name is kept.
+            if objects or NAME_STAGE in transaction.written:
                 with self._faults():
                     self._commit(objects, manifest, version, transaction.written)
         finally:
@@ -91,6 +93,10 @@ class ObjectDatabase(Database):
         for key in self._store.keys(folder.strip("/")):
             if not key.startswith(f"{OWN}/") and (found := self._store.read(key)) is not None:
                 yield key, found[0]
+
+    def named_by(self) -> Database:
+        """See `Database`."""
+        return self
 
     def close(self) -> None:
         """See `Database`; nothing stays open."""
