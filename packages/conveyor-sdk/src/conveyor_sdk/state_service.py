@@ -96,6 +96,8 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
             since = None
             if has_handled(transaction, stage, request.reached):
                 return wire.MarkStateResponse(ahead=True)
+            if request.settle:  # before the mark, or they would be read twice
+                transaction.settle_state()
             if request.mark:
                 since = changes.mark(
                     transaction, stage, request.mark, request.known, at_rest=not request.moving

@@ -146,3 +146,24 @@ async def test_a_stage_says_whether_it_has_handled_more_than_positions_have(
         ).since == ""
         assert (await service.MarkState(wire.MarkStateRequest(**of, mark="b", known="4"))).since
         await channel.close()
+
+
+@pytest.mark.asyncio
+async def test_the_latest_changes_can_be_read_while_records_move(target: Any, call_of: Any) -> None:
+    """Though they are written down elsewhere; so they need not be read while the pipeline rests."""
+
+    @transform(database=target.database)
+    def count(number: int, state: State) -> None:
+        state.values("seen")[number] = 1
+
+    async with Server([count]) as server:
+        channel = open_channel(f"127.0.0.1:{server.port}")
+        service = StageStateStub(channel)
+        of = {"pipeline": "default/p", "stage": "count", "service": "count"}
+        await service.MarkState(wire.MarkStateRequest(**of, mark="a", moving=True))
+        await count.answer(TransformRequest.parse(call_of([0, 1, 2], ended=0)))
+        await service.MarkState(wire.MarkStateRequest(**of, mark="b", moving=True, settle=True))
+        found = await service.ReadState(wire.ReadStateRequest(**of, since="a"))
+        assert [one.key for one in found.entries if one.name == "seen"] == ["0", "1", "2"]
+        assert not (await service.ReadState(wire.ReadStateRequest(**of, since="b"))).entries
+        await channel.close()

@@ -101,7 +101,12 @@ class StageState:
         return True
 
     async def mark(
-        self, name: str, known: Sequence[str], reached: Sequence[bytes] | None = None
+        self,
+        name: str,
+        known: Sequence[str],
+        reached: Sequence[bytes] | None = None,
+        *,
+        settle: bool = False,
     ) -> str | None:
         """Name the present moment.
 
@@ -109,6 +114,7 @@ class StageState:
             name: Of it.
             known: Of others.
             reached: Where the sources go on; see `reached`. None: records move.
+            settle: Though they do, the latest changes are to be read, too.
 
         Returns:
             From which of `known` it is known what has changed; empty: from none. None: the service
@@ -118,7 +124,12 @@ class StageState:
             NotCaughtUp: The stage has handled more than the sources' positions say.
         """
         request = wire.MarkStateRequest(
-            **self._of, mark=name, known=known, reached=reached, moving=reached is None
+            **self._of,
+            mark=name,
+            known=known,
+            reached=reached,
+            moving=reached is None,
+            settle=settle,
         )
         async with sidecar_channel(self._sidecar) as channel:
             try:

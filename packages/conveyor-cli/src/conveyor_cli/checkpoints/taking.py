@@ -82,7 +82,10 @@ class ReadState:
             NotCaughtUp: The stage has handled more than the sources' positions say.
         """
         mark = secrets.token_hex(12)
-        since = await self.state.mark(mark, [self.mark] if self.mark else known, reached)
+        # A state that is read a second time is large: its latest changes may be many, too.
+        since = await self.state.mark(
+            mark, [self.mark] if self.mark else known, reached, settle=bool(self.mark)
+        )
         if since is None and reached is None:
             return
         if not self.mark:

@@ -180,6 +180,7 @@ class MarkStateRequest(_message.Message):
     KNOWN_FIELD_NUMBER: _builtins.int
     FORGET_FIELD_NUMBER: _builtins.int
     MOVING_FIELD_NUMBER: _builtins.int
+    SETTLE_FIELD_NUMBER: _builtins.int
     REACHED_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     stage: _builtins.str
@@ -191,6 +192,8 @@ class MarkStateRequest(_message.Message):
     """names this moment; empty: only forget"""
     moving: _builtins.bool
     """records move, and the state is read all the same: what changes meanwhile is read again later"""
+    settle: _builtins.bool
+    """with moving: changes that the service has put off are to be read now, too, and not at rest"""
     @_builtins.property
     def known(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """moments from which the caller can go on, the best one first"""
@@ -215,11 +218,12 @@ class MarkStateRequest(_message.Message):
         known: _abc.Iterable[_builtins.str] | None = ...,
         forget: _abc.Iterable[_builtins.str] | None = ...,
         moving: _builtins.bool = ...,
+        settle: _builtins.bool = ...,
         reached: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint", "forget", b"forget", "incarnation", b"incarnation", "known", b"known", "mark", b"mark", "moving", b"moving", "pipeline", b"pipeline", "reached", b"reached", "service", b"service", "stage", b"stage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint", "forget", b"forget", "incarnation", b"incarnation", "known", b"known", "mark", b"mark", "moving", b"moving", "pipeline", b"pipeline", "reached", b"reached", "service", b"service", "settle", b"settle", "stage", b"stage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
