@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+import os
 import signal
+import subprocess
 import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from conveyor_cli.processes import LocalCluster, ProcessFailedError, free_ports, wait_until
+from conveyor_cli.processes import (
+    LocalCluster,
+    ProcessFailedError,
+    children_of,
+    free_ports,
+    wait_until,
+)
 
 SLEEPER = [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(600)"]
 STUBBORN = [
@@ -17,6 +28,29 @@ STUBBORN = [
     "import signal, time; signal.signal(signal.SIGTERM, signal.SIG_IGN); print('up', flush=True);"
     "time.sleep(600)",
 ]
+
+
+def test_children_are_found_while_threads_end() -> None:
+    """As they do in a process that is dying."""
+    done = threading.Event()
+
+    def churn() -> None:
+        while not done.is_set():
+            thread = threading.Thread(target=time.sleep, args=(0,))
+            thread.start()
+            thread.join()
+
+    with (
+        subprocess.Popen(SLEEPER, stdout=subprocess.DEVNULL) as child,
+        ThreadPoolExecutor() as pool,
+    ):
+        pool.submit(churn)
+        try:
+            assert all(child.pid in children_of(os.getpid()) for _ in range(300))
+        finally:
+            done.set()
+            child.kill()
+    assert children_of(child.pid) == []
 
 
 def test_free_ports_are_different() -> None:

@@ -187,8 +187,13 @@ class LocalProcess:
 
 def children_of(pid: int) -> list[int]:
     """Return the processes that a living one has started, where the system tells them (Linux)."""
-    threads = Path(f"/proc/{pid}/task").glob("*/children")
-    return [int(child) for thread in threads for child in thread.read_text().split()]
+    found: list[int] = []
+    gone = contextlib.suppress(FileNotFoundError, ProcessLookupError)  # ends while it is asked
+    with gone:
+        for thread in list(Path(f"/proc/{pid}/task").iterdir()):
+            with gone:
+                found += map(int, (thread / "children").read_text().split())
+    return found
 
 
 async def wait_until(
