@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import json
 import sqlite3
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 from harness.apps import app
-from harness.deployment import deployed
+from harness.deployment import Deployment, deployed
 
 from conveyor_cli.processes import wait_until
 
@@ -31,6 +32,7 @@ kind: Pipeline
 metadata: {name: sums}
 spec: {delivery: exactly-once, source: endless, steps: [label, count], sink: sums}
 """
+AT_LEAST_ONCE = PIPELINE.replace("exactly-once", "at-least-once")
 WITHOUT_LABEL = PIPELINE.replace("label, ", "")
 RECORDS_BETWEEN = 300
 VICTIMS = (
@@ -49,42 +51,67 @@ def wanted(end: int, filtered: int) -> list[int]:
     return [len(offsets), sum(offsets), sum(range(len(offsets) + 1))]
 
 
+class Sums:
+    """The table of the sink, and the files by which the source is told to end."""
+
+    def __init__(self, folder: Path) -> None:
+        self._enough, path = folder / "enough", folder / "sums.sqlite"
+        self._table = sqlite3.connect(path, timeout=30)
+        with self._table:
+            self._table.execute("CREATE TABLE sums (part PRIMARY KEY, records, total, numbers)")
+        self.environment = {
+            "ENDLESS_ENOUGH": str(self._enough),
+            "SUM_OUTPUT": str(path),
+            "COUNT_STATE": str(folder / "counts.sqlite"),
+            "HEARTBEAT_INTERVAL_SECS": "1",
+        }
+
+    def found(self) -> dict[str, list[int]]:
+        """Return what `wanted` does, by partition."""
+        return {part: row for part, *row in self._table.execute("SELECT * FROM sums")}
+
+    def _records(self) -> int:
+        return sum(records for records, *_ in self.found().values())
+
+    async def goes_on(self) -> None:
+        """Wait for more records."""
+        due = self._records() + RECORDS_BETWEEN
+        await wait_until(lambda: self._records() >= due, f"{due} records", timeout_seconds=60)
+
+    async def end(self, running: Deployment) -> dict[str, int]:
+        """Have the pipeline completed; return where each partition has ended."""
+        self._enough.touch()
+        await running.wait_for_phase("sums", "Completed", timeout_seconds=90)
+        return {part: int(self._enough.with_name(f"enough-{part}").read_text()) for part in "ab"}
+
+
+async def start(running: Deployment) -> None:
+    """Start all services."""
+    for name, script in STAGES.items():
+        running.cluster.add_service(name, app(script))
+    running.cluster.start()
+    await running.wait_for_services(len(STAGES))
+
+
+def restart(running: Deployment, names: Sequence[str]) -> None:
+    """Kill processes in one moment, and start them again."""
+    for name in names:
+        running.cluster.processes[name].kill()
+    for name in names:
+        running.cluster.processes[name].start()
+
+
 async def test_sums_are_right_whoever_is_killed(tmp_path: Path) -> None:
     """It promises so while it runs already. Then its stages change, which they may only at rest."""
-    enough, path = tmp_path / "enough", tmp_path / "sums.sqlite"
-    table = sqlite3.connect(path, timeout=30)
-    with table:
-        table.execute("CREATE TABLE sums (part PRIMARY KEY, records, total, numbers)")
-    environment = {
-        "ENDLESS_ENOUGH": str(enough),
-        "SUM_OUTPUT": str(path),
-        "COUNT_STATE": str(tmp_path / "counts.sqlite"),
-        "HEARTBEAT_INTERVAL_SECS": "1",
-    }
-
-    def records() -> int:
-        return table.execute("SELECT coalesce(sum(records), 0) FROM sums").fetchone()[0]
-
-    async with deployed(tmp_path, routers=1, environment=environment) as running:
-        processes = running.cluster.processes
-        for name, script in STAGES.items():
-            running.cluster.add_service(name, app(script))
-        running.cluster.start()
-        await running.wait_for_services(4)
-        await running.apply(PIPELINE.replace("exactly-once", "at-least-once"))
-
-        async def goes_on() -> None:
-            due = records() + RECORDS_BETWEEN
-            await wait_until(lambda: records() >= due, f"{due} records", timeout_seconds=60)
-
-        await goes_on()
+    sums = Sums(tmp_path)
+    async with deployed(tmp_path, routers=1, environment=sums.environment) as running:
+        await start(running)
+        await running.apply(AT_LEAST_ONCE)
+        await sums.goes_on()
         await running.apply(PIPELINE)
         for names in VICTIMS:
-            for name in names:
-                processes[name].kill()
-            for name in names:
-                processes[name].start()
-            await goes_on()
+            restart(running, names)
+            await sums.goes_on()
 
         tapped = await running.conveyor("tap", "sums/count", "--limit", "5", "-o", "json")
         seen = [json.loads(line) for line in tapped.splitlines() if line.startswith("{")]
@@ -98,9 +125,28 @@ async def test_sums_are_right_whoever_is_killed(tmp_path: Path) -> None:
         positions = await running.checkpoints.get_positions("default/sums")
         filtered = {each.partition: each.ordinal for each in positions}
         await running.apply(WITHOUT_LABEL)
-        await goes_on()
-        enough.touch()
-        await running.wait_for_phase("sums", "Completed", timeout_seconds=90)
-        ends = {part: int((tmp_path / f"enough-{part}").read_text()) for part in "ab"}
-    found = {part: row for part, *row in table.execute("SELECT * FROM sums")}
-    assert found == {part: wanted(end, filtered[part]) for part, end in ends.items()}
+        await sums.goes_on()
+        ends = await sums.end(running)
+    assert sums.found() == {part: wanted(end, filtered[part]) for part, end in ends.items()}
+
+
+@pytest.mark.long
+async def test_a_running_pipeline_changes_to_exactly_once_and_back(tmp_path: Path) -> None:
+    """Twice, and never at rest. Processes die right after each change, with records under way that
+    were read before it.
+    """
+    sums = Sums(tmp_path)
+    async with deployed(tmp_path, routers=1, environment=sums.environment) as running:
+        await start(running)
+        await running.apply(AT_LEAST_ONCE)
+        await sums.goes_on()
+        for delivery, names in zip(
+            ["exactly-once", "at-least-once"] * 2, [(), *VICTIMS], strict=True
+        ):
+            assert await running.apply_documents(PIPELINE.replace("exactly-once", delivery))
+            restart(running, names)
+            await sums.goes_on()
+            shown = await running.conveyor("get", "pipeline", "sums", "-o", "yaml")
+            assert f"delivery: {delivery}" in shown
+        ends = await sums.end(running)
+    assert sums.found() == {part: wanted(end, end) for part, end in ends.items()}
