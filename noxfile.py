@@ -55,6 +55,7 @@ SUITES = {
     "raft": "conveyor_raft",
     "dataplane": "conveyor_sidecar",
     "control": "conveyor_control",
+    "sdk": "conveyor_sdk",
 }
 
 nox.needs_version = ">=2025.2.9"
@@ -456,7 +457,7 @@ def build(session: nox.Session) -> None:
 
 @nox.session
 def simulate(session: nox.Session) -> None:
-    """Seeded simulations of all cores: `-- [raft|dataplane|control] --seeds 300`.
+    """Seeded simulations of all cores: `-- [raft|dataplane|control|sdk] --seeds 300`.
 
     `-- raft --compiled --seeds 20000` takes two minutes to compile the core first, and then a third
     of the time for each seed.
@@ -492,7 +493,7 @@ def mutants(session: nox.Session) -> None:
     """Plant each known bug in a copy of a package and show that its suite finds it.
 
     `-- raft WORD` plants only those whose names hold the word; `-- dataplane` those of the delivery
-    engine, `-- control` those of the control plane.
+    engine, `-- control` those of the control plane, `-- sdk` those of its exactly-once code.
     """
     packages, words = picked_suites(session)
     if words and len(packages) > 1:
@@ -571,7 +572,7 @@ def browser(session: nox.Session) -> None:
 
 @nox.session(name="crash-matrix")
 def crash_matrix(session: nox.Session) -> None:
-    """Kill, pause or cut off whoever takes each step of a delivery: `-- [--quick] [CASE...]`."""
+    """Harm whoever takes each step of a delivery, or its message: `-- [--quick] [CASE...]`."""
     install_wheels(session)
     run_crash_matrix(session, *session.posargs)
 

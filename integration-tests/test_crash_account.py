@@ -5,21 +5,33 @@ from __future__ import annotations
 import os
 import socket
 import sqlite3
+from itertools import product
 from pathlib import Path
 
+import pytest
+from harness.crash.__main__ import run_all
 from harness.crash.account import (
     FILE,
     TABLE,
     Account,
     SinkFile,
     SourceFile,
+    counted,
     make_record,
     make_table,
+    missing_ranks,
+    ranked,
+    stamped,
     write_rows,
 )
-from harness.crash.cases import CASES, QUICK
-from harness.crash.failpoints import HARMS, Failpoint
+from harness.crash.cases import Servers
+from harness.crash.concurrent_reader import ConcurrentReader
+from harness.crash.failpoints import HARMS, PROCESS_HARMS, Failpoint
+from harness.crash.matrix import CASES, NAMED, QUICK, TARGETS
 from harness.crash.steps import STEPS
+
+from conveyor_sdk.databases import SqliteDatabase
+from conveyor_sdk.state import State
 
 
 def test_what_is_lost_doubled_or_invented_is_counted_exactly(tmp_path: Path) -> None:
@@ -46,6 +58,32 @@ def test_rows_of_a_table_are_counted_like_writes(tmp_path: Path) -> None:
     (tmp_path / "files" / FILE).write_text("\n".join(lines))
     assert Account(tmp_path, 3).balance() == (3, [("a", 1), ("a", 2)], 1)
     table.close()
+
+
+def test_a_record_that_is_counted_twice_leaves_a_gap(tmp_path: Path) -> None:
+    """Though each record is written once."""
+    database = SqliteDatabase(tmp_path / "state.sqlite")
+    records = [make_record(partition, number) for number in range(3) for partition in "ab"]
+    with database.transaction() as transaction:
+        state = State(transaction, "stage")
+        first, again = ranked(records, state), ranked(records[:1], state)
+        state.leave()
+    assert missing_ranks(stamped(first), 3) == 0
+    assert missing_ranks(stamped([*again, *first[1:]]), 3) == 1
+    assert counted(database) == {"a": 4, "b": 3}
+
+
+def test_a_reader_misses_rows_of_an_abandoned_transaction() -> None:
+    """Even if the same records are written before it looks again."""
+    one, other = (make_record("a", number) + bytes(4) for number in (0, 1))
+    reader, kept = ConcurrentReader(2), stamped([one])
+    reader.see(kept)
+    reader.see([*kept, *stamped([other])])
+    assert (len(reader.gone), reader.twice, reader.midway) == (0, 0, 2)
+    reader.see([*kept, *stamped([other])])
+    assert (len(reader.gone), reader.twice) == (1, 0)
+    reader.see([*kept, *stamped([one])])
+    assert reader.twice == 1
 
 
 def test_an_account_without_any_writer_has_lost_everything(tmp_path: Path) -> None:
@@ -117,11 +155,32 @@ def test_a_cut_reaches_the_unix_socket_that_carries_the_records(tmp_path: Path) 
 
 
 def test_the_quick_matrix_has_every_step_and_every_harm() -> None:
-    """Twenty-one of five hundred and four: every step, and every harm to every target."""
-    assert (len(CASES), len(QUICK)) == (504, 21)
-    assert len(set(QUICK)) == len(QUICK)
-    assert {(case.harm, case.target) for case in QUICK} == {
-        (case.harm, case.target) for case in CASES
-    }
+    """Twenty-seven of 583: every step, every harm, and those of a process to every target."""
+    assert (len(CASES), len(NAMED), len(set(QUICK))) == (583, 583, 27)
+    assert sum(case.exactly_once for case in QUICK if case.harm != "power") >= 20
+    assert {(case.harm, case.target) for case in QUICK} >= set(product(PROCESS_HARMS, TARGETS))
     assert {case.step for case in QUICK} == set(STEPS)
     assert {case.harm for case in QUICK} == set(HARMS)
+
+
+@pytest.mark.long
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("name", "flaw", "verdict"),
+    [
+        ("seal-after-kill-table", "forgetful-sink", "records came twice"),
+        ("keep-after-kill-table", "forgetful-transform", "the state has miscounted"),
+        ("prepare-after-kill-two-phase", "hasty-target", "rows that were taken back"),
+        ("seal-after-power-table", "careless-sink", "records lost"),
+        ("keep-after-power-table", "careless-transform", "the state has miscounted"),
+    ],
+)
+async def test_a_service_that_breaks_the_promise_is_caught(
+    name: str, flaw: str, verdict: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With real processes, in a case that is good without the flaw."""
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent))  # for the fork server
+    (outcome,) = await run_all([NAMED[name]._replace(flaw=flaw)], tmp_path, Servers("", ""))
+    if outcome.skipped:
+        pytest.skip(outcome.skipped)
+    assert verdict in outcome.problem

@@ -10,16 +10,17 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from harness.crash.cases import CASES
+from harness.crash.matrix import CASES
 from planted_bugs import read_bugs
 
 import conveyor_raft
+import conveyor_sdk
 import conveyor_sidecar
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted(ROOT.glob("docs/internals/*.md"))
 INTRODUCTIONS = ("raft.md", "data-plane.md")
-HUNTED = (conveyor_raft, conveyor_sidecar)
+HUNTED = (conveyor_raft, conveyor_sidecar, conveyor_sdk)
 
 
 def places(page: Path) -> dict[str, str]:
@@ -68,7 +69,7 @@ def test_every_security_scenario_has_a_test() -> None:
 def test_every_case_of_the_crash_matrix_that_is_named_exists() -> None:
     """By the name that replays it."""
     text = (ROOT / "docs/internals/data-plane.md").read_text()
-    named = re.findall(r"\w+-(?:before|after)-\w+", text)
+    named = re.findall(r"\w+-(?:before|after)-[\w-]+", text)
     assert set(named) <= {case.name for case in CASES}
     assert named
 

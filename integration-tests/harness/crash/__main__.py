@@ -2,12 +2,12 @@
 
     python -m harness.crash [--quick] [--json FILE] [CASE...]
 
-Five hundred and four cases: twelve steps, before and after each, a process killed, paused
-beyond its lease, or with all its connections cut (`steps`, `failpoints`, `cases`), each with a
-sink that counts every delivery, and with six that write exactly once: into SQLite, PostgreSQL, a
-file, a Delta table, a topic of Kafka and a target that commits in two phases. Three routers live
-through all of them; a few cases run at a time, and those that harm a router run alone. A case that
-fails is replayed by its name.
+Before and after each step a process is killed, paused beyond its lease, or has its connections cut
+or its power; or a message is lost or sent twice (`steps`, `failpoints`, `matrix`, `cases`). One
+sink counts every delivery; seven write exactly once what a transform with a state has made: into
+SQLite, PostgreSQL, a file, objects, a Delta table, a topic of Kafka and a target of two phases.
+Three routers live through all cases; a few run at a time, and those that harm a router run alone.
+A case that fails is replayed by its name.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 
-from harness.crash.cases import CASES, LEASE_SECONDS, QUICK, Case, CaseRun, Outcome, Servers
+from harness.crash.cases import LEASE_SECONDS, CaseRun, Outcome, Servers
+from harness.crash.matrix import CASES, NAMED, QUICK, Case
 from harness.crash.roles import ARMED
 from harness.deployment import deployed
 from harness.kafka import kafka
@@ -38,15 +39,20 @@ ROUTERS = {
     "CONVEYOR_BUFFER__MAX_TOTAL_RECORDS": "4000",
     "CONVEYOR_BUFFER__MAX_PER_STAGE": "2000",
 }
-_HEAD = f"{'case':28} {'lost':>5} {'twice':>6} {'open':>6} {'new after':>10} {'seconds':>8}"
+_HEAD = (
+    f"{'case':32} {'lost':>5} {'twice':>6} {'looks':>6} {'gone':>5} {'open':>6} {'new after':>10}"
+    f" {'seconds':>8}"
+)
 
 
-async def run_all(cases: Sequence[Case], folder: Path, servers: Servers) -> list[Outcome]:
+async def run_all(
+    cases: Sequence[Case], folder: Path, servers: Servers, at_a_time: int = AT_A_TIME
+) -> list[Outcome]:
     """Run cases on one cluster of routers; say what came of each as it ends."""
     armed = folder / "armed"
     harness = str(Path(__file__).parents[2])
     environment = {"HEARTBEAT_INTERVAL_SECS": "1", "CONVEYOR_DISCOVERY__INTERVAL_MS": "500"}
-    places = asyncio.Semaphore(AT_A_TIME)
+    places = asyncio.Semaphore(at_a_time)
     async with deployed(
         folder,
         environment=environment,
@@ -67,8 +73,10 @@ async def run_all(cases: Sequence[Case], folder: Path, servers: Servers) -> list
 
 def _told(outcome: Outcome) -> Outcome:
     print(
-        f"{outcome.case:28} {outcome.lost:5} {outcome.duplicates:6} {outcome.open_records:6}"
-        f" {outcome.recovery_seconds:9.1f}s {outcome.seconds:7.1f}s  {outcome.problem}",
+        f"{outcome.case:32} {outcome.lost:5} {outcome.duplicates:6} {outcome.looks:6}"
+        f" {outcome.taken_back:5} {outcome.open_records:6} {outcome.recovery_seconds:9.1f}s"
+        f" {outcome.seconds:7.1f}s  {outcome.problem}"
+        + (f"skipped: {outcome.skipped}" if outcome.skipped else ""),
         flush=True,
     )
     return outcome
@@ -82,12 +90,12 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help=f"only {len(QUICK)} of {len(CASES)}")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the outcomes there, too")
     parser.add_argument("--keep", type=Path, metavar="FOLDER", help="keep logs and accounts there")
+    parser.add_argument("--jobs", type=int, default=AT_A_TIME, help="at a time (%(default)s)")
     arguments = parser.parse_args()
-    known = {case.name: case for case in CASES}
     for name in arguments.cases:
-        if name not in known:
-            parser.error(f"there is no case {name!r}; there are {', '.join(known)}")
-    arguments.cases = [known[name] for name in arguments.cases]
+        if name not in NAMED:
+            parser.error(f"there is no case {name!r}; there are {', '.join(NAMED)}")
+    arguments.cases = [NAMED[name] for name in arguments.cases]
     return arguments
 
 
@@ -98,9 +106,8 @@ def main() -> int:
     cases = arguments.cases or (QUICK if arguments.quick else CASES)
     began = time.monotonic()
     with tempfile.TemporaryDirectory() as temporary, kafka() as broker, postgresql() as server:
-        outcomes = asyncio.run(
-            run_all(cases, arguments.keep or Path(temporary), Servers(broker, server))
-        )
+        folder = arguments.keep or Path(temporary)
+        outcomes = asyncio.run(run_all(cases, folder, Servers(broker, server), arguments.jobs))
     if arguments.json:
         arguments.json.write_text(json.dumps([asdict(one) for one in outcomes], indent=1) + "\n")
     bad = [outcome for outcome in outcomes if outcome.problem]
@@ -112,7 +119,7 @@ def main() -> int:
 
 def summary(outcomes: Sequence[Outcome], seconds: float) -> str:
     """Say in a line what all cases were together."""
-    good = sum(not outcome.problem for outcome in outcomes)
+    good = sum(not (outcome.problem or outcome.skipped) for outcome in outcomes)
     return (
         f"{good} of {len(outcomes)} cases good in {seconds / 60:.1f} minutes:"
         f" {sum(one.lost for one in outcomes)} lost, {sum(one.phantoms for one in outcomes)}"

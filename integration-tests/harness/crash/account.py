@@ -5,11 +5,15 @@ is mapped into memory, so what was counted outlives a SIGKILL. Sinks that write 
 table, a file or a topic instead, which has a row for each write and no key. A source process notes
 how far it has read. Whoever adds up what all processes wrote knows exactly what is lost, doubled or
 invented.
+
+Exactly once, a row is a record, the number that the transform's state has given it in its
+partition, and a stamp of the sink's call. Each number has to be there once.
 """
 
 from __future__ import annotations
 
 import mmap
+import os
 import sqlite3
 import struct
 from collections.abc import Iterable, Sequence
@@ -21,6 +25,9 @@ from zlib import crc32
 import psycopg
 from deltalake import DeltaTable
 
+from conveyor_sdk.databases import Database
+from conveyor_sdk.databases.database import SqlTransaction
+from conveyor_sdk.state import State
 from harness.kafka import committed
 from harness.staged_files import StagedFiles
 
@@ -29,12 +36,18 @@ RECORD_BYTES = 200
 TABLE = "written.sqlite"
 FILE = "rows.txt"
 LAKE = "lake"
+OBJECTS = "objects"
 COMMITTED = "committed"
 """The folder of a target that commits in two phases."""
 POSTGRESQL = "postgresql"
 """Says how to reach the database of a case."""
 TOPIC = "topic"
 """Says where the messages of a case are: a broker and a topic."""
+RANKS = "ranks"
+"""The transform's state: for each partition, how many records it has seen."""
+_RANK = struct.Struct("<I")
+_STAMP_BYTES = 8
+_ROW_BYTES = RECORD_BYTES + _RANK.size + _STAMP_BYTES
 _HEAD = struct.Struct("<cI")
 _CHECK = struct.Struct("<I")
 _READ = struct.Struct("<Q")
@@ -61,6 +74,44 @@ def make_record(partition: str, number: int) -> bytes:
     return body + _CHECK.pack(crc32(body))
 
 
+def ranked(records: Sequence[bytes], state: State) -> list[bytes]:
+    """Return records with the next numbers of their partitions, and count them in the state."""
+    ranks, outputs = state.values(RANKS), []
+    for record in records:
+        partition = record[:1].decode()
+        ranks[partition] = rank = ranks.get(partition, 0) + 1
+        outputs.append(record + _RANK.pack(rank))
+    return outputs
+
+
+def counted(database: Database) -> dict[str, int]:
+    """Return how many records of each partition the state in a database has seen; close it."""
+    with closing(database), database.transaction() as transaction:
+        assert isinstance(transaction, SqlTransaction)
+        found = transaction.execute("SELECT DISTINCT stage FROM conveyor_state", ())
+        return {
+            partition: rank
+            for (stage,) in found
+            for partition, rank in State(transaction, stage).values(RANKS).items()
+        }
+
+
+def stamped(outputs: Sequence[bytes]) -> list[bytes]:
+    """Return the rows that one call of a sink writes, and no other."""
+    stamp = os.urandom(_STAMP_BYTES)
+    return [output + stamp for output in outputs]
+
+
+def missing_ranks(rows: Iterable[bytes], count: int) -> int:
+    """Return how many of the numbers from 1 to `count` no row has, in all partitions together."""
+    found = {
+        (row[:1].decode("latin-1"), *_RANK.unpack_from(row, RECORD_BYTES))
+        for row in rows
+        if len(row) == _ROW_BYTES
+    }
+    return len({(one, rank + 1) for one in PARTITIONS for rank in range(count)} - found)
+
+
 def add_up(records: Iterable[bytes], counters: bytearray | mmap.mmap, count: int) -> None:
     """Count records: for each partition there is a byte per record, and one for the phantoms."""
     for record in records:
@@ -69,6 +120,8 @@ def add_up(records: Iterable[bytes], counters: bytearray | mmap.mmap, count: int
 
 
 def _place(record: bytes, count: int) -> int:
+    if len(record) == _ROW_BYTES:
+        record = record[:RECORD_BYTES]
     body, check = record[: -_CHECK.size], record[-_CHECK.size :]
     nowhere = len(PARTITIONS) * count
     if len(record) != RECORD_BYTES or _CHECK.pack(crc32(body)) != check:
@@ -129,10 +182,12 @@ class Account:
     Args:
         folder: Has one folder for each process.
         count: Records in each partition.
+        target: Has the target of sinks that write exactly once, if `folder` has not.
     """
 
-    def __init__(self, folder: Path, count: int) -> None:
+    def __init__(self, folder: Path, count: int, target: Path | None = None) -> None:
         self._folder = folder
+        self._target = target or folder
         self._count = count
 
     def read_to(self) -> dict[str, int]:
@@ -144,11 +199,16 @@ class Account:
             for place, partition in enumerate(PARTITIONS)
         }
 
-    def wrote_beyond(self, ends: dict[str, int]) -> bool:
-        """Whether a record was written that is not below these ends, or none is left there."""
+    def wrote_beyond(self, ends: dict[str, int], seen: bytes = b"") -> bool:
+        """Whether a record was written that is not below these ends, or none is left there.
+
+        Args:
+            ends: By partition.
+            seen: The counters of rows, which are not read for this.
+        """
         if all(end >= self._count for end in ends.values()):
             return True
-        for data in self._written():
+        for data in (*self._written(), seen):
             for place, partition in enumerate(PARTITIONS):
                 first = place * self._count + ends[partition]
                 if any(data[first : (place + 1) * self._count]):
@@ -157,51 +217,44 @@ class Account:
 
     def balance(self) -> Balance:
         """Add up."""
-        files = self._written()
-        totals = [sum(counts) for counts in zip(*files, strict=True)]
-        phantoms = totals.pop() if totals else 0
+        counters = bytearray(len(PARTITIONS) * self._count + 1)
+        add_up(self.rows(), counters, self._count)
+        totals = [sum(counts) for counts in zip(counters, *self._written(), strict=True)]
+        phantoms = totals.pop()
         duplicates = [
             (PARTITIONS[place // self._count], place % self._count)
             for place, times in enumerate(totals)
             for _ in range(times - 1)
         ]
-        lost = totals.count(0) if totals else len(PARTITIONS) * self._count
-        return Balance(lost, duplicates, phantoms)
+        return Balance(totals.count(0), duplicates, phantoms)
+
+    def rows(self) -> list[bytes]:
+        """Return the rows of the target, as anybody would read them at this moment."""
+        found: list[bytes] = []
+        if (table := self._target / TABLE).exists():
+            with closing(sqlite3.connect(table, timeout=30)) as database:
+                found += [row for (row,) in database.execute("SELECT record FROM written")]
+        for file in self._target.glob(f"*/{FILE}"):
+            *lines, _ = file.read_bytes().split(b"\n")  # the last one is being written
+            found += [bytes.fromhex(line.decode()) for line in lines]
+        if (staged := self._target / COMMITTED).exists():
+            found += map(bytes.fromhex, StagedFiles(staged).rows())
+        for file in self._target.glob(f"{OBJECTS}/rows-*"):
+            found += map(bytes.fromhex, file.read_text().split())
+        if any((self._target / LAKE).glob("_delta_log/*.json")):
+            rows = DeltaTable(self._target / LAKE).to_pyarrow_table(engine="datafusion")
+            found += rows.column("record").to_pylist()
+        if (place := self._target / POSTGRESQL).exists():
+            with psycopg.connect(place.read_text()) as server:
+                found += [
+                    row for (row,) in server.execute("SELECT record FROM written", binary=True)
+                ]
+        if (place := self._target / TOPIC).exists():
+            found += [one.value() or b"" for one in committed(*place.read_text().split())]
+        return found
 
     def _written(self) -> list[bytes]:
-        found = [path.read_bytes() for path in self._folder.glob("*/written")]
-        if (table := self._folder / TABLE).exists():
-            counters = bytearray(len(PARTITIONS) * self._count + 1)
-            with closing(sqlite3.connect(table, timeout=30)) as database:
-                rows = database.execute("SELECT record FROM written")
-                add_up((record for (record,) in rows), counters, self._count)
-            found.append(bytes(counters))
-        for file in self._folder.glob(f"*/{FILE}"):
-            counters = bytearray(len(PARTITIONS) * self._count + 1)
-            *lines, _ = file.read_bytes().split(b"\n")  # the last one is being written
-            add_up((bytes.fromhex(line.decode()) for line in lines), counters, self._count)
-            found.append(bytes(counters))
-        if (staged := self._folder / COMMITTED).exists():
-            counters = bytearray(len(PARTITIONS) * self._count + 1)
-            add_up(map(bytes.fromhex, StagedFiles(staged).rows()), counters, self._count)
-            found.append(bytes(counters))
-        if (self._folder / LAKE / "_delta_log").exists():
-            counters = bytearray(len(PARTITIONS) * self._count + 1)
-            rows = DeltaTable(self._folder / LAKE).to_pyarrow_table(engine="datafusion")
-            add_up(rows.column("record").to_pylist(), counters, self._count)
-            found.append(bytes(counters))
-        if (place := self._folder / POSTGRESQL).exists():
-            counters = bytearray(len(PARTITIONS) * self._count + 1)
-            with psycopg.connect(place.read_text()) as server:
-                found_rows = server.execute("SELECT record FROM written")
-                add_up((record for (record,) in found_rows), counters, self._count)
-            found.append(bytes(counters))
-        if (place := self._folder / TOPIC).exists():
-            counters = bytearray(len(PARTITIONS) * self._count + 1)
-            messages = committed(*place.read_text().split())
-            add_up((one.value() or b"" for one in messages), counters, self._count)
-            found.append(bytes(counters))
-        return found
+        return [path.read_bytes() for path in self._folder.glob("*/written")]
 
 
 def _mapped(path: Path, size: int) -> mmap.mmap:

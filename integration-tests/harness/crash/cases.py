@@ -4,12 +4,15 @@ Two readers (a source with its sidecar) and two writers (a sink with its sidecar
 services; the pipeline wants one of each. Whoever is at work when the failpoint is reached suffers,
 and the other takes over if the lease ends meanwhile. A router that was killed is started again.
 
-Each harm comes to a pipeline that delivers at least once, and to some that do so exactly once.
+Exactly once there are two middles as well (a transform with its sidecar), which share one state.
+Where the power fails, it does so for both pods of a stage, which are started again.
+
 A case is good if no record is lost or invented, if whatever was written twice was open at the
 moment of the harm (read, and its position not committed) or read before another took over from a
 paused process, which may have it and go on, and if records that had not been read at the harm
 arrive within `RECOVERY_SECONDS_MAX` after it can be known: at once for broken connections, after
-the lease for a process that is silent.
+the lease for a process that is silent. Exactly once, nothing is written twice, the state has
+counted each record once, and the target is read all the while (`concurrent_reader`).
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ import contextlib
 import json
 import os
 import signal
+import subprocess
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, field, replace
@@ -27,29 +31,39 @@ from typing import Any, NamedTuple
 
 from conveyor_cli.processes import free_ports
 from conveyor_grpc.errors import ControlError
+from conveyor_raft.testing.crash.power_cuts import Mounted, file_system, obstacle
 from harness.crash.account import (
     LAKE,
+    OBJECTS,
+    PARTITIONS,
     POSTGRESQL,
     TABLE,
     TOPIC,
     Account,
+    counted,
     make_postgresql_table,
     make_table,
+    missing_ranks,
 )
-from harness.crash.failpoints import HARMS, MOMENTS, Failpoint, Harmed
+from harness.crash.concurrent_reader import ConcurrentReader
+from harness.crash.failpoints import Failpoint, Harmed
+from harness.crash.flaws import FLAWS, run_with
+from harness.crash.matrix import Case
 from harness.crash.processes import ForkedProcess
 from harness.crash.roles import (
+    open_database,
     run_file_sink,
     run_lake_sink,
+    run_object_sink,
     run_postgresql_sink,
     run_sidecar,
     run_sink,
     run_source,
     run_table_sink,
     run_topic_sink,
+    run_transform,
     run_two_phase_sink,
 )
-from harness.crash.steps import STEPS, Step
 from harness.deployment import Deployment
 from harness.kafka import make_topic
 from harness.postgresql import make_database
@@ -63,6 +77,11 @@ SILENCE_SECONDS = LEASE_SECONDS + 1.5
 """How long a paused process stands still."""
 RECOVERY_SECONDS_MAX = 15.0
 CASE_SECONDS_MAX = 60.0
+CALL_TIMEOUT = "3s"
+"""Of stages whose answers are lost: nothing else tells that one is."""
+LOOK_SECONDS = 0.15
+"""Rest of the concurrent reader between two looks."""
+_PODS = {"source": "reader", "transform": "middle", "sink": "writer"}
 
 
 class Servers(NamedTuple):
@@ -72,55 +91,18 @@ class Servers(NamedTuple):
     postgresql: str
 
 
-class Case(NamedTuple):
-    """A harm before or after a step of a pipeline into one of `TARGETS`."""
-
-    step: Step
-    moment: str
-    harm: str
-    target: str
-
-    @property
-    def name(self) -> str:
-        """What it is called on the command line, and its pipeline."""
-        into = f"-{self.target}" if self.exactly_once else ""
-        return f"{self.step.name}-{self.moment}-{self.harm}{into}"
-
-    @property
-    def exactly_once(self) -> bool:
-        """What the pipeline promises; else at least once."""
-        return self.target != "counters"
-
-
-TARGETS = ("counters", "table", "postgresql", "file", "lake", "topic", "two-phase")
-CASES = [
-    Case(step, moment, harm, target)
-    for target in TARGETS
-    for step in STEPS
-    for moment in MOMENTS
-    for harm in HARMS
-]
-QUICK = [
-    Case(
-        STEPS[place % len(STEPS)],
-        MOMENTS[(place + place // 6) % len(MOMENTS)],
-        HARMS[place % len(HARMS)],
-        TARGETS[place // len(HARMS) % len(TARGETS)],
-    )
-    for place in range(len(HARMS) * len(TARGETS))
-]
-"""Every step, and every harm to every target."""
-
-
 @dataclass
 class Outcome:
-    """What came of a case; `problem` is empty if it is good."""
+    """What came of a case; `problem` is empty if it is good, `skipped` if it was run."""
 
     case: str
     problem: str = ""
+    skipped: str = ""
     lost: int = 0
     duplicates: int = 0
     phantoms: int = 0
+    taken_back: int = 0
+    looks: int = 0
     open_records: int = 0
     recovery_seconds: float = 0.0
     seconds: float = 0.0
@@ -135,12 +117,14 @@ class Course:
         harmed: The harm, when it has happened.
         read_to: How far the source had been read by then.
         recovery_seconds: How long after it a record arrived that had not been read by then.
+        is_back: Whether a disk that has lost its power is there again.
     """
 
     committed: dict[str, int] = field(default_factory=dict)
     harmed: Harmed | None = None
     read_to: dict[str, int] = field(default_factory=dict)
     recovery_seconds: float = 0.0
+    is_back: bool = False
 
 
 class CaseRun:
@@ -167,32 +151,67 @@ class CaseRun:
             case.step.name, case.moment, case.harm, case.step.hit, folder / "harmed"
         )
         self._course = Course()
+        self._reader = ConcurrentReader(COUNT)
+        self._looking = asyncio.Lock()
+        self._target = folder
+        self._state: Path | str = folder / "state.sqlite"
+        self._pods: dict[str, list[ForkedProcess]] = {kind: [] for kind in _PODS}
+        """By the kind of their service."""
 
     async def run(self) -> Outcome:
         """Run it to its end."""
         began = time.monotonic()
         self._folder.mkdir(parents=True)
         outcome = Outcome(self._case.name)
-        with self._router_armed():
-            processes = self._start()
-            watching = asyncio.create_task(self._see_harm())
-            try:
-                async with asyncio.timeout(CASE_SECONDS_MAX):
-                    await self._apply()
-                    await self._see_end()
-                    if self._failpoint.harmed() is not None:
-                        await watching
-            except TimeoutError:
-                outcome.problem = f"not at its end after {CASE_SECONDS_MAX:g} s"
-            finally:
-                watching.cancel()
-                await self._stop(processes)
-        self._judge(outcome)
+        with contextlib.ExitStack() as stack:
+            if self._case.harm == "power":
+                try:
+                    outcome.skipped = obstacle()
+                    if not outcome.skipped:
+                        self._use(stack.enter_context(file_system(self._folder)))
+                except (OSError, subprocess.CalledProcessError) as error:
+                    outcome.skipped = f"no file system can be mounted: {error}"
+            if not outcome.skipped:
+                with self._router_armed():
+                    await self._live(outcome)
+                await asyncio.to_thread(self._judge, outcome)
         outcome.seconds = round(time.monotonic() - began, 1)
         return outcome
 
+    def _use(self, disk: Mounted) -> None:
+        """Have on a disk of its own what the actor keeps; the rest stays as a witness."""
+        self._failpoint.disk = disk
+        if self._case.step.actor == "transform":
+            self._state = disk.path / "state.sqlite"
+        else:
+            self._target = disk.path
+            self._account = Account(self._folder, COUNT, disk.path)
+
+    async def _live(self, outcome: Outcome) -> None:
+        try:
+            self._start()
+            async with asyncio.timeout(CASE_SECONDS_MAX), asyncio.TaskGroup() as group:
+                watching = group.create_task(self._see_harm())
+                reading = group.create_task(self._read_all_the_while())
+                await self._apply()
+                await self._see_end()
+                if self._failpoint.harmed() is not None:
+                    await watching
+                watching.cancel()
+                async with self._looking:
+                    reading.cancel()
+        except TimeoutError:
+            outcome.problem = f"not at its end after {CASE_SECONDS_MAX:g} s"
+        finally:
+            processes = [one for pods in self._pods.values() for one in pods]
+            for process in processes:
+                process.terminate()
+            await asyncio.gather(*(asyncio.to_thread(each.join, 10.0) for each in processes))
+
     def _manifest(self) -> str:
         name = self._case.name
+        timeout = f", timeout: {CALL_TIMEOUT}" if self._case.harm == "lose" else ""
+        middle = f"- {{id: count, transform: by-{name}, parallelism: 1{timeout}}}"
         return f"""
 apiVersion: conveyor/v1
 kind: Pipeline
@@ -201,47 +220,53 @@ spec:
   delivery: {"exactly-once" if self._case.exactly_once else "at-least-once"}
   stages:
   - {{id: in, source: from-{name}, parallelism: 1}}
-  - {{id: out, sink: to-{name}, parallelism: 1}}
+  {middle if self._case.exactly_once else ""}
+  - {{id: out, sink: to-{name}, parallelism: 1{timeout}}}
 """
 
     def _sink(self, number: int) -> tuple[Callable[..., None], tuple[Any, ...]]:
         name = f"to-{self._case.name}"
-        if self._case.target == "table":
-            return run_table_sink, (name, self._folder / TABLE)
-        if self._case.target == "file":
-            return run_file_sink, (name, self._folder / "files")
-        if self._case.target == "lake":
-            return run_lake_sink, (name, self._folder / LAKE)
+        in_a_folder = {
+            "table": (run_table_sink, TABLE),
+            "file": (run_file_sink, "files"),
+            "lake": (run_lake_sink, LAKE),
+            "two-phase": (run_two_phase_sink, ""),
+            "objects": (run_object_sink, OBJECTS),
+        }
+        if self._case.target in in_a_folder:
+            run, place = in_a_folder[self._case.target]
+            return run, (name, self._target / place)
         if self._case.target == "topic":
             return run_topic_sink, (name, self._servers.kafka)
-        if self._case.target == "two-phase":
-            return run_two_phase_sink, (name, self._folder)
         if self._case.target == "postgresql":
-            return run_postgresql_sink, (name, (self._folder / POSTGRESQL).read_text())
+            return run_postgresql_sink, (name, (self._target / POSTGRESQL).read_text())
         return run_sink, (name, self._folder / f"sink-{number}", COUNT)
 
-    def _start(self) -> list[ForkedProcess]:
+    def _start(self) -> None:
         name = self._case.name
         if self._case.target == "table":
-            make_table(self._folder)
+            make_table(self._target)
         if self._case.target == "topic":
             make_topic(self._servers.kafka, f"to-{name}")
-            (self._folder / TOPIC).write_text(f"{self._servers.kafka} to-{name}")
+            (self._target / TOPIC).write_text(f"{self._servers.kafka} to-{name}")
         if self._case.target == "postgresql":
-            database = make_database(self._servers.postgresql, name)
-            make_postgresql_table(self._folder, database)
-        started: list[ForkedProcess] = []
+            self._state = make_database(self._servers.postgresql, name)
+            make_postgresql_table(self._target, self._state)
         for number in (1, 2):
             source = (f"from-{name}", self._folder / f"source-{number}", COUNT, PAUSE_SECONDS)
-            started += self._pod(f"{name}-reader-{number}", run_source, source)
-            started += self._pod(f"{name}-writer-{number}", *self._sink(number))
-        return started
+            self._pod("source", number, run_source, source)
+            if self._case.exactly_once:
+                self._pod("transform", number, run_transform, (f"by-{name}", self._state))
+            self._pod("sink", number, *self._sink(number))
 
     def _pod(
-        self, name: str, target: Callable[..., None], arguments: tuple[Any, ...]
-    ) -> list[ForkedProcess]:
+        self, kind: str, number: int, target: Callable[..., None], arguments: tuple[Any, ...]
+    ) -> None:
         """Start a service and the sidecar beside it."""
-        cluster = self._deployment.cluster
+        cluster, case = self._deployment.cluster, self._case
+        name = f"{case.name}-{_PODS[kind]}-{number}"
+        if case.flaw and FLAWS[case.flaw][0] == kind:
+            target, arguments = run_with, (case.flaw, target, *arguments)
         port, sidecar_port = free_ports(2)
         service = ForkedProcess(
             f"{name}-service",
@@ -252,8 +277,9 @@ spec:
             arguments=(*arguments, self._failpoint),
         )
         service.start()
+        self._pods[kind].append(service)
         failpoint = self._failpoint
-        if self._case.step.name == "answer":  # the sidecar sees it, the service suffers
+        if case.step.name in ("give", "answer"):  # the sidecar sees it, the service suffers
             failpoint = replace(failpoint, victim=service.pid, victim_port=port)
         described = cluster.add_sidecar(name, sidecar_port, [port])
         sidecar = ForkedProcess(
@@ -262,16 +288,27 @@ spec:
             described.log,
             described.environment,
             target=run_sidecar,
-            arguments=(failpoint,),
+            arguments=(failpoint, kind == "transform"),
         )
         del cluster.processes[name]
         sidecar.start()
-        return [service, sidecar]
+        self._pods[kind].append(sidecar)
 
-    async def _stop(self, processes: list[ForkedProcess]) -> None:
-        for process in processes:
-            process.terminate()
-        await asyncio.gather(*(asyncio.to_thread(each.join, 10.0) for each in processes))
+    async def _read_all_the_while(self) -> None:
+        while self._case.exactly_once:
+            began = time.monotonic()
+            async with self._looking:
+                try:
+                    rows = await asyncio.to_thread(self._account.rows)
+                except Exception:
+                    if self._has_power():
+                        raise
+                if self._has_power():
+                    self._reader.see(rows)
+            await asyncio.sleep(LOOK_SECONDS + time.monotonic() - began)
+
+    def _has_power(self) -> bool:
+        return self._case.harm != "power" or self._course.is_back or not self._failpoint.harmed()
 
     async def _apply(self) -> None:
         """Apply the pipeline as soon as a leader takes it: the last case may have harmed one, and
@@ -304,14 +341,23 @@ spec:
         course.harmed = harmed
         async with asyncio.TaskGroup() as group:
             group.create_task(self._take_back(harmed))
-            while not self._account.wrote_beyond(course.read_to):
+            while not self._account.wrote_beyond(course.read_to, self._reader.counters):
                 await asyncio.sleep(0.05)
             course.recovery_seconds = time.monotonic() - harmed.at_seconds
             if self._case.harm == "pause":  # until now it could be sent more, and writes it later
                 course.read_to = self._account.read_to()
 
     async def _take_back(self, harmed: Harmed) -> None:
-        """Let a paused process go on after its lease; start a router that was killed again."""
+        """Let a paused process go on after its lease; start again what nobody stands in for."""
+        if self._failpoint.disk is not None:
+            pods = self._pods[self._case.step.actor]
+            for process in pods:
+                process.kill()
+            async with self._looking:
+                await asyncio.to_thread(self._failpoint.disk.mount_again)
+                self._course.is_back = True
+            for process in pods:
+                process.start()
         if self._case.harm == "pause":
             await asyncio.sleep(harmed.at_seconds + SILENCE_SECONDS - time.monotonic())
             os.kill(harmed.pid, signal.SIGCONT)
@@ -336,12 +382,14 @@ spec:
         course, balance = self._course, self._account.balance()
         outcome.lost, outcome.phantoms = balance.lost, balance.phantoms
         outcome.duplicates = len(balance.duplicates)
+        broken = self._broken_promise(outcome) if self._case.exactly_once else ""
         if course.harmed is None:
             outcome.problem = outcome.problem or "the step was never reached: nothing was harmed"
             return
         outcome.open_records = sum(course.read_to.values()) - sum(course.committed.values())
         outcome.recovery_seconds = round(course.recovery_seconds, 1)
-        late = RECOVERY_SECONDS_MAX + (0.0 if self._case.harm == "cut" else LEASE_SECONDS)
+        is_known_at_once = self._case.harm in ("cut", "twice")
+        late = RECOVERY_SECONDS_MAX + (0.0 if is_known_at_once else LEASE_SECONDS)
         strange = [
             f"{partition} {number}"
             for partition, number in balance.duplicates
@@ -355,5 +403,25 @@ spec:
         elif strange:
             excuse = "" if self._case.exactly_once else " and were not open"
             outcome.problem = f"{len(strange)} records came twice{excuse}: {strange[0]} …"
+        elif broken:
+            outcome.problem = broken
         elif outcome.recovery_seconds > late:
             outcome.problem = f"new records came only after {outcome.recovery_seconds} s"
+
+    def _broken_promise(self, outcome: Outcome) -> str:
+        """Return what the state or the concurrent reader has against exactly once, if anything."""
+        rows, reader = self._account.rows(), self._reader
+        reader.see(rows)
+        outcome.taken_back, outcome.looks = len(reader.gone), reader.midway
+        if missing := missing_ranks(rows, COUNT):
+            return f"the state has miscounted: no row has {missing} of its numbers"
+        state = counted(open_database(self._state))
+        if state != dict.fromkeys(PARTITIONS, COUNT):
+            return f"the state has miscounted: {state}"
+        if self._case.target == "file":  # whoever reads files sees what is not committed yet
+            return ""
+        if reader.gone:
+            return f"the reader has seen {len(reader.gone)} rows that were taken back"
+        if reader.twice:
+            return f"the reader has seen {reader.twice} records twice"
+        return "" if reader.midway else "the reader has not looked while rows were written"

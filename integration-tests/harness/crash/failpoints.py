@@ -4,8 +4,10 @@ They exist in the processes that this harness starts and nowhere else; the insta
 nothing of them. All processes of a case carry the same failpoint, and whoever reaches it first
 takes the harm: a file that can be made only once says so, and when.
 
-Three kinds of harm: `kill` is SIGKILL; `pause` is SIGSTOP, and the harness lets the process go on
+Harms to a process: `kill` is SIGKILL; `pause` is SIGSTOP, and the harness lets the process go on
 after its lease has ended; `cut` shuts all of its connections down, whichever library owns them.
+To a message: `lose` has it never arrive though its connection stands, `twice` has it sent twice.
+`power` stops the disk under a service, which loses all that was not flushed, and kills the service.
 """
 
 from __future__ import annotations
@@ -17,16 +19,23 @@ import socket
 import struct
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from conveyor_raft.testing.crash.power_cuts import Mounted
 from conveyor_sidecar.core import effects, events
 from conveyor_sidecar.pump import Pump
-from harness.crash.steps import step_of_effect, step_of_event
+from harness.crash.steps import IN_THE_MIDDLE, step_of_effect, step_of_event
 
-HARMS = ("kill", "pause", "cut")
+PROCESS_HARMS = ("kill", "pause", "cut")
+HARMS = (*PROCESS_HARMS, "lose", "twice", "power")
 MOMENTS = ("before", "after")
+HALF = "half"
+"""Beside a failpoint's mark, once half of the records are read. From then on every hit counts: on
+a busy machine calls are larger, and fewer."""
+_OF_NOBODY = 1 << 30
+"""Added to the number of a call gives one for whose answer nobody waits."""
 _CREDENTIALS = struct.Struct("3i")
 """A peer's process, user and group, as SO_PEERCRED says them; see unix(7)."""
 
@@ -51,6 +60,7 @@ class Failpoint:
         mark: The file that is made when it happens.
         victim: Process that is harmed if it is not the one that takes the step; 0: itself.
         victim_port: Where that one listens.
+        disk: What loses its power.
     """
 
     step: str
@@ -60,19 +70,30 @@ class Failpoint:
     mark: Path
     victim: int = 0
     victim_port: int = 0
+    disk: Mounted | None = None
 
-    def reach(self, step: str, moment: str) -> None:
-        """Say that a step is reached; this may be the end of the process."""
+    def reach(self, step: str, moment: str) -> bool:
+        """Say that a step is reached; this may be the end of the process.
+
+        Returns whether the caller has to harm the step's message.
+        """
         if (step, moment) != (self.step, self.moment):
-            return
+            return False
         self.hit -= 1
-        if self.hit != 0 or not self._is_first():
-            return
-        pid = self.victim or os.getpid()
+        is_due = self.hit <= 0 or self.mark.with_name(HALF).exists()
+        if not is_due or self.mark.exists() or not self._is_first():
+            return False
+        if self.harm in ("lose", "twice"):
+            return True
         if self.harm == "cut":
             cut_connections(self.victim_port, self.victim)
-        else:
-            os.kill(pid, signal.SIGKILL if self.harm == "kill" else signal.SIGSTOP)
+            return False
+        if self.disk is not None:
+            self.disk.shut_down()
+        os.kill(
+            self.victim or os.getpid(), signal.SIGSTOP if self.harm == "pause" else signal.SIGKILL
+        )
+        return False
 
     def harmed(self) -> Harmed | None:
         """Return what has happened, or None."""
@@ -130,22 +151,37 @@ def _leads_to(one: socket.socket, port: int, pid: int) -> bool:
 class WatchedPump(Pump):
     """A sidecar's pump that says which steps it takes."""
 
-    def __init__(self, failpoint: Failpoint, *arguments: Any, **parts: Any) -> None:
+    def __init__(
+        self, failpoint: Failpoint, is_middle: bool, *arguments: Any, **parts: Any
+    ) -> None:
         super().__init__(*arguments, **parts)
         self._failpoint = failpoint
+        self._names = IN_THE_MIDDLE if is_middle else {}
         self._perform = {kind: self._watched(action) for kind, action in self._perform.items()}
+
+    def _reach(self, step: str, moment: str) -> bool:
+        return self._failpoint.reach(self._names.get(step, step), moment)
 
     def _turn(self, event: events.Event) -> None:
         step = step_of_event(event)
-        self._failpoint.reach(step, "before")
+        if self._reach(step, "before"):
+            return
         super()._turn(event)
-        self._failpoint.reach(step, "after")
+        self._reach(step, "after")
 
     def _watched(self, action: Callable[..., None]) -> Callable[..., None]:
         def perform(effect: effects.Effect) -> None:
             step = step_of_effect(effect)
-            self._failpoint.reach(step, "before")
+            if self._reach(step, "before"):
+                action(_copy(effect))
             action(effect)
-            self._failpoint.reach(step, "after")
+            self._reach(step, "after")
 
         return perform
+
+
+def _copy(effect: effects.Effect) -> effects.Effect:
+    """Return the same once more. Of a call, the answer to the second one is the one that counts."""
+    if isinstance(effect, effects.CallService):
+        return replace(effect, call_id=effect.call_id + _OF_NOBODY)
+    return effect

@@ -1,4 +1,4 @@
-"""What the processes of a case run: a source, a sink, sidecars, routers, each with a failpoint.
+"""What the processes of a case run: services, sidecars and routers, each with a failpoint.
 
 A router outlives many cases, so its failpoint is a file that it looks for at every commit:
 
@@ -8,11 +8,14 @@ A router outlives many cases, so its failpoint is a file that it looks for at ev
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import functools
 import json
 import os
 import sqlite3
-from collections.abc import AsyncGenerator, Sequence
+import threading
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -24,13 +27,16 @@ from conveyor_raft.router import PositionCommit
 from conveyor_router import main as router_main
 from conveyor_router.duties.checkpointer import Answer, Checkpointer
 from conveyor_router.sidecars.checkpoint_service import CheckpointServicer
-from conveyor_sdk import run, sink, source
+from conveyor_sdk import run, sink, source, transform
 from conveyor_sdk.databases import (
+    Database,
     DeltaDatabase,
     FileDatabase,
     Files,
     KafkaDatabase,
     Messages,
+    ObjectDatabase,
+    Objects,
     PendingRows,
     PostgresDatabase,
     Rows,
@@ -38,6 +44,8 @@ from conveyor_sdk.databases import (
     TwoPhaseDatabase,
 )
 from conveyor_sdk.databases.kafka import Writer
+from conveyor_sdk.databases.object_folder import ObjectFolder
+from conveyor_sdk.state import State
 from conveyor_sidecar import main as sidecar_main
 from conveyor_sidecar import node
 from harness.crash.account import (
@@ -47,20 +55,29 @@ from harness.crash.account import (
     SinkFile,
     SourceFile,
     make_record,
+    ranked,
+    stamped,
     write_rows,
 )
-from harness.crash.failpoints import Failpoint, WatchedPump
+from harness.crash.failpoints import HALF, Failpoint, WatchedPump
 from harness.staged_files import StagedFiles
 
 STEP = 100
 """Records that a source emits at a time."""
 ARMED = "CRASH_ROUTERS_ARMED"
 """Names the file in which a router finds its failpoint."""
+_PHASES = {
+    "begun": ("prepare", "before"),
+    "prepared": ("prepare", "after"),
+    "decided": ("publish", "before"),
+    "committed": ("publish", "after"),
+}
+"""What the steps of `StagedFiles` are to a failpoint."""
 
 
-def run_sidecar(failpoint: Failpoint) -> None:
+def run_sidecar(failpoint: Failpoint, is_middle: bool) -> None:
     """Run a sidecar whose pump may harm it, or the service beside it."""
-    node.Pump = functools.partial(WatchedPump, failpoint)  # type: ignore[assignment,misc]
+    node.Pump = functools.partial(WatchedPump, failpoint, is_middle)  # type: ignore[assignment,misc]
     sidecar_main.main([])
 
 
@@ -74,6 +91,8 @@ def run_source(name: str, folder: Path, count: int, pause: float, failpoint: Fai
         for first in range(resume or 0, count, STEP):
             end = min(count, first + STEP)
             file.note(partition, end)
+            if first < count // 2 <= end:
+                failpoint.mark.with_name(HALF).touch()
             failpoint.reach("emit", "before")
             for number in range(first, end):
                 yield make_record(partition, number), number
@@ -81,6 +100,39 @@ def run_source(name: str, folder: Path, count: int, pause: float, failpoint: Fai
             await asyncio.sleep(pause)
 
     run(source(name=name, partitions=PARTITIONS, bounded=True, stable_offsets=True)(numbers))
+
+
+def open_database(place: Path | str) -> SqliteDatabase | PostgresDatabase:
+    """Return the database in a file, or at a server."""
+    return SqliteDatabase(place) if isinstance(place, Path) else PostgresDatabase(place)
+
+
+def _watched(database: Database, reach: Callable[[str], object]) -> Any:
+    """Have a database say "before" and "after" around each commit; return it."""
+    transaction = database.transaction
+
+    @contextmanager
+    def watched(*arguments: Any, **named: Any) -> Iterator[Any]:
+        with transaction(*arguments, **named) as begun:
+            yield begun
+            reach("before")
+        reach("after")
+
+    database.transaction = watched  # type: ignore[method-assign]
+    return database
+
+
+def run_transform(name: str, place: Path | str, failpoint: Failpoint) -> None:
+    """Run a transform that numbers records by a state, which others change, too."""
+
+    def count(batch: list[bytes], state: State) -> list[bytes]:
+        failpoint.reach("count", "before")
+        outputs = ranked(batch, state)
+        failpoint.reach("count", "after")
+        return outputs
+
+    database = _watched(open_database(place), functools.partial(failpoint.reach, "keep"))
+    run(transform(name=name, database=database)(count))
 
 
 def run_sink(name: str, folder: Path, count: int, failpoint: Failpoint) -> None:
@@ -100,30 +152,31 @@ def run_table_sink(name: str, table: Path, failpoint: Failpoint) -> None:
 
     def write(batch: list[bytes], db: sqlite3.Connection) -> None:
         failpoint.reach("write", "before")
-        write_rows(batch, db)
+        write_rows(stamped(batch), db)
         failpoint.reach("write", "after")
 
-    run(sink(name=name, database=SqliteDatabase(table))(write))
+    database = _watched(SqliteDatabase(table), functools.partial(failpoint.reach, "seal"))
+    run(sink(name=name, database=database)(write))
 
 
-def run_postgresql_sink(name: str, database: str, failpoint: Failpoint) -> None:
+def run_postgresql_sink(name: str, server: str, failpoint: Failpoint) -> None:
     """Run the same for a table of PostgreSQL."""
 
     def write(batch: list[bytes], db: psycopg.Connection) -> None:
         failpoint.reach("write", "before")
-        with db.cursor() as cursor:
-            cursor.executemany("INSERT INTO written VALUES (%s)", [(record,) for record in batch])
+        db.execute("INSERT INTO written SELECT unnest(%b::bytea[])", (stamped(batch),))
         failpoint.reach("write", "after")
 
-    run(sink(name=name, database=PostgresDatabase(database))(write))
+    database = _watched(PostgresDatabase(server), functools.partial(failpoint.reach, "seal"))
+    run(sink(name=name, database=database)(write))
 
 
 def run_file_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
     """Run a sink that writes exactly once, into a file that others write, too."""
 
     def write(batch: list[bytes], db: Files) -> None:
-        for record in batch:
-            db.write(record.hex(), FILE)
+        for row in stamped(batch):
+            db.write(row.hex(), FILE)
 
     save = Files.save
 
@@ -141,8 +194,8 @@ def run_lake_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
     """Run a sink that writes exactly once, into a Delta table that others write, too."""
 
     def write(batch: list[bytes], db: Rows) -> None:
-        for record in batch:
-            db.write({"record": record})
+        for row in stamped(batch):
+            db.write({"record": row})
 
     commit = DeltaDatabase._commit
 
@@ -155,12 +208,31 @@ def run_lake_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
     run(sink(name=name, database=DeltaDatabase(folder))(write))
 
 
+def run_object_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
+    """Run a sink that writes exactly once, into objects that a manifest commits."""
+
+    def write(batch: list[bytes], db: Objects) -> None:
+        for row in stamped(batch):
+            db.write(row.hex(), FILE)
+
+    replace = ObjectFolder.replace
+
+    def replaced(*arguments: Any) -> bool:
+        failpoint.reach("write", "before")  # the objects are staged, and nothing names them
+        is_replaced = replace(*arguments)
+        failpoint.reach("write", "after")  # they count, and nobody sees them
+        return is_replaced
+
+    ObjectFolder.replace = replaced  # type: ignore[method-assign]
+    run(sink(name=name, database=ObjectDatabase(folder))(write))
+
+
 def run_topic_sink(name: str, servers: str, failpoint: Failpoint) -> None:
     """Run a sink that writes exactly once, into a topic that has its name."""
 
     def write(batch: list[bytes], db: Messages) -> None:
-        for record in batch:
-            db.write(record, name)
+        for row in stamped(batch):
+            db.write(row, name)
 
     commit = Writer.commit
 
@@ -177,18 +249,36 @@ def run_two_phase_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
     """Run a sink that writes exactly once, into files that it prepares and then commits."""
 
     def write(batch: list[bytes], db: PendingRows) -> None:
-        for record in batch:
-            db.write(record.hex())
+        failpoint.reach("write", "before")
+        for row in stamped(batch):
+            db.write(row.hex())
+        failpoint.reach("write", "after")
+
+    latest = threading.local()
 
     def reach(step: str) -> None:
-        if step == "prepared":
-            failpoint.reach("write", "before")  # the rows are there, and nothing is decided
-        elif step == "decided":
-            failpoint.reach("write", "after")  # they count, and nobody sees them
+        latest.step = step
+        if failpoint.disk is not None and step in ("prepared", "committed"):
+            _flush(folder)  # as a target has to
+        if step in _PHASES:
+            failpoint.reach(*_PHASES[step])
 
-    target = StagedFiles(folder / COMMITTED, reach)
-    database = TwoPhaseDatabase(name, target, SqliteDatabase(folder / "decisions.sqlite"))
+    def committing(moment: str) -> None:
+        if getattr(latest, "step", "") == "prepared":  # other transactions decide nothing
+            failpoint.reach("decide", moment)
+
+    decisions = _watched(SqliteDatabase(folder / "decisions.sqlite"), committing)
+    database = TwoPhaseDatabase(name, StagedFiles(folder / COMMITTED, reach), decisions)
     run(sink(name=name, database=database)(write))
+
+
+def _flush(folder: Path) -> None:
+    """Have the disk of a folder keep all that it was given."""
+    handle = os.open(folder, os.O_RDONLY)
+    try:
+        ctypes.CDLL(None).syncfs(handle)
+    finally:
+        os.close(handle)
 
 
 class RouterFailpoint:
@@ -199,15 +289,14 @@ class RouterFailpoint:
         self._text = ""
         self._failpoint: Failpoint | None = None
 
-    def reach(self, step: str, moment: str) -> None:
+    def reach(self, step: str, moment: str) -> bool:
         """See `Failpoint.reach`."""
         text = self._file.read_text() if self._file.exists() else ""
         if text != self._text:
             self._text = text
             found = json.loads(text) if text else {}
             self._failpoint = Failpoint(**{**found, "mark": Path(found["mark"])}) if found else None
-        if self._failpoint is not None:
-            self._failpoint.reach(step, moment)
+        return self._failpoint is not None and self._failpoint.reach(step, moment)
 
 
 def watch_commits(failpoint: RouterFailpoint) -> None:
@@ -224,7 +313,8 @@ def watch_commits(failpoint: RouterFailpoint) -> None:
         self: CheckpointServicer, request: Any, context: Context
     ) -> checkpoint_pb2.CommitPositionsResponse:
         response = await answer(self, request, context)
-        failpoint.reach("reply", "before")
+        if failpoint.reach("reply", "before"):
+            await asyncio.Event().wait()  # until the caller gives up
         context.add_done_callback(lambda _: failpoint.reach("reply", "after"))
         return response
 

@@ -65,6 +65,13 @@ def test_a_state_takes_the_place_of_another_one_as_a_whole(
     assert read(target.database) == []
 
 
+def test_a_restore_has_nothing_of_one_that_was_broken_off(target: Any) -> None:
+    with target.database.transaction() as transaction:
+        saved_state.put_aside(transaction, "s", entries(8), first=True)
+    write(target.database, entries(3, "2"), 3)
+    assert read(target.database) == entries(3, "2")
+
+
 def test_long_values_come_one_at_a_time(target: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """No message is larger than gRPC takes."""
     monkeypatch.setattr(saved_state, "CHARACTERS_MAX", 100)

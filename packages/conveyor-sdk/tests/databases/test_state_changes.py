@@ -115,6 +115,34 @@ def test_a_state_is_read_while_it_changes(target: Any, monkeypatch: pytest.Monke
         assert since(database, f"m{number}", known) == whole(database)
 
 
+def test_what_was_read_between_its_coming_and_its_going_is_gone(target: Any) -> None:
+    database, entry = target.database, Entry('"tea"', 0, 5, "1")
+    with database.transaction() as transaction:
+        changes.mark(transaction, "s", "moving", (), at_rest=False)
+        entries = Entries(transaction, "s", "a")
+        entries.put(entry)
+        entries.save()
+    known = whole(database)
+    with database.transaction() as transaction:
+        Entries(transaction, "s", "a").take_ended(9, 9, 9)
+    with database.transaction() as transaction:
+        changes.mark(transaction, "s", "resting", ["moving"])
+    assert (len(known), since(database, "moving", known)) == (1, {})
+
+
+def test_a_moment_at_rest_has_the_latest_changes(target: Any) -> None:
+    """Those that SQLite has in the log only, too."""
+    for value in "123":
+        with target.database.transaction() as transaction:
+            transaction.take_state("s")
+            entries = Entries(transaction, "s", "a")
+            entries.put(Entry('"tea"', 0, 5, value))
+            entries.save()
+    with target.database.transaction() as transaction:
+        changes.mark(transaction, "s", "now", ())
+    assert whole(target.database) == {("a", '"tea"', 0): (5, "3")}
+
+
 def test_what_comes_and_goes_leaves_no_note(target: Any) -> None:
     """So windows that close all the time do not add up until the next checkpoint."""
     database = target.database

@@ -1,0 +1,70 @@
+"""Services that break the promise, each in its own way: a judge that lets one pass is worthless."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+from conveyor_sdk.databases import sqlite
+from harness.staged_files import StagedFiles
+
+FLUSHED_COMMITS = 5
+"""Of a careless service. A database that is lost altogether only holds its pipeline up."""
+
+
+def _note_nothing() -> None:
+    """Commit rows or a state without the note of their records."""
+    sqlite.SqliteTransaction.record = lambda *_: None  # type: ignore[method-assign]
+    sqlite.SqliteTransaction.keep = lambda *_: None  # type: ignore[method-assign]
+
+
+def _flush_nothing() -> None:
+    """Say that a transaction is committed before the disk has it."""
+    commit, numbers = sqlite.SqliteDatabase._commit, count(1)
+
+    def careless(database: sqlite.SqliteDatabase, connection: Any) -> None:
+        commit(database, connection)
+        if next(numbers) == FLUSHED_COMMITS:
+            connection.execute("PRAGMA synchronous = OFF")
+
+    sqlite.SqliteDatabase._commit = careless  # type: ignore[method-assign,assignment]
+
+
+def _show_prepared_rows() -> None:
+    """Let rows be seen from the first phase on. In the end the right ones are there."""
+
+    def shown(files: StagedFiles, token: str) -> Path:
+        return files._folder / f"{token}.rows"
+
+    prepare, abort = StagedFiles.prepare, StagedFiles.abort
+
+    def prepared(files: StagedFiles, token: str, rows: Sequence[str]) -> None:
+        whole = shown(files, token).with_suffix(".whole")
+        whole.write_text("".join(f"{row}\n" for row in rows))
+        whole.rename(shown(files, token))
+        prepare(files, token, rows)
+
+    def aborted(files: StagedFiles, token: str) -> None:
+        shown(files, token).unlink(missing_ok=True)
+        abort(files, token)
+
+    StagedFiles.prepare = prepared  # type: ignore[method-assign,assignment]
+    StagedFiles.abort = aborted  # type: ignore[method-assign,assignment]
+
+
+FLAWS: dict[str, tuple[str, Callable[[], None]]] = {
+    "forgetful-sink": ("sink", _note_nothing),
+    "forgetful-transform": ("transform", _note_nothing),
+    "careless-sink": ("sink", _flush_nothing),
+    "careless-transform": ("transform", _flush_nothing),
+    "hasty-target": ("sink", _show_prepared_rows),
+}
+"""By name: whose process has it, and what puts it there."""
+
+
+def run_with(flaw: str, target: Callable[..., None], *arguments: Any) -> None:
+    """Run a service that has a flaw."""
+    FLAWS[flaw][1]()
+    target(*arguments)

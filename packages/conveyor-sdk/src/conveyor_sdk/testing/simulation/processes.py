@@ -1,0 +1,94 @@
+"""Processes that can die between any two steps, and a SQLite file that fails under them.
+
+A *step* is a statement, or what a target does. A process that has died takes no further one: its
+code unwinds, but whatever it would tidy up stays as it is, and nobody hears its answer.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from conveyor_sdk.databases.handler_connection import HandlerConnection
+from conveyor_sdk.databases.sqlite import SqliteDatabase
+
+_TAKING_BACK = ("ROLLBACK", "RELEASE", "COMMIT")
+"""Where the disk fails in one of these, SQLite ends the whole transaction."""
+
+
+class Died(BaseException):
+    """Raised by every step of a process that is dead."""
+
+
+class Process:
+    """One life of a service.
+
+    Args:
+        fate: Asked before each step; says whether the process dies there. Others may act meanwhile.
+        happens: Says whether a fault of this name happens now.
+    """
+
+    def __init__(self, fate: Callable[[], bool], happens: Callable[[str], bool]) -> None:
+        self._fate = fate
+        self.happens = happens
+        self.is_dead = False
+
+    def step(self) -> None:
+        """Come to the next step.
+
+        Raises:
+            Died: It does not get there.
+        """
+        self.is_dead = self.is_dead or self._fate()
+        if self.is_dead:
+            raise Died
+
+
+class FailingSqlite(SqliteDatabase):
+    """A real file, each statement of which is a step, and may fail as on a broken disk."""
+
+    def __init__(self, path: Path, process: Process) -> None:
+        super().__init__(path)
+        self._process = process
+
+    def _flush_later(self) -> None:
+        """No thread does: the seed says when."""
+
+    def _connect(self) -> HandlerConnection:
+        connection = super()._connect()
+        connection.execute("PRAGMA busy_timeout = 0")  # whoever has the lock stands still
+        connection.execute("PRAGMA synchronous = OFF")  # the power stays on
+        for name in ("execute", "executemany"):
+            setattr(connection, name, partial(self._run, connection, getattr(connection, name)))
+        return connection
+
+    def _run(
+        self, connection: HandlerConnection, run: Callable[..., Any], statement: str, *values: Any
+    ) -> Any:
+        process = self._process
+        process.step()
+        if process.happens("a statement fails"):
+            if statement.startswith(_TAKING_BACK) or process.happens("with its transaction"):
+                _take_back(connection)
+            raise _disk_error()
+        result = run(statement, *values)
+        if statement.startswith("COMMIT"):
+            process.step()
+            if process.happens("a commit is denied"):
+                raise _disk_error()
+        return result
+
+
+def _take_back(connection: HandlerConnection) -> None:
+    before, connection.ends = connection.ends, True
+    connection.rollback()
+    connection.ends = before
+
+
+def _disk_error() -> sqlite3.OperationalError:
+    error = sqlite3.OperationalError("disk I/O error")
+    error.sqlite_errorcode = sqlite3.SQLITE_IOERR
+    return error

@@ -1,0 +1,121 @@
+"""The handlers of the simulated pipeline, and what plain Python says that they come to.
+
+A transform counts words. Of the n-th time of a word it makes n % 3 outputs, so what is counted
+twice or not at all changes the outputs of the others. Each call stamps what it makes: no two make
+the same. Handlers fail only after they have changed something.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from itertools import count
+from typing import Any, NamedTuple
+
+from conveyor_sdk import Partial, Reject, sink, transform
+from conveyor_sdk.calls import CalledService
+from conveyor_sdk.databases import Database, PendingRows
+from conveyor_sdk.state import State
+from conveyor_sdk.testing.simulation.processes import Process
+
+BAD_WORD = "bad"
+"""The transform rejects it."""
+BAD_RANK = 4
+"""The sink rejects what is made of a word at this time."""
+CREATE = "CREATE TABLE written (row TEXT)"
+
+Value = dict[str, Any]
+
+
+class Reckoning(NamedTuple):
+    """What a pipeline comes to.
+
+    Attributes:
+        rows: How often the target has each word with a rank and the number of an output.
+        states: By name.
+    """
+
+    rows: Counter[tuple[str, int, int]]
+    states: dict[str, dict[str, int]]
+
+
+def reckoned(words: Sequence[str]) -> Reckoning:
+    """Return what these words come to, in whichever order they are handled."""
+    times = Counter(word for word in words if word != BAD_WORD)
+    rows = Counter(
+        (word, rank, copy)
+        for word, last in times.items()
+        for rank in range(1, last + 1)
+        for copy in range(rank % 3)
+        if rank != BAD_RANK
+    )
+    odd = {word: last for word, last in times.items() if last % 2}
+    return Reckoning(rows, {"times": dict(times), "odd": odd, "recent": dict(times)})
+
+
+class Handlers:
+    """Declares the services of one world.
+
+    Args:
+        batched: Whether the sink takes batches.
+    """
+
+    def __init__(self, *, batched: bool) -> None:
+        self._batched = batched
+        self._stamps = count()
+
+    def counting(self, database: Database, process: Process) -> CalledService:
+        """Return the transform."""
+
+        def counted(value: Value, state: State) -> Iterator[Value]:
+            word = value["word"]
+            times, odd = state.values("times"), state.values("odd")
+            recent = state.values("recent", kept="1d")
+            times.add({word: 1})
+            recent[word] = recent.get(word, 0) + 1
+            rank = times[word]
+            if odd.pop(word, None) is None:
+                odd[word] = rank
+            if process.happens("a handler saves"):
+                state.save()
+            for copy in range(rank % 3):
+                yield value | {"rank": rank, "copy": copy, "made": next(self._stamps)}
+            if word == BAD_WORD:
+                raise Reject("a bad word")
+            if process.happens("a handler fails"):
+                raise ConnectionError("for now")
+
+        return transform(database=database)(counted)
+
+    def writing(self, database: Database, process: Process) -> CalledService:
+        """Return the sink."""
+
+        def add(value: Value, db: Any) -> None:
+            row = json.dumps(value | {"written": next(self._stamps)})
+            if isinstance(db, PendingRows):
+                db.write(row)
+            else:
+                db.execute("INSERT INTO written VALUES (?)", (row,))
+            if process.happens("a handler fails"):
+                raise ConnectionError("for now")
+
+        def one(value: Value, db: Any) -> None:
+            add(value, db)
+            if value["rank"] == BAD_RANK:
+                raise Reject("a bad rank")
+
+        def many(values: list[Value], db: Any) -> None:
+            failed: dict[int, Exception] = {}
+            for place, value in enumerate(values):
+                if value["rank"] == BAD_RANK:
+                    failed[place] = Reject("a bad rank")
+                elif process.happens("a handler fails"):
+                    failed[place] = ConnectionError("for now")
+                else:
+                    add(value, db)
+            if failed:
+                raise Partial(failed)
+
+        handler: Callable[..., None] = many if self._batched else one
+        return sink(database=database)(handler)

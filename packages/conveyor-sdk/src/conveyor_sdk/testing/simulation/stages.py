@@ -1,0 +1,115 @@
+"""A stage as a sidecar sees it: two instances, which take calls as they come over the wire."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from conveyor_sdk.calls import CalledService, run_unwaiting
+from conveyor_sdk.carrier import Origin, lineage
+from conveyor_sdk.record_requests import RecordsRequest
+from conveyor_sdk.testing.simulation.laws import Source
+from conveyor_sdk.testing.simulation.processes import Died, FailingSqlite, Process
+from conveyor_sdk.wire import record_pb2, sink_pb2
+
+PIPELINE = "default/simulated"
+
+
+@dataclass(eq=False)
+class Delivery:
+    """One time that a record is read; it has ended when nothing of it is open."""
+
+    source: Source
+    open: int = 1
+
+
+class Parcel(NamedTuple):
+    """A record of a delivery on its way to a stage; `path` tells outputs of one record apart."""
+
+    delivery: Delivery
+    path: int
+    payload: bytes
+
+
+def request_of(stage: str, parcels: Sequence[Parcel], marks: dict[str, int], seconds: int) -> bytes:
+    """Return a call.
+
+    Args:
+        stage: Its id.
+        parcels: Its records.
+        marks: By partition, the offset below which all has ended.
+        seconds: The watermark, in Unix time; 0: there is none.
+    """
+    call = record_pb2.Call(pipeline=PIPELINE, stage=stage)
+    if seconds:
+        call.watermark.FromSeconds(seconds)
+    ways = sorted({(one.delivery.source[0], one.path) for one in parcels})
+    return sink_pb2.SinkRequest(
+        call=call,
+        records=[record_pb2.Record(payload=one.payload) for one in parcels],
+        lineage=_lineages((*one.delivery.source, one.path) for one in parcels),
+        ended=_lineages((part, marks[part], path) for part, path in ways if marks[part]),
+    ).SerializeToString()
+
+
+def _lineages(places: Iterable[tuple[str, int, int]]) -> bytes:
+    return b"".join(
+        lineage(Origin(PIPELINE, "in", partition), offset, path)
+        for partition, offset, path in places
+    )
+
+
+class Instance:
+    """A service that is started again whenever it has died.
+
+    Args:
+        path: Of the SQLite file.
+        begin: Returns a new process.
+        declare: Returns the service of a process.
+        kind: Of its requests.
+
+    Attributes:
+        is_busy: Whether it stands still in a call.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        begin: Callable[[], Process],
+        declare: Callable[[FailingSqlite, Process], CalledService],
+        kind: type[RecordsRequest],
+    ) -> None:
+        self._path, self._begin, self._declare, self._kind = path, begin, declare, kind
+        self.is_busy = False
+        self._start()
+
+    def _start(self) -> None:
+        self._process = self._begin()
+        self._database = FailingSqlite(self._path, self._process)
+        self._service = self._declare(self._database, self._process)
+
+    def answer(self, request: bytes) -> bytes | None:
+        """Return the answer to a call; None: the process has died."""
+        return self._live(lambda: run_unwaiting(self._service.answer(self._kind.parse(request))))
+
+    def flush(self) -> None:
+        """Do what a process does when it is calm."""
+        self._live(self._database.flush)
+
+    def kill(self) -> None:
+        """End the process between two calls."""
+        self._database.abandon()
+        self._start()
+
+    def _live(self, work: Callable[[], bytes | None]) -> bytes | None:
+        result, self.is_busy = None, True
+        with suppress(Died):
+            result = work()
+        self.is_busy = False
+        if self._process.is_dead:
+            self.kill()
+            return None
+        return result

@@ -1,0 +1,27 @@
+"""The bugs planted into the exactly-once code: all can be planted, and one is hunted here."""
+
+from pathlib import Path
+
+import pytest
+from planted_bugs import PlantedBug, hunt, patch, read_bugs, select
+
+import conveyor_sdk
+
+TESTS = Path(__file__).parents[1]
+BUGS = read_bugs(package=Path(conveyor_sdk.__file__).parent)
+
+
+@pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
+def test_every_patch_matches_exactly_once(bug: PlantedBug) -> None:
+    """In the package as it is, and the tests that are to find it are there."""
+    assert bug.new in patch(bug)
+    for place in bug.tests:
+        path, _, name = place.partition("::")
+        assert f"def {name.partition('[')[0]}(" in (TESTS / path).read_text()
+
+
+@pytest.mark.slow
+def test_the_simulator_finds_a_planted_bug() -> None:
+    """`nox -s mutants -- sdk` hunts all of them."""
+    (bug,) = select(BUGS, ["outputs are not kept"])
+    assert hunt(bug, seeds=10, tests=TESTS) is not None

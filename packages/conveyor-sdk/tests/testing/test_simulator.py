@@ -1,0 +1,37 @@
+"""The simulation of the exactly-once code: its laws hold, and its worlds have what they claim."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from conveyor_sdk.testing.simulation.world import FAULTS, SINKS
+from conveyor_sdk.testing.simulator import main, play
+
+
+@pytest.mark.slow
+def test_the_laws_hold_in_storms_that_have_every_fault() -> None:
+    """More seeds are played by `nox -s simulate -- sdk`."""
+    outcomes = [play(seed) for seed in range(12)]
+    assert [outcome for outcome in outcomes if outcome.problem] == []
+    assert set(sum((outcome.faults for outcome in outcomes), Counter())) == set(FAULTS)
+
+
+@pytest.mark.slow
+def test_a_seed_is_the_same_each_time(capsys: pytest.CaptureFixture[str]) -> None:
+    """So the command that a failure prints replays it."""
+    outcome = play(2)
+    assert play(2) == outcome
+    assert main(["--seed", "2"]) == 0
+    assert f"1 seeds, {outcome.steps} events: clean" in capsys.readouterr().out
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("seed", range(len(SINKS)), ids=SINKS)
+def test_a_death_at_any_step_loses_and_repeats_nothing(seed: int) -> None:
+    """Before each statement, after each commit, and around all that a target does."""
+    outcome = play(seed, "every_step")
+    assert outcome.problem == ""
+    assert outcome.steps > 100
