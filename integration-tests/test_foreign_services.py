@@ -21,7 +21,8 @@ from harness.deployment import deployed
 from conveyor_cli.processes import wait_until
 from conveyor_sdk import PushClient
 from conveyor_sdk.carrier import Origin, lineage
-from conveyor_sdk.wire import record_pb2, state_pb2, transform_pb2
+from conveyor_sdk.wire import record_pb2, sink_pb2, state_pb2, transform_pb2
+from conveyor_sdk.wire.sink_pb2_grpc import SinkStub
 from conveyor_sdk.wire.state_pb2_grpc import StageStateStub
 from conveyor_sdk.wire.transform_pb2_grpc import TransformStub
 
@@ -212,11 +213,11 @@ async def test_node_counts_exactly_once_whoever_is_killed(
 
 
 @contextmanager
-def counted(example: Path, file: Path) -> Iterator[grpc.Channel]:
-    """The transform by itself; it is killed in the end."""
-    own = {"CONVEYOR_PROTOS": str(ROOT / "proto"), "COUNTS": str(file), "PORT": "0"}
-    command = ["node", str(example / "counted.js")]
-    with subprocess.Popen(command, env={**os.environ, **own}, stdout=subprocess.PIPE) as process:
+def alone(script: Path, folder: Path) -> Iterator[grpc.Channel]:
+    """A service without a cluster, with its database in a folder; it is killed in the end."""
+    environment = {**os.environ, "CONVEYOR_PROTOS": str(ROOT / "proto"), "PORT": "0"}
+    command = ["node", str(script)]
+    with subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.PIPE) as process:
         try:
             port = int(process.stdout.readline().split()[-1])
             with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
@@ -247,9 +248,9 @@ def test_node_keeps_each_rule_of_the_page(tmp_path: Path, with_sqlite: Path) -> 
         request = state_pb2.MarkStateRequest(**stage, reached=[lineage(origin, offset, 0)])
         return StageStateStub(channel).MarkState(request, timeout=30).ahead
 
-    with counted(with_sqlite, tmp_path / "counts.sqlite") as channel:
+    with alone(with_sqlite / "counted.js", tmp_path) as channel:
         assert numbers([1, 0, 1]) == [1, 2, 1]
-    with counted(with_sqlite, tmp_path / "counts.sqlite") as channel:
+    with alone(with_sqlite / "counted.js", tmp_path) as channel:
         assert numbers([0, 9, 3, 1]) == [2, 3, 1, "REJECT"]
         assert (is_ahead(3), is_ahead(4)) == (True, False)
         assert numbers([4], ended=3) == [4]
@@ -267,3 +268,16 @@ def test_node_keeps_each_rule_of_the_page(tmp_path: Path, with_sqlite: Path) -> 
         assert numbers([6]) == [71]
         write(state_pb2.WriteStateRequest(**stage, total=0))
         assert numbers([7]) == [1]
+    with alone(with_sqlite / "totals.js", tmp_path) as channel:
+        sale = b'{"product": "tea", "total": 1, "number": 1}'
+        request = sink_pb2.SinkRequest(
+            call=record_pb2.Call(**stage),
+            records=[record_pb2.Record(payload=one) for one in (b"{}", sale, sale)],
+            lineage=b"".join(lineage(origin, one, 0) for one in range(3)),
+            turns=[7, 7, 8],
+        )
+        failures = SinkStub(channel).Write(request, timeout=30).failures
+        assert [(one.index, one.kind) for one in failures] == [
+            (0, record_pb2.FAILURE_KIND_RETRY),
+            (1, record_pb2.FAILURE_KIND_BUSY),
+        ]

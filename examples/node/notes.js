@@ -88,9 +88,10 @@ class Notes {
     return Boolean(this.sql.anyNote.get(stage, lineage, plus(lineage, REACH))) || this.#hasEnded(stage, lineage);
   }
 
-  #answer({ call, records, lineage, ended }, handle) {
+  #answer({ call, records, lineage, ended, turns = [] }, handle) {
     const stage = stageOf(call);
     const answer = { records: [], parents: [], failures: [] };
+    const failedTurns = new Set();
     split(ended).forEach((mark) => this.#mark(stage, mark));
     // Within a transaction this is a savepoint: a record that fails has changed nothing.
     const handleAndNote = this.db.transaction((record, key) => {
@@ -100,6 +101,10 @@ class Notes {
     });
     split(lineage).forEach((key, index) => {
       if (this.#hasEnded(stage, key)) return;
+      if (failedTurns.has(turns[index])) {
+        answer.failures.push({ index, kind: "FAILURE_KIND_BUSY", reason: "an earlier record of its key comes again" });
+        return;
+      }
       try {
         const outputs = this.sql.outputs.get(stage, key) ?? handleAndNote(records[index], key);
         for (const output of JSON.parse(outputs, (_, value) => (value?.type === "Buffer" && value.data ? Buffer.from(value.data) : value))) {
@@ -110,6 +115,7 @@ class Notes {
         if (!this.db.inTransaction || /^SQLITE_(BUSY|FULL|IOERR)/.test(error.code)) throw error;
         const kind = error instanceof Reject ? "FAILURE_KIND_REJECT" : "FAILURE_KIND_RETRY";
         answer.failures.push({ index, kind, reason: error.message });
+        if (turns.length && !(error instanceof Reject)) failedTurns.add(turns[index]);
       }
     });
     return answer;
