@@ -85,6 +85,9 @@ def plain(script: Sequence[Step], watermarks: dict[int, float], kept: float) -> 
 
 
 @pytest.mark.parametrize("kept", [None, KEPT_S])
+@pytest.mark.parametrize(
+    "target", ["sqlite", pytest.param("postgresql", marks=pytest.mark.long)], indirect=True
+)
 @settings(
     max_examples=12, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
