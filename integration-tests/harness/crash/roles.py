@@ -64,6 +64,9 @@ from harness.staged_files import StagedFiles
 
 STEP = 100
 """Records that a source emits at a time."""
+SEEN = "seen"
+"""Beside a failpoint's mark. Until then a source holds its last records back, so that even a slow
+concurrent reader looks while rows are written."""
 ARMED = "CRASH_ROUTERS_ARMED"
 """Names the file in which a router finds its failpoint."""
 _PHASES = {
@@ -90,6 +93,8 @@ def run_source(name: str, folder: Path, count: int, pause: float, failpoint: Fai
     ) -> AsyncGenerator[tuple[bytes, int], None]:
         for first in range(resume or 0, count, STEP):
             end = min(count, first + STEP)
+            while end == count and not failpoint.mark.with_name(SEEN).exists():
+                await asyncio.sleep(pause)
             file.note(partition, end)
             if first < count // 2 <= end:
                 failpoint.mark.with_name(HALF).touch()
