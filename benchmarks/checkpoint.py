@@ -6,10 +6,11 @@
 `delivery`: sales without end, a transform that counts those of each product, a sink that writes a
 row for each into SQLite. Records a second, and processor time of all processes for a million:
 
-    at least once           the transform counts in its memory, the sink inserts rows: after a crash
+    counted in memory       the transform has a dictionary, the sink inserts rows: after a crash
                             counts are wrong, and some rows come twice
-    exactly once            the transform has a `state`, the sink a database: nothing is lost or
-                            counted twice, whoever is killed
+    at least once           the transform has a `state`: counts are right, some rows come twice
+    exactly once            the sink has a database, too: nothing is lost or there twice, whoever is
+                            killed
     ..., saved each 10 s    the same, while `conveyor checkpoint trigger --every 10s` runs
 
 `latency`: milliseconds from a sale in the source until its row can be read in the sink's table,
@@ -61,9 +62,10 @@ from counting.site import Site
 from counting.text import LINE_WORDS, write_text
 
 BENCH = "checkpoint"
-PLAIN, ONCE = "at least once", "exactly once"
+IN_MEMORY, PLAIN, ONCE = "counted in memory", "at least once", "exactly once"
 STAGES = {
-    PLAIN: (("sales", "plain-count", "plain-rows"), "at-least-once", "plain_rows"),
+    IN_MEMORY: (("sales", "plain-count", "plain-rows"), "at-least-once", "plain_rows"),
+    PLAIN: (("sales", "count", "plain-rows"), "at-least-once", "plain_rows"),
     ONCE: (("sales", "count", "rows"), "exactly-once", "rows"),
 }
 """By name: the source, the transform and the sink, what the manifest promises, the sink's table."""
@@ -78,8 +80,8 @@ TIMEOUT_S = 240.0
 
 
 async def delivery(folder: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
-    """Return the rows of both promises, and of the second with checkpoints."""
-    cases: list[tuple[str, str, int]] = [(PLAIN, PLAIN, 0), (ONCE, ONCE, 0)]
+    """Return the rows of all promises, and of the last with checkpoints."""
+    cases: list[tuple[str, str, int]] = [(promise, promise, 0) for promise in STAGES]
     cases += [(f"{ONCE}, saved each {each} s", ONCE, each) for each in SAVED_EACH_S]
     rates: defaultdict[str, list[float]] = defaultdict(list)
     costs: defaultdict[str, list[float]] = defaultdict(list)
@@ -89,7 +91,7 @@ async def delivery(folder: Path, options: argparse.Namespace) -> list[dict[str, 
                 rate, cost = await steady(site, promise, options.seconds, each)
                 rates[case].append(rate)
                 costs[case].append(cost)
-    found = rates_beside(rates, ONCE, bench=BENCH)
+    found = rates_beside(rates, PLAIN, bench=BENCH)
     for case, values in costs.items():
         found.append(row(case, "processor time for a million records", "s", values, bench=BENCH))
     return found
@@ -132,7 +134,7 @@ async def large(folder: Path, options: argparse.Namespace) -> list[dict[str, Any
 
 
 async def latency(folder: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
-    """Return the rows of how long records take with either promise."""
+    """Return the rows of how long records take with each promise."""
     found: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
     async with Site(folder) as site:
         for _ in range(options.runs):

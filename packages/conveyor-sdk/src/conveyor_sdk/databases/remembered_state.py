@@ -157,8 +157,9 @@ class RememberedState:
         # Those of values that were replaced are still counted: all is forgotten a little early.
         if isinstance(changes, ValueChanges):
             known.change_values(changes.values, late=late)
-            values = [one for one in changes.values.values() if type(one) is not int]
-            self._characters += sum([len(str(one)) for one in values])
+            values = changes.values.values()
+            if not {int}.issuperset(map(type, values)):
+                self._characters += sum([len(str(one)) for one in values if type(one) is not int])
         else:
             known.change(changes.changes, late=late)
             self._characters += sum([len(one.value) for one in changes.changes.values() if one])

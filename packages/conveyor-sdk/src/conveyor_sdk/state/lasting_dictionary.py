@@ -7,9 +7,9 @@ those that Python takes without a loop of its own.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Mapping, Sequence
-from itertools import compress, repeat
-from operator import add, is_, itemgetter
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from itertools import compress, count, repeat
+from operator import add, is_not, itemgetter
 from typing import Any
 
 from conveyor_sdk.databases.database import SqlTransaction
@@ -106,29 +106,33 @@ class LastingDictionary(KeyedValues):
             return
         are_counts = {int}.issuperset(map(type, numbers.values()))
         if are_counts and _COUNTED.issuperset(map(type, numbers)):
+            before = self._remembered(numbers)
             try:
-                sums = list(map(add, self._counts(list(numbers)), numbers.values()))
-            except TypeError:  # some are no numbers: find them
-                pass
-            else:
-                self._changed.update(zip(numbers, sums, strict=True))
-                self._is_saved = False
-                return
+                sums = list(map(add, before, numbers.values()))
+            except TypeError:
+                sums = self._sums(list(numbers), before, list(numbers.values()))
+            self._changed.update(zip(numbers, sums, strict=True))
+            self._is_saved = False
+            return
         for key, number in numbers.items():
             self[key] = self.get(key, 0) + number
 
-    def _counts(self, forms: Sequence[Key]) -> list[Any]:
-        """Return the values of many keys as they are remembered, with 0 where there is none."""
-        known = self._known
-        found: list[Any] = list(map(known.get, forms, repeat(_UNKNOWN)))
-        if self._changed:
-            found = list(map(self._changed.get, forms, found))
-        unknown = list(compress(range(len(forms)), map(is_, found, repeat(_UNKNOWN))))
-        if unknown:
-            self._read([forms[place] for place in unknown])
-            for place in unknown:
-                found[place] = known[forms[place]]
-        return [0 if one == GONE else one for one in found] if GONE in found else found
+    def _remembered(self, forms: Iterable[Key]) -> list[Any]:
+        """Return the values of many keys as far as they are remembered."""
+        found = map(self._known.get, forms, repeat(_UNKNOWN))
+        return list(map(self._changed.get, forms, found) if self._changed else found)
+
+    def _sums(self, forms: Sequence[Key], before: list[Any], numbers: Sequence[int]) -> list[Any]:
+        """Return sums where some of what is `_remembered` is no number.
+
+        Raises:
+            TypeError: It is none in the table, either.
+        """
+        others = list(compress(count(), map(is_not, map(type, before), repeat(int))))
+        self._read([forms[place] for place in others if before[place] is _UNKNOWN])
+        for place in others:
+            before[place] = self.get(forms[place], 0)
+        return list(map(add, before, numbers))
 
     def _read(self, forms: Sequence[Key]) -> None:
         """Know values that the table has, or that it has none."""
