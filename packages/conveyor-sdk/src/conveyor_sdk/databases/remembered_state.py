@@ -26,6 +26,8 @@ from conveyor_sdk.databases.state_text import key_of
 ENTRIES_MAX = 50_000
 CHARACTERS_MAX = 20_000_000
 """Of what was read or taken over. Beyond either all are forgotten: some 40 MB at most."""
+VALUES_PER_ENTRY = 4
+"""So many of `KnownState.values` take the memory of one entry."""
 
 
 class Read(NamedTuple):
@@ -130,7 +132,9 @@ class RememberedState:
     @property
     def is_full(self) -> bool:
         """Whether there is so much that it has to be forgotten."""
-        count = sum([len(known.values or known.entries) for known in self._known.values()])
+        values = sum([len(known.values or ()) for known in self._known.values()])
+        count = sum([len(known.entries) for known in self._known.values()])
+        count += values // VALUES_PER_ENTRY
         return count > ENTRIES_MAX or self._characters > CHARACTERS_MAX
 
     @property

@@ -121,6 +121,7 @@ class TransactionStates(ABC):
             remembered.written()
             if self._forgets or remembered.is_full:
                 remembered.clear()
+                return  # values that were taken over into nothing would stay entries for good
         if not self._forgets:
             for read in self._reads:
                 remembered.know(read)
