@@ -8,7 +8,7 @@ drives one to its end inside a thread, in one step.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -72,6 +72,8 @@ class CalledService(Service, ABC):
         limits.check(self)
         self.limits = limits
         self.input = self.asks_for()
+        self.handler: Callable[..., Any] = function
+        """What is called with records."""
 
     @property
     def wants_lineage(self) -> bool:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterable, Sequence
+from functools import cached_property
 from typing import Any, Protocol
 
 from conveyor_sdk.calls import CalledService
 from conveyor_sdk.databases.database import Database
 from conveyor_sdk.databases.database_name import DatabaseName
 from conveyor_sdk.definition import Input, input_of, parameters
-from conveyor_sdk.handler_loop import HandlerLoop
+from conveyor_sdk.handler_loop import HandlerLoop, leaving_no_tasks
 from conveyor_sdk.wire import info_pb2
 
 
@@ -39,6 +40,10 @@ class DatabaseService(CalledService):
     offered: Sequence[str] = ("db",)
     given: Sequence[str] = ()
     """Those of `offered` that the handler has."""
+
+    @cached_property
+    def _loop(self) -> HandlerLoop:
+        return HandlerLoop()
 
     @property
     def word(self) -> str:
@@ -78,7 +83,8 @@ class DatabaseService(CalledService):
                 f"an async {self.word} with a database gets one call at a time: leave concurrency"
                 " out, and take a batch to wait for many records at once"
             )
-        self._loop = HandlerLoop()
+        if self.shape.on_loop:
+            self.handler = leaving_no_tasks(self.function)
         self.database = database
         self.database_name = DatabaseName(database)
 

@@ -121,7 +121,7 @@ class Sink(CalledService):
 
     async def write(self, value: object, arguments: Arguments, indexes: Sequence[int]) -> None:
         """Call the handler with a value, or with a list of them."""
-        written = self.function(value, **arguments.of(indexes))
+        written = self.handler(value, **arguments.of(indexes))
         if self.shape is Shape.COROUTINE:
             await written
         elif inspect.isawaitable(written) or inspect.isgenerator(written):

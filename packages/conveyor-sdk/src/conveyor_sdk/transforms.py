@@ -9,8 +9,8 @@
 exception for that input.
 
 Plain functions and generators run in a thread, so that the process goes on answering; async ones
-run on the event loop, where they must not block. A plain result keeps key, type, headers and event
-time of its input; a `Record` says them itself.
+run on the event loop, where they must not block (with a database: `handler_loop`). A plain result
+keeps key, type, headers and event time of its input; a `Record` says them itself.
 
 Nothing is half done: when an input fails, none of its outputs is sent. The order of outputs is that
 of the inputs, so that a handler that repeats itself gives its outputs the same lineage again.
@@ -233,7 +233,7 @@ class Transform(CalledService):
     async def _singles(
         self, values: Values, arguments: Arguments, outputs: Outputs, time: CallTime
     ) -> None:
-        full, shape, function = False, self.shape, self.function
+        full, shape, function = False, self.shape, self.handler
         yields = shape in (Shape.GENERATOR, Shape.ASYNC_GENERATOR)
         is_plain, common = shape is Shape.PLAIN, arguments.of_all
         for index, value in zip(values.indexes, values.values, strict=True):
@@ -273,7 +273,7 @@ class Transform(CalledService):
         if not values.values:
             return
         try:
-            results = self.function(values.values, **arguments.of(values.indexes))
+            results = self.handler(values.values, **arguments.of(values.indexes))
             if self.shape is Shape.COROUTINE:
                 results = await results
             _check_results(results, len(values.values))

@@ -160,6 +160,25 @@ def test_an_async_handler_has_one_loop_of_its_own(target: Any) -> None:
     assert [thread for _, thread in loops] == ["handler"]
 
 
+def test_tasks_of_an_attempt_that_has_failed_write_nothing_later(target: Any) -> None:
+    """`gather` leaves the others running when one of them raises."""
+    faults = [ConnectionError("once")]
+
+    @transform(database=target.database)
+    async def fetched(words: list[str], db: Any) -> list[str]:
+        async def fetch(word: str) -> str:
+            if faults:
+                raise faults.pop()
+            await asyncio.sleep(0.02)
+            db.execute(target.add, (word,))
+            return word
+
+        return await asyncio.gather(*map(fetch, words))
+
+    assert run_pipeline(source_of(["a", "b", "c"]), fetched).written == [b"a", b"b", b"c"]
+    assert target.totals == {"a": 1, "b": 1, "c": 1}
+
+
 def test_an_async_handler_gets_one_call_at_a_time(tmp_path: Path) -> None:
     """Two on one loop would each wait for a lock that the other has."""
     with pytest.raises(DefinitionError, match=r"@transform save.*one call at a time"):

@@ -52,6 +52,15 @@ def test_the_variable_names_a_folder_or_postgresql(tmp_path: Path) -> None:
         assert "secret" not in str(refused.value)
 
 
+def test_a_test_has_a_temporary_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each run begins with nothing, and the real state is not touched."""
+    monkeypatch.setenv("CONVEYOR_STATE", str(tmp_path))
+    counted = transform(seen_so_far)
+    assert run_pipeline(source_of(["a", "b"]), counted, crashes=0.5).written == [1, 2]
+    assert run_pipeline(source_of(["c"]), counted).written == [1]
+    assert not list(tmp_path.iterdir())
+
+
 def test_a_value_may_be_called_state() -> None:
     """Where it is the only parameter."""
 

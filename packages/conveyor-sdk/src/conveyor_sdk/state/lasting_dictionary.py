@@ -122,7 +122,7 @@ class LastingDictionary(KeyedValues):
         found = map(self._known.get, forms, repeat(_UNKNOWN))
         return list(map(self._changed.get, forms, found) if self._changed else found)
 
-    def _sums(self, forms: Sequence[Key], before: list[Any], numbers: Sequence[int]) -> list[Any]:
+    def _sums(self, forms: Sequence[Key], before: list[Any], numbers: list[float]) -> list[Any]:
         """Return sums where some of what is `_remembered` is no number.
 
         Raises:

@@ -134,7 +134,8 @@ async def run_pipeline_async(
         seed: Repeats the crashes and the disorder of an earlier run. By default a new one, which
             is printed: pytest shows it if the test fails.
         fresh: Begin as a pipeline that was applied anew: with an empty `State`, and with no record
-            noted as written. Rows in tables of your own stay.
+            noted as written. Rows in tables of your own stay. A transform that names no database
+            always begins so, in a temporary one.
 
     Returns:
         What became of the records; each counts once, however often it came.

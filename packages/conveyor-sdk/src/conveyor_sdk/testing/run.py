@@ -16,6 +16,7 @@ from conveyor_sdk.testing.results import PIPELINE, PipelineRun
 from conveyor_sdk.testing.scenario import Scenario
 from conveyor_sdk.testing.source_reader import SourceReader
 from conveyor_sdk.testing.stages import Stages
+from conveyor_sdk.testing.temporary_states import temporary_states
 from conveyor_sdk.testing.virtual_time import VirtualTime, tick_at
 from conveyor_sdk.workers import Workers
 
@@ -41,6 +42,7 @@ class Run:
     async def to_end(self) -> PipelineRun:
         """Return what has become of all records."""
         async with AsyncExitStack() as afterwards:
+            afterwards.enter_context(temporary_states(self._services))
             afterwards.callback(flush_databases, self._services)
             afterwards.callback(self._workers.close)
             for reader in self._readers:

@@ -1,0 +1,26 @@
+"""Keeps tests away from the state of a transform that names no database."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from conveyor_sdk.database_transforms import DatabaseTransform
+from conveyor_sdk.databases.sqlite import SqliteDatabase
+
+
+@contextmanager
+def temporary_states(services: Iterable[object]) -> Iterator[None]:
+    """Have such transforms begin with an empty state, which is gone afterwards."""
+    with ExitStack() as afterwards:
+        for one in services:
+            if isinstance(one, DatabaseTransform) and not one.names_database:
+                folder = Path(afterwards.enter_context(TemporaryDirectory()))
+                database = SqliteDatabase(folder / "state.sqlite")
+                afterwards.callback(database.close)
+                afterwards.callback(one.abandon)
+                afterwards.callback(one.use, one.database)
+                one.use(database)
+        yield
