@@ -106,6 +106,15 @@ def test_what_comes_twice_is_seen_once(target: Any, files: StagedFiles) -> None:
     assert not files.prepared()
 
 
+def test_a_mark_at_a_record_that_is_not_written_yet_fails_nothing(
+    target: Any, files: StagedFiles, call_of: Any
+) -> None:
+    export = exporting(files, target.database)
+    assert not failures_of(export, call_of([10], ended=5))
+    assert not failures_of(export, call_of([5, 10], ended=5))
+    assert sorted(files.rows()) == ["10", "5"]
+
+
 @pytest.mark.long
 def test_two_deaths_in_a_row_at_any_steps_lose_and_repeat_nothing(
     target: Any, tmp_path: Path, call_of: Any

@@ -80,6 +80,10 @@ class Transaction(ABC):
             Busy: The database has taken the transaction back.
         """
 
+    def settle_with_marks(self, stage: str, written: Sequence[int], marks: Sequence[int]) -> None:
+        """Do the same for records that are written, and for marks: they change runs near them."""
+        self.settle(stage, written if self.is_alone else [*written, *marks])
+
 
 class AnswerTransaction(Transaction):
     """One that also keeps what transforms have made of records."""
@@ -257,9 +261,7 @@ class WrittenRecords:
             Busy: Somebody else has written some of them meanwhile: take all of it back.
         """
         written = self._at(places)
-        # A mark changes the runs near it, too, though none of the records may be from there.
-        changed = written if self._transaction.is_alone else [*written, *self._marks]
-        self._transaction.settle(self._stage, changed)
+        self._transaction.settle_with_marks(self._stage, written, self._marks)
         recorded = self._recorded()
         if len(unwritten(recorded, written)) < len(written):
             raise Busy("another process has written some of these records", after=0)

@@ -337,8 +337,12 @@ class TwoPhaseTransaction(Transaction):
 
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
         """See `Transaction`."""
-        self._written[stage] = lineages
-        self._notes.settle(stage, lineages)
+        self.settle_with_marks(stage, lineages, ())
+
+    def settle_with_marks(self, stage: str, written: Sequence[int], marks: Sequence[int]) -> None:
+        """See `Transaction`."""
+        self._written[stage] = written
+        self._notes.settle_with_marks(stage, written, marks)
 
     def is_noted(self, later: SqlTransaction) -> bool:
         """Whether a later transaction finds the note of all records that this one has written."""
