@@ -94,6 +94,10 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
 
         def mark(transaction: SqlTransaction) -> wire.MarkStateResponse:
             since = None
+            if request.mark and not request.moving:  # a restore begins so, too
+                transaction.fence_calls(stage)
+            else:
+                transaction.take_state(stage)
             if has_handled(transaction, stage, request.reached):
                 return wire.MarkStateResponse(ahead=True)
             if request.settle:  # before the mark, or they would be read twice

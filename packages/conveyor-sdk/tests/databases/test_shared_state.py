@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import operator
 import random
@@ -34,7 +35,8 @@ from conveyor_sdk.databases.state_table import STATE
 from conveyor_sdk.databases.state_text import key_text
 from conveyor_sdk.record_requests import TransformRequest
 from conveyor_sdk.state import Late, State, saved_state, session, tumbling
-from conveyor_sdk.wire import record_pb2, transform_pb2
+from conveyor_sdk.state_service import StageStateServicer
+from conveyor_sdk.wire import record_pb2, state_pb2, transform_pb2
 
 BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
 ORIGIN = Origin("p", "events", "0")
@@ -323,21 +325,66 @@ def test_a_window_that_comes_meanwhile_is_given_out_before_that_is_said(stage: S
     assert one.outputs(10, key="tea", time=15) == [["cup"]]
 
 
-@pytest.mark.parametrize("how", ["by hand", "from a checkpoint"])
-def test_a_state_that_is_replaced_under_a_call_counts(stage: Stage, how: str) -> None:
-    def replace() -> None:
-        if how == "by hand":
-            change = f"UPDATE {STATE} SET value = '10' WHERE stage = %s"
-            stage.sql.execute(change, (stage.name,))
+def test_a_state_that_is_changed_by_hand_under_a_call_counts(stage: Stage) -> None:
+    def change() -> None:
+        stage.sql.execute(f"UPDATE {STATE} SET value = '10' WHERE stage = %s", (stage.name,))
+
+    one, _ = stage.instances(2, meanwhile(counted, {1: change}))
+    assert [one.outputs(key="tea") for _ in range(3)] == [[[1]], [[11]], [[12]]]
+
+
+def marked(instance: Instance, stage: Stage, **fields: Any) -> state_pb2.MarkStateResponse:
+    """Name a moment, as a checkpoint does, and a restore that asks what differs."""
+    request = state_pb2.MarkStateRequest(pipeline=stage.pipeline, stage="count", **fields)
+    context: Any = None
+    return asyncio.run(StageStateServicer({"": instance.service}).MarkState(request, context))
+
+
+@pytest.mark.parametrize("how", ["whole", "by its changes", "nothing differs"])
+def test_a_call_that_began_before_a_restore_commits_nothing(stage: Stage, how: str) -> None:
+    """Its record is read again after the restore, and would count twice."""
+
+    def restore() -> None:
+        if how == "nothing differs":
+            assert marked(other, stage, mark="now", known=["saved"]).since == "saved"
             return
-        entries = [saved_state.SavedEntry("counts", '"tea"', 0, 2**63 - 1, "10")]
         with other.transaction() as transaction:
             assert isinstance(transaction, SqlTransaction)
-            saved_state.put_aside(transaction, stage.name, entries, first=True)
-            saved_state.replace(transaction, stage.name, 1)
+            if how == "whole":
+                entries = saved_state.read(transaction, stage.name)
+                saved_state.put_aside(transaction, stage.name, entries, first=True)
+                saved_state.replace(transaction, stage.name, len(entries))
+            else:
+                saved_state.replace_changes(transaction, stage.name, 0, "saved")
 
-    one, other = stage.instances(2, meanwhile(counted, {1: replace}))
-    assert [one.outputs(key="tea") for _ in range(3)] == [[[1]], [[11]], [[12]]]
+    one, other = stage.instances(2, meanwhile(counted, {1: restore}))
+    assert one.outputs(key="tea") == [[1]]
+    marked(other, stage, mark="saved")
+    answer = one.call([stage.event(key="tea")])
+    assert [failure.kind for failure in answer.failures] == [record_pb2.FAILURE_KIND_BUSY]
+    assert (one.asked, stage.stored("counts")) == ([0, 1], {"tea": 1})
+    assert one.outputs(key="tea") == [[2]]
+
+
+def test_a_moment_that_is_named_while_records_move_stops_no_call(stage: Stage) -> None:
+    moving = {0: lambda: marked(other, stage, mark="a", moving=True)}
+    one, other = stage.instances(2, meanwhile(counted, moving))
+    assert (one.outputs(key="tea"), one.asked) == ([[1]], [0])
+
+
+def test_a_checkpoint_learns_of_a_record_for_whose_commit_it_waits(stage: Stage) -> None:
+    one, other = stage.instances(2, counted)
+    first = lineage(ORIGIN, 0, 0)
+    with ThreadPoolExecutor(1) as beside:
+        with one.transaction() as transaction:
+            assert isinstance(transaction, SqlTransaction)
+            transaction.take_state(stage.name)
+            WrittenRecords(transaction, stage.name, first, b"").note([0])
+            answer = beside.submit(marked, other, stage, mark="a", reached=[first])
+            waiting = "SELECT 1 FROM pg_locks WHERE NOT granted"
+            while not (answer.done() or stage.sql.execute(waiting).fetchall()):
+                sleep(0.01)
+        assert answer.result().ahead
 
 
 def test_a_zombie_answers_what_its_successor_has_made(stage: Stage) -> None:

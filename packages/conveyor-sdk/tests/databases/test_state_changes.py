@@ -177,6 +177,23 @@ def test_a_restored_state_is_that_of_its_moment(target: Any) -> None:
     assert since(database, "second", now) == whole(database) != now
 
 
+def test_a_state_that_changes_while_it_goes_back_is_left_as_it_is(target: Any) -> None:
+    """Else what has changed after the differences were read would be deleted, and not restored."""
+    database, choices = target.database, random.Random(11)
+    change(database, choices)
+    for moment in ("first", "differences are read"):
+        with database.transaction() as transaction:
+            changes.mark(transaction, "s", moment, ())
+    with database.transaction() as transaction:
+        changes.forget(transaction, "s", ["differences are read"])
+    change(database, choices)
+    with (
+        pytest.raises(saved_state.IncompleteState, match="has changed while it was restored"),
+        database.transaction() as transaction,
+    ):
+        saved_state.replace_changes(transaction, "s", 0, "first")
+
+
 def test_a_state_goes_back_by_what_has_changed(target: Any) -> None:
     """Again and again, asked twice each time; and a later moment still knows its changes."""
     database, choices = target.database, random.Random(11)

@@ -17,6 +17,32 @@ class Conflict(Busy):
         super().__init__(reason, after=0)
 
 
+class Fence:
+    """Keeps a call from committing once its stage was taken to rest, by a checkpoint or a restore.
+
+    Its sidecar has given such a call up, and its records come again. All transactions of a call
+    share one; see `SqlTransaction.fence_calls`.
+
+    Attributes:
+        is_closed: The call is too late.
+    """
+
+    def __init__(self) -> None:
+        self._first: int | None = None
+        self.is_closed = False
+
+    def see(self, rests: int) -> None:
+        """Learn how often the stage was taken to rest so far."""
+        if self._first is None:
+            self._first = rests
+        self.is_closed = rests != self._first
+
+    def check(self) -> None:
+        """Raise `Busy` if it is closed."""
+        if self.is_closed:
+            raise Busy("the state was saved or restored since the call began", after=0)
+
+
 class Contention:
     """What one process has seen of others that have the same stage."""
 

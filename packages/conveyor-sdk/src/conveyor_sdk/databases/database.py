@@ -175,6 +175,13 @@ class SqlTransaction(AnswerTransaction):
             Busy: The database has taken the transaction back.
         """
 
+    def fence_calls(self, stage: str) -> None:
+        """Take the state, and let no call that has begun with it commit after this transaction.
+
+        Where calls have the state to themselves all the time, to take it is enough.
+        """
+        self.take_state(stage)
+
     def read_state(self, statement: str, values: Sequence[object]) -> Sequence[Sequence[Any]]:
         """Do as `execute` in a table that may lack the latest changes; see `settle_state`."""
         return self.execute(statement, values)

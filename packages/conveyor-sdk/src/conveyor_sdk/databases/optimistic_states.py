@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from conveyor_sdk.databases.contention import Conflict
+from conveyor_sdk.databases.contention import Conflict, Fence
 from conveyor_sdk.databases.lasting_values import FOREVER, Key, Value
 from conveyor_sdk.databases.remembered_state import KnownState, RememberedState, forms_of
 from conveyor_sdk.databases.state_changes import latest
@@ -92,6 +92,7 @@ class OptimisticStates(VersionedStates):
         stage: The same.
         turn: The same.
         memory: The same.
+        fence: The same.
         watermark: Of the call, in microseconds of Unix time.
     """
 
@@ -101,9 +102,11 @@ class OptimisticStates(VersionedStates):
         stage: str,
         turn: int,
         memory: StageMemory,
+        fence: Fence,
+        *,
         watermark: int | None,
     ) -> None:
-        super().__init__(connection, stage, turn, memory, has_commits=True)
+        super().__init__(connection, stage, turn, memory, fence, has_commits=True)
         self._in_table = False
         self.conflict: Conflict | None = None
         """Why the transaction cannot be committed."""
@@ -129,6 +132,7 @@ class OptimisticStates(VersionedStates):
     def begin(self) -> None:
         """Begin without the turn."""
         self._catch_up(self._latest())
+        self._fence.check()
 
     @property
     def has_turn(self) -> bool:
@@ -214,7 +218,7 @@ class OptimisticStates(VersionedStates):
         if self._in_table:
             return
         others = self._catch_up(self._take_turn())
-        if others is None or any(map(self._is_against, others)):
+        if others is None or self._fence.is_closed or any(map(self._is_against, others)):
             self.left = self._remembered, self._version
             raise self._conflict("another process has changed what the call has read")
         self._others = others

@@ -10,7 +10,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
 from conveyor_sdk.databases import noted_changes, state_commits, versioned_states
-from conveyor_sdk.databases.contention import Conflict
+from conveyor_sdk.databases.contention import Conflict, Fence
 from conveyor_sdk.databases.database import (
     ANSWERS,
     TABLE,
@@ -160,6 +160,8 @@ class PostgresTransaction(SqlTransaction):
         self._watermark: int | None = None
         self.optimistic: OptimisticStates | None = None
         """The states, if they were taken without the turn."""
+        self.fence = Fence()
+        """A call that has several transactions gives the same one to each."""
 
     @property
     def connection(self) -> psycopg.Connection:
@@ -237,17 +239,23 @@ class PostgresTransaction(SqlTransaction):
         if not has_versions or self._states is not None:
             self._connection.execute(_LOCKS, ([turn],))
             return
-        given = self._connection, stage, turn, self._memory
+        given = self._connection, stage, turn, self._memory, self.fence
         if (
             self._memory.contention.dares()
             and self._may_dare
             and has_commits
             and not self._is_shared
         ):
-            self._states = self.optimistic = OptimisticStates(*given, self._watermark)
+            self._states = self.optimistic = OptimisticStates(*given, watermark=self._watermark)
         else:
             self._states = VersionedStates(*given, has_commits=has_commits)
         self._states.begin()
+
+    def fence_calls(self, stage: str) -> None:
+        """See `SqlTransaction`."""
+        self.take_state(stage)
+        if self._has_table(VERSIONS):  # else no call is optimistic
+            versioned_states.count_rest(self._connection, stage)
 
     def _make_state_tables(self) -> tuple[bool, bool]:
         """Make those that are missing; return whether versions and commits can be kept."""

@@ -6,7 +6,8 @@ As a rule there is one. Beside others in PostgreSQL it is optimistic (`optimisti
 * where a record needs the turn, as to close windows, the transaction ends after it, so that others
   do not wait for the rest of the call. That follows in a second one.
 
-Each gets the whole call: what a former one has committed, it finds noted.
+Each gets the whole call: what a former one has committed, it finds noted. None is committed after a
+checkpoint or a restore that has come since the first one began (`Fence`).
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import TypeVar
 
 from conveyor_sdk.call_time import CallTime
 from conveyor_sdk.carrier.end_of_input import HIGHEST_WATERMARK_US
-from conveyor_sdk.databases.contention import Conflict
+from conveyor_sdk.databases.contention import Conflict, Fence
 from conveyor_sdk.databases.database import Database, Transaction
 from conveyor_sdk.databases.postgresql import PostgresTransaction
 from conveyor_sdk.errors import Outcome
@@ -66,19 +67,22 @@ async def committed(
     The last one is about all of its records.
 
     Raises:
-        Busy: See `Database.transaction`.
+        Busy: See `Database.transaction` and `Fence`.
         BaseException: Whatever the work raises.
     """
     watermark = call.watermark.ToMicroseconds() if call.HasField("watermark") else None
     may_dare = watermark != HIGHEST_WATERMARK_US
     found: list[T] = []
+    fence = Fence()
     while True:
         own: _TransactionTime | None = None
         try:
             with database.transaction() as transaction:
-                if may_dare and isinstance(transaction, PostgresTransaction):
-                    transaction.allow_optimism(watermark)
-                    own = _TransactionTime(time, transaction, is_first=not found)
+                if isinstance(transaction, PostgresTransaction):
+                    transaction.fence = fence
+                    if may_dare:
+                        transaction.allow_optimism(watermark)
+                        own = _TransactionTime(time, transaction, is_first=not found)
                 result = await work(transaction, own or time)
         except Conflict:
             if own is None or time.over:  # then the sidecar makes it again, and counts no attempt

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from conveyor_sdk.databases import state_commits
-from conveyor_sdk.databases.contention import Contention
+from conveyor_sdk.databases.contention import Contention, Fence
 from conveyor_sdk.databases.lasting_values import FOREVER, changes_from
 from conveyor_sdk.databases.remembered_state import RememberedState
 from conveyor_sdk.databases.state_changes import EntryChanges, StateChanges
@@ -46,7 +46,13 @@ CREATE = (
         }.items()
     ],
 )
-_VERSION = f"SELECT version FROM {VERSIONS} WHERE stage = %s"  # noqa: S608
+_VERSIONS = f"SELECT stage, version FROM {VERSIONS} WHERE stage IN (%s, %s)"  # noqa: S608
+_RESTS = " (rests)"
+"""Behind a stage's name, for the row that counts how often its calls were fenced."""
+_COUNT_REST = (
+    f"INSERT INTO {VERSIONS} VALUES (%s, 1)"  # noqa: S608
+    f" ON CONFLICT (stage) DO UPDATE SET version = {VERSIONS}.version + 1"
+)
 _PUT = (
     f"INSERT INTO {STATE} SELECT %s, %s, *"  # noqa: S608
     " FROM unnest(%s::text[], %s::bigint[], %s::bigint[], %s::text[])"
@@ -90,6 +96,7 @@ class VersionedStates(TransactionStates):
         stage: With its pipeline.
         turn: The number of the advisory lock by which transactions of the stage take turns.
         memory: What a former transaction has left; it is taken out.
+        fence: Of the call.
         has_commits: The table of `state_commits` is there.
     """
 
@@ -99,6 +106,7 @@ class VersionedStates(TransactionStates):
         stage: str,
         turn: int,
         memory: StageMemory,
+        fence: Fence,
         *,
         has_commits: bool,
     ) -> None:
@@ -106,6 +114,7 @@ class VersionedStates(TransactionStates):
         self._connection = connection
         self.stage = stage
         self._turn = turn
+        self._fence = fence
         self._has_commits = has_commits
         self._contention = memory.contention
         self._version = memory.version
@@ -115,8 +124,13 @@ class VersionedStates(TransactionStates):
         memory.remembered = None
 
     def begin(self) -> None:
-        """Wait for the turn."""
+        """Wait for the turn.
+
+        Raises:
+            Busy: See `Fence`.
+        """
         self._catch_up(self._take_turn())
+        self._fence.check()
 
     def _take_turn(self) -> int:
         """Wait for the turn, and return the version; what changes it by hand waits from then on."""
@@ -126,8 +140,12 @@ class VersionedStates(TransactionStates):
         return self._latest(" FOR UPDATE")
 
     def _latest(self, locking: str = "") -> int:
-        row = self._connection.execute(_VERSION + locking, (self.stage,)).fetchone()
-        return 0 if row is None else int(row[0])
+        names = self.stage, self.stage + _RESTS
+        rows = self._connection.execute(_VERSIONS + locking, names)
+        found = {name: int(number) for name, number in rows}
+        version, rests = (found.get(name, 0) for name in names)
+        self._fence.see(rests)
+        return version
 
     def _catch_up(self, latest: int) -> Sequence[Changed] | None:
         """Forget what others have changed until a version, and return it; None: it may be all."""
@@ -203,6 +221,11 @@ class VersionedStates(TransactionStates):
 
     def _has_ends(self, place: Place) -> bool:
         return bool(self._run(ENTRIES_WITH_END, (*place, FOREVER)))
+
+
+def count_rest(connection: psycopg.Connection, stage: str) -> None:
+    """Close the `Fence` of each call of a stage that has begun; for whoever has the turn."""
+    connection.execute(_COUNT_REST, (stage + _RESTS,))
 
 
 def entries_of(changes: StateChanges) -> Changes:

@@ -91,6 +91,12 @@ def forget(transaction: SqlTransaction, stage: str, old: Sequence[str]) -> None:
     )
 
 
+def latest(transaction: SqlTransaction, stage: str) -> str:
+    """Return the latest moment of a stage that has any."""
+    numbers = _numbers(transaction, stage)
+    return max(numbers, key=numbers.__getitem__)
+
+
 def repeat(transaction: SqlTransaction, stage: str, moment: str) -> None:
     """Have a moment be the present one: the state is once more as it was then."""
     latest = max(_numbers(transaction, stage).values()) + 1

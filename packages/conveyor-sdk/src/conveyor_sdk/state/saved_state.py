@@ -123,7 +123,7 @@ def replace(transaction: SqlTransaction, stage: str, total: int, mark: str = "")
     Raises:
         IncompleteState: It has not so many entries.
     """
-    transaction.take_state(stage)
+    transaction.fence_calls(stage)
     ((aside,),) = transaction.execute(_COUNT, (stage + _ASIDE,))
     if not aside:
         ((known,),) = transaction.execute(_COUNT, (stage,))
@@ -150,16 +150,23 @@ def replace_changes(transaction: SqlTransaction, stage: str, total: int, since: 
         since: The moment.
 
     Raises:
-        IncompleteState: It has not so many entries.
+        IncompleteState: It has not so many entries; or more has changed since a later moment, at
+            which the caller has asked what differs.
         UnknownMoment: Nobody knows what has changed.
     """
-    transaction.take_state(stage)
+    transaction.fence_calls(stage)
     changed, values = changes.condition(transaction, stage, since)
     ((aside,),) = transaction.execute(_COUNT, (stage + _ASIDE,))
     if not aside and not changes.read(transaction, stage, since, (), 1):
         return  # this was done, and the answer was lost
     if aside != total:
         raise IncompleteState(f"{aside} entries have arrived of {total}")
+    latest = changes.latest(transaction, stage)
+    if latest != since and changes.read(transaction, stage, latest, (), 1):
+        raise IncompleteState(
+            f"the state of {stage} has changed while it was restored, and is left as it is:"
+            " repeat the restore"
+        )
     transaction.execute(f"{_DELETE} AND {changed}", (stage, *values))
     transaction.execute(_MOVE, (stage, stage + _ASIDE))
     changes.repeat(transaction, stage, since)
