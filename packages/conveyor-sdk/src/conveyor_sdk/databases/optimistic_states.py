@@ -22,6 +22,7 @@ from conveyor_sdk.databases.state_table import (
     FIRST_END,
     STATE,
     WATERMARK,
+    WITHIN,
     Changes,
     Entry,
     Place,
@@ -47,13 +48,12 @@ _WITH_OWN = (
     " SELECT ?::text, ?::text, * FROM unnest(?::text[], ?::bigint[], ?::bigint[], ?::text[])) "
 )
 """Before such a query: it finds some entries of the table as the transaction has changed them."""
-_WITHIN = f"FROM {STATE} WHERE stage = ? AND name = ?"
 _ENDS = (
     f"SELECT ({FIRST_END}),"
-    f" (SELECT until {_WITHIN} AND until > {FOREVER // 2} ORDER BY until LIMIT 1)"
+    f" (SELECT until {WITHIN} AND until > {FOREVER // 2} ORDER BY until LIMIT 1)"
 )
 """The first end of a state's entries, and the first of those that may wait for a date."""
-_WATERMARK_ENTRY = f"SELECT key, start, until, value {_WITHIN} AND key = '' AND start = 0"
+_WATERMARK_ENTRY = f"SELECT key, start, until, value {WITHIN} AND key = '' AND start = 0"
 _WATERMARK_SPOT = "", 0
 
 

@@ -1,4 +1,4 @@
-"""What has changed of a state in SQLite: on its way into the log, the table and the memory."""
+"""What has changed of a state: on its way into the table, the memory, and SQLite's log."""
 
 from __future__ import annotations
 

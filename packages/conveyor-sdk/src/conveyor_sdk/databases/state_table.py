@@ -33,6 +33,8 @@ ExecuteEach = Callable[[str, Sequence[Sequence[Any]]], object]
 Changes = Mapping[Spot, Entry | None]
 """Entries as they are by then; None: there is none any more."""
 
+WITHIN = f"FROM {STATE} WHERE stage = ? AND name = ?"
+"""The part of a query that names the entries of one state, by its `Place`."""
 PUT = (
     f"INSERT INTO {STATE} VALUES (?, ?, ?, ?, ?, ?)"  # noqa: S608
     " ON CONFLICT (stage, name, key, start)"
@@ -41,11 +43,8 @@ PUT = (
 """Makes an entry of a stage, or replaces the one with the same name, key and start."""
 _PUT_WITH_SAME_END = PUT.replace(" until = excluded.until,", "")
 """Does the same with one that keeps its end: the index of ends is left alone, at half the cost."""
-ENTRIES_WITH_END = f"SELECT 1 FROM {STATE} WHERE stage = ? AND name = ? AND until < ? LIMIT 1"  # noqa: S608
-FIRST_END = (
-    f"SELECT until FROM {STATE} WHERE stage = ? AND name = ? AND until IS NOT NULL"  # noqa: S608
-    " ORDER BY until LIMIT 1"
-)
+ENTRIES_WITH_END = f"SELECT 1 {WITHIN} AND until < ? LIMIT 1"
+FIRST_END = f"SELECT until {WITHIN} AND until IS NOT NULL ORDER BY until LIMIT 1"
 """For `min` PostgreSQL reads all entries of a stage of which it has no statistics yet."""
 _DELETE = f"DELETE FROM {STATE} WHERE stage = ? AND name = ? AND key = ? AND start = ?"  # noqa: S608
 

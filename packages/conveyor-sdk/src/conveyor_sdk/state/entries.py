@@ -11,10 +11,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from conveyor_sdk.databases.database import SqlTransaction
+from conveyor_sdk.databases.lasting_values import FOREVER
 from conveyor_sdk.databases.remembered_state import KnownState, Read
 from conveyor_sdk.databases.state_table import (
     FIRST_END,
     STATE,
+    WITHIN,
     Changes,
     Entry,
     Place,
@@ -26,11 +28,9 @@ _READ_AT_ONCE = 512
 """Keys in one query."""
 FORGOTTEN_AT_LEAST = 100
 """Entries whose time is over, in each call that looks; and as many as it has put."""
-_NEVER = 2**63 - 1
-_WITHIN = f"FROM {STATE} WHERE stage = ? AND name = ?"
 _OUTLASTS = "coalesce(until, 0) > ?"
 """So written, it keeps a database from the index of ends, by which it would read all keys."""
-_OF_KEY = f"{_WITHIN} AND key = ? AND start BETWEEN ? AND ? AND {_OUTLASTS}"
+_OF_KEY = f"{WITHIN} AND key = ? AND start BETWEEN ? AND ? AND {_OUTLASTS}"
 
 
 class Entries:
@@ -77,7 +77,7 @@ class Entries:
         spots, known = [(key, start) for start in starts], self._known
         if unknown := self._unknown(spots):
             found = self._transaction.read_state(
-                f"SELECT key, start, until, value {_WITHIN} AND key = ? AND start BETWEEN ? AND ?",
+                f"SELECT key, start, until, value {WITHIN} AND key = ? AND start BETWEEN ? AND ?",
                 (*self._place, key, starts[0], starts[-1]),
             )
             self._learn(unknown, found)
@@ -116,14 +116,14 @@ class Entries:
         """Return those of a key that share time with a stretch, in order."""
         self.save()
         found = self._transaction.execute(
-            f"SELECT start, until, value {_WITHIN}"
+            f"SELECT start, until, value {WITHIN}"
             f" AND key = ? AND start < ? AND {_OUTLASTS} ORDER BY start",
             (*self._place, key, end, start),
         )
         return [Entry(key, *row) for row in found]
 
     def of_key(
-        self, key: str, first: int, last: int, moment: int, most: int = _NEVER
+        self, key: str, first: int, last: int, moment: int, most: int = FOREVER
     ) -> list[Entry]:
         """Return a key's that begin from `first` to `last` and outlast a moment, in order."""
         self.save()
@@ -185,7 +185,7 @@ class Entries:
         """Save, and forget more of those that have expired than have come, so that none pile up."""
         if self._expired_until is not None:
             most = FORGOTTEN_AT_LEAST + self._saved + len(self._unsaved)
-            self.take_ended(self._expired_until, most, _NEVER)
+            self.take_ended(self._expired_until, most, FOREVER)
             self._saved = 0
         self.save()
 
@@ -235,7 +235,7 @@ class Entries:
         if self._states is None:
             return moment
         ((earliest,),) = self._transaction.execute(f"SELECT ({FIRST_END})", self._place)
-        return _NEVER if earliest is None else max(moment, earliest - 1)
+        return FOREVER if earliest is None else max(moment, earliest - 1)
 
     def date(self, undated: int, moment: int) -> None:
         """Give an end to those that were put without: they have `undated`, less how long they last.
@@ -266,7 +266,7 @@ class Entries:
         """Return the keys of all entries that last beyond a moment, in order."""
         self.save()
         found = self._transaction.execute(
-            f"SELECT DISTINCT key {_WITHIN} AND until > ? ORDER BY key", (*self._place, moment)
+            f"SELECT DISTINCT key {WITHIN} AND until > ? ORDER BY key", (*self._place, moment)
         )
         return [key for (key,) in found]
 
@@ -274,14 +274,14 @@ class Entries:
         """Return all entries that last beyond a moment, in the order of their keys."""
         self.save()
         found = self._transaction.execute(
-            f"SELECT key, start, until, value {_WITHIN} AND until > ? ORDER BY key",
+            f"SELECT key, start, until, value {WITHIN} AND until > ? ORDER BY key",
             (*self._place, moment),
         )
         return list(map(Entry._make, found))
 
     def _ended(self, condition: str, moment: int, limit: str = "", *most: int) -> list[Entry]:
         found = self._transaction.execute(
-            f"SELECT key, start, until, value {_WITHIN}"
+            f"SELECT key, start, until, value {WITHIN}"
             f" AND {condition} ORDER BY until, key, start {limit}",
             (*self._place, moment, *most),
         )
@@ -304,7 +304,7 @@ def read_many(
         # A few lengths of the query are enough: databases prepare each of them once.
         asked += asked[-1:] * ((1 << (len(asked) - 1).bit_length()) - len(asked))
         found += transaction.read_state(
-            f"SELECT key, start, until, value {_WITHIN}"
+            f"SELECT key, start, until, value {WITHIN}"
             f" AND start = 0 AND key IN ({', '.join('?' * len(asked))})",
             (*place, *asked),
         )

@@ -14,14 +14,13 @@ from typing import Any
 
 from conveyor_sdk.databases.database import SqlTransaction
 from conveyor_sdk.databases.lasting_values import GONE, Key, Value, key_form, value_form
-from conveyor_sdk.databases.state_table import STATE, Place
+from conveyor_sdk.databases.state_table import WITHIN, Place
 from conveyor_sdk.databases.state_text import key_of, key_text, value_of
 from conveyor_sdk.databases.transaction_states import TransactionStates
 from conveyor_sdk.state.entries import read_many
 from conveyor_sdk.state.keyed_values import KeyedValues
 
 _UNKNOWN: Any = object()
-_WITHIN = f"FROM {STATE} WHERE stage = ? AND name = ?"
 _COUNTED = frozenset({int, str})
 
 
@@ -151,7 +150,7 @@ class LastingDictionary(KeyedValues):
         """
         latest = {**self._known, **self._changed}
         texts = {form[0] if type(form) is tuple else key_text(form): form for form in latest}
-        stored = self._transaction.read_state(f"SELECT key, value {_WITHIN}", self._place)
+        stored = self._transaction.read_state(f"SELECT key, value {WITHIN}", self._place)
         found = [
             (text, key_of(text), value_of(value)) for text, value in stored if text not in texts
         ]

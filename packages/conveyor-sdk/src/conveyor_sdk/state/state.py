@@ -9,7 +9,7 @@ from typing import Literal
 
 from conveyor_sdk.carrier.end_of_input import HIGHEST_WATERMARK_US
 from conveyor_sdk.databases.database import SqlTransaction
-from conveyor_sdk.databases.state_table import Entry
+from conveyor_sdk.databases.state_table import WATERMARK, Entry
 from conveyor_sdk.state.ended_entries import EndedEntries, Late
 from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.joins import Join, JoinSide
@@ -26,10 +26,8 @@ from conveyor_sdk.state.windows import Window, Windows
 Duration = str | timedelta
 READ_AGAIN = microseconds("1h")
 """By so much a watermark does not go back when processes start again."""
-_WATERMARK = ""
-"""The name of the entry that ends at the latest watermark; those of users are not empty."""
 _ENDED = "ended"
-"""Its value after the end of input."""
+"""The value of the entry `WATERMARK` after the end of input."""
 
 
 class State:
@@ -122,10 +120,10 @@ class State:
 
     def end(self) -> None:
         """Remember that all was given out."""
-        self._entries(_WATERMARK).put(Entry("", 0, self._known() or 0, _ENDED))
+        self._entries(WATERMARK).put(Entry("", 0, self._known() or 0, _ENDED))
 
     def _watermark_entry(self) -> Entry | None:
-        (known,) = self._entries(_WATERMARK).beginning("", (0,))
+        (known,) = self._entries(WATERMARK).beginning("", (0,))
         return known
 
     def _known(self) -> int | None:
@@ -136,12 +134,12 @@ class State:
         """Return the latest watermark of all calls, and remember another one."""
         known = self._watermark_entry()
         if known is not None and known.value == _ENDED:
-            self._entries(_WATERMARK).drop(known)
+            self._entries(WATERMARK).drop(known)
             known = None
         if known is not None and (now is None or known.end - READ_AGAIN <= now <= known.end):
             return known.end
         if now is not None:
-            self._entries(_WATERMARK).put(Entry("", 0, now, ""))
+            self._entries(WATERMARK).put(Entry("", 0, now, ""))
         return now
 
     def values(self, name: str = "values", *, kept: Duration | None = None) -> KeyedValues:
