@@ -10,6 +10,7 @@ import sqlite3
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -373,3 +374,52 @@ async def test_a_store_that_is_missing_or_slow_stops_checkpoints_alone(
         await running.conveyor("resume", "sums")
         await more_records(table)
         assert_once(table, offsets_of(saved), await to_the_end(running, tmp_path))
+
+
+def with_stages(**changed: dict[str, str]) -> str:
+    """`PIPELINE` without `label`, with other keys in the stages that these services run."""
+    kinds = {"endless": "source", "count": "transform", "sums": "sink"}
+    stages = [{"id": name, kind: name, **changed.get(name, {})} for name, kind in kinds.items()]
+    edges = [{"from": one["id"], "to": other["id"]} for one, other in pairwise(stages)]
+    spec = {"delivery": "exactly-once", "stages": stages, "edges": edges}
+    return PIPELINE.partition("spec:")[0] + f"spec: {json.dumps(spec)}\n"
+
+
+async def switched_to(running: Deployment, folder: Path, manifest: str) -> tuple[int, str]:
+    """What a switch to a manifest ends with, and says."""
+    words = switch_to(folder, "", "2s")
+    (folder / "new.yaml").write_text(manifest)
+    return await running.said(*words)
+
+
+async def paused(running: Deployment) -> None:
+    """Have the pipeline rest."""
+    await running.conveyor("pause", "sums")
+    await running.wait_for_phase("sums", "Stopped")
+
+
+async def saved_in(running: Deployment, folder: Path) -> dict[str, Any]:
+    """Take a checkpoint, and return what is told of it."""
+    words = "checkpoint", "trigger", "sums", "--to", f"{folder}/saved/", "-o", "json"
+    return data_in(await running.conveyor(*words))
+
+
+@pytest.mark.long
+async def test_a_source_that_was_taken_back_begins_anew(tmp_path: Path) -> None:
+    """What it has read in a version that is undone comes again with the next one."""
+    renamed = with_stages(endless={"id": "renamed"})
+    async with counting(tmp_path) as (running, table):
+        await running.apply(with_stages())
+        await more_records(table)
+        saved = await saved_in(running, tmp_path)
+        code, said = await switched_to(running, tmp_path, renamed)
+        assert code == 0, said
+        await more_records(table)
+        await paused(running)
+        await running.conveyor("checkpoint", "restore", saved["name"], "--document")
+        with table:
+            table.execute("DELETE FROM sums")
+        await running.apply(renamed)
+        await more_records(table)
+        ends = await to_the_end(running, tmp_path)
+    assert dict(table.execute("SELECT part, records FROM sums")) == ends

@@ -14,10 +14,10 @@ from conveyor_cli.checkpoints.stage_states import Spot, StageState, instances_no
 from conveyor_cli.checkpoints.taking import positions_of
 from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.errors import ControlError, RefusedError
+from conveyor_grpc.errors import ControlError
 from conveyor_grpc.operations.single_documents import apply_one
 from conveyor_grpc.wire import admin_pb2, checkpoint_pb2
-from conveyor_registry.model import DocumentRefused, document_of
+from conveyor_registry.model import DocumentRefused, Pipeline, document_of
 
 
 class Restored(NamedTuple):
@@ -66,16 +66,13 @@ async def restore(
         async with resting(client, place, patience_s, drained=False) as rest:
             ran = rest.goes_on
             if document is not None:
+                refusal = "the pipeline's document of that time is refused"
+                await apply_one(client, document, refusal, nothing_under_way=True, dry_run=True)
+                added = await _added_states(client, checkpoint, rest.status)
                 await rest.stay()
                 changing = True
-                try:
-                    refusal = "the pipeline's document of that time is refused"
-                    added = await _added_states(client, checkpoint, rest.status)
-                    await apply_one(client, document, refusal, nothing_under_way=True)
-                except ControlError as error:
-                    if error.retry_safe or isinstance(error, RefusedError):
-                        changing, rest.goes_on = False, ran
-                    raise
+                await _rewind_added_sources(client, document, place, rest.status, say)
+                await apply_one(client, document, refusal, nothing_under_way=True)
                 await _clear(added, progress)
             states = {one.stage.stage: one for one in await states_of(client, place)}
             _check_stages(checkpoint, place, [*states, *without])
@@ -106,6 +103,24 @@ async def restore(
                 f"only a part of pipeline {place.name} is restored: repeat the command, then"
                 f" `conveyor resume {place.name}`"
             )
+
+
+async def _rewind_added_sources(
+    client: RouterAdminClient,
+    document: bytes,
+    place: Place,
+    status: admin_pb2.PipelineStatusResponse,
+    say: Say,
+) -> None:
+    """Have the sources that a document lacks begin anew: routers keep a position without them."""
+    kept = {one.id for one in Pipeline.parse(document).stages if one.source is not None}
+    for stage, partitions in (await positions_of(client, place, status)).items():
+        if stage not in kept:
+            starts = [checkpoint_pb2.Position(partition=one.partition) for one in partitions]
+            await client.seek_back(
+                place.name, namespace=place.namespace, stage=stage, positions=starts
+            )
+            say(f"source {stage} is not in the checkpoint, and begins anew if it comes again")
 
 
 async def _added_states(

@@ -14,6 +14,7 @@ async def apply_one(
     *,
     expected_revision: int = 0,
     nothing_under_way: bool = False,
+    dry_run: bool = False,
 ) -> wire.AppliedDocument:
     """Apply a document; see `RouterAdminClient.apply`.
 
@@ -23,6 +24,7 @@ async def apply_one(
         refusal: What the error says before the reasons.
         expected_revision: Refuse if anything was applied since; 0 takes any.
         nothing_under_way: The pipeline is stopped, and the caller sets its sources back.
+        dry_run: Only ask whether they would take it.
 
     Raises:
         ConflictError: The revision is another one.
@@ -30,7 +32,10 @@ async def apply_one(
         ControlError: The routers cannot do it now.
     """
     response = await client.apply(
-        [document], expected_revision=expected_revision, nothing_under_way=nothing_under_way
+        [document],
+        expected_revision=expected_revision,
+        nothing_under_way=nothing_under_way,
+        dry_run=dry_run,
     )
     (answer,) = response.documents
     if answer.outcome == wire.APPLY_OUTCOME_REFUSED:
