@@ -423,3 +423,37 @@ async def test_a_source_that_was_taken_back_begins_anew(tmp_path: Path) -> None:
         await more_records(table)
         ends = await to_the_end(running, tmp_path)
     assert dict(table.execute("SELECT part, records FROM sums")) == ends
+
+
+async def with_next_version(running: Deployment, table: sqlite3.Connection, state: Path) -> None:
+    """Have the pipeline run, and `recount` there with its state in this file."""
+    running.cluster.add_service("next", app("next_version"), {"COUNT_STATE": f"{state}"})
+    running.cluster.start()
+    await running.wait_for_services(len(STAGES) + 2)
+    await running.apply(with_stages())
+    await more_records(table)
+
+
+async def database_of(running: Deployment, stage: str) -> str:
+    """The name that routers have recorded."""
+    status = await running.admin.pipeline_status("sums")
+    return next(one.database for one in status.stages if one.stage == stage)
+
+
+@pytest.mark.long
+async def test_a_restore_that_is_refused_empties_no_state(tmp_path: Path) -> None:
+    """The stage has a service with another name since the checkpoint, and the former is gone."""
+    async with counting(tmp_path) as (running, table):
+        await with_next_version(running, table, tmp_path / "counts.sqlite")
+        await paused(running)
+        saved = await saved_in(running, tmp_path)
+        for name in ("count-sidecar", "count"):
+            await asyncio.to_thread(running.cluster.processes[name].stop)
+        renamed = with_stages(count={"transform": "recount"})
+        await running.apply(renamed)
+        await more_records(table)
+        code, said = await running.said("checkpoint", "restore", saved["name"], "--document")
+        assert (code != 0, "remembers in count may be left" in said) == (True, True), said
+        await running.apply(renamed)
+        await more_records(table)
+        assert_once(table, {}, await to_the_end(running, tmp_path))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from conveyor_cli.checkpoints.file import SavedPosition
@@ -17,6 +17,7 @@ from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError
 from conveyor_grpc.operations.single_documents import apply_one
 from conveyor_grpc.wire import admin_pb2, checkpoint_pb2
+from conveyor_registry.core.stage_databases import name_of
 from conveyor_registry.model import DocumentRefused, Pipeline, document_of
 
 
@@ -58,6 +59,7 @@ async def restore(
     """
     document, say = _document(checkpoint, place) if with_document else None, progress.say
     changing = False
+    added: list[StageState] = []
     if with_document:  # it is changed before anybody can say which states are needed
         with store_failures():
             await checkpoint.fetch(checkpoint.stages)
@@ -73,7 +75,6 @@ async def restore(
                 changing = True
                 await _rewind_added_sources(client, document, place, rest.status, say)
                 await apply_one(client, document, refusal, nothing_under_way=True)
-                await _clear(added, progress)
             states = {one.stage.stage: one for one in await states_of(client, place)}
             _check_stages(checkpoint, place, [*states, *without])
             sources = await _sought(client, checkpoint, place, say)
@@ -86,6 +87,9 @@ async def restore(
             say(f"pipeline {place.name} is paused until all is restored")
             await rest.stay()
             changing = True
+            # Nothing refuses any more; and a repeated command would not know these stages.
+            await _clear(added, states, progress)
+            added = []
             for name, stage in states.items():
                 await rest.check()
                 await _restore_state(stage, checkpoint, differences[name], progress)
@@ -98,6 +102,9 @@ async def restore(
             changing, rest.goes_on = False, ran
         return Restored(ran, time.monotonic() - began_s, rest.status)
     finally:
+        if changing and added:
+            names = ", ".join(sorted({one.stage.stage for one in added}))
+            say(f"what the later version remembers in {names} may be left in its databases")
         if changing:
             say(
                 f"only a part of pipeline {place.name} is restored: repeat the command, then"
@@ -137,11 +144,17 @@ async def _added_states(
     ]
 
 
-async def _clear(states: Sequence[StageState], progress: Progress) -> None:
-    """Have stages remember nothing: if they come again, so do the records that they have had."""
+async def _clear(
+    states: Sequence[StageState], restored: Mapping[str, StageState], progress: Progress
+) -> None:
+    """Have stages remember nothing: if they come again, so do the records that they have had.
+
+    A state that is to be `restored` is left alone, though another service has it, too.
+    """
+    kept = {(stage, name_of(one.database)) for stage, one in restored.items()}
     for state in states:
         try:
-            if await state.look():
+            if await state.look() and (state.stage.stage, name_of(state.database)) not in kept:
                 await state.replace((), progress)
         except (ControlError, CommandFailed) as error:
             progress.say(f"stage {state.stage.stage} keeps what it remembers: {error.message}")
