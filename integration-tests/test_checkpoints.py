@@ -239,6 +239,8 @@ async def test_a_version_that_does_not_run_is_taken_back(tmp_path: Path) -> None
                 True,
                 True,
             ), said
+            is_whole = bool(re.search(r"count remembers \d+ entries", said))
+            assert is_whole == (last == "stuck"), "with records under way no differences are known"
             assert await stages_of(running) == ["count"]
             await more_records(table)
         told = data_in(await running.conveyor(*switch_to(tmp_path, "count, tally"), "-o", "json"))

@@ -17,6 +17,7 @@ from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError
 from conveyor_grpc.operations.single_documents import apply_one
 from conveyor_grpc.wire import admin_pb2, checkpoint_pb2
+from conveyor_registry.core.pipeline_steps import NOT_DRAINED
 from conveyor_registry.core.stage_databases import name_of
 from conveyor_registry.model import DocumentRefused, Pipeline, document_of
 
@@ -78,8 +79,10 @@ async def restore(
             states = {one.stage.stage: one for one in await states_of(client, place)}
             _check_stages(checkpoint, place, [*states, *without])
             sources = await _sought(client, checkpoint, place, say)
+            # A call that is still under way may change an entry after the differences are known.
+            is_still = NOT_DRAINED not in rest.status.summary.reason
             differences = {
-                name: await stage.differences(checkpoint.mark_of(name))
+                name: await stage.differences(checkpoint.mark_of(name)) if is_still else None
                 for name, stage in states.items()
             }
             with store_failures():
