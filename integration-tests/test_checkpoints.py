@@ -459,3 +459,18 @@ async def test_a_restore_that_is_refused_empties_no_state(tmp_path: Path) -> Non
         await running.apply(renamed)
         await more_records(table)
         assert_once(table, {}, await to_the_end(running, tmp_path))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("state", "code"), [("counts.sqlite", 0), ("other.sqlite", 1)])
+async def test_a_renamed_service_needs_the_same_database(
+    tmp_path: Path, state: str, code: int
+) -> None:
+    """With another one nothing rests, and the old version goes on."""
+    async with counting(tmp_path) as (running, table):
+        await with_next_version(running, table, tmp_path / state)
+        renamed = with_stages(count={"transform": "recount"})
+        ended, said = await switched_to(running, tmp_path, renamed)
+        assert (ended, "would forget" in said) == (code, bool(code)), said
+        assert (tmp_path / "savepoints").exists() == (not code)
+        assert_once(table, {}, await to_the_end(running, tmp_path))

@@ -1,15 +1,20 @@
 """`conveyor switch`: what it refuses, and when a new version counts as running."""
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 import pytest
 from click.testing import Result
 
+from conveyor_cli.checkpoints.switching import check_databases
 from conveyor_cli.checkpoints.trial import Trial
+from conveyor_cli.errors import CommandFailed
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_grpc.wire.sidecar_pb2 import StageCounters
+from conveyor_registry.model import Pipeline
+from conveyor_sdk.wire.info_pb2 import KIND_TRANSFORM, ServiceDescription
 
 WATCH_S = 20
 
@@ -73,3 +78,37 @@ def test_what_cannot_be_switched_is_left_alone(
     finally:
         run("delete", "pipeline", "switched")
     assert not (tmp_path / "savepoints").exists()
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "keys", "words"),
+    [
+        ("db-a@1", ["db-a@1"], {}, ""),
+        ("db-a", [""], {}, ""),
+        ("", [], {}, ""),
+        ("db-a", ["db-b"], {"abandonDatabase": "db-a"}, ""),
+        ("db-a", ["db-a", "db-b"], {}, "would forget"),
+        ("db-a@1", ["db-a@2"], {}, "would forget"),
+        ("db-a", ["?"], {}, "nobody knows"),
+        ("db-a", [], {}, "nobody knows"),
+    ],
+)
+def test_a_stage_keeps_its_database_with_another_service(
+    old: str, new: list[str], keys: dict[str, str], words: str
+) -> None:
+    """Also without exactly-once, where routers record none."""
+    stages = [{"id": "a", "source": "a"}, {"id": "b", "transform": "new", **keys}]
+    edges = [{"from": "a", "to": "b"}, {"from": "b", "to": "c"}]
+    spec = {"stages": [*stages, {"id": "c", "sink": "c"}], "edges": edges}
+    document = Pipeline.of(
+        {"apiVersion": "conveyor/v1", "kind": "Pipeline", "metadata": {"name": "p"}, "spec": spec}
+    )
+    running = wire.PipelineStatusResponse(
+        stages=[wire.StageStatus(stage="b", kind="Transform", service_name="old")]
+    )
+    services = [
+        ServiceDescription(name=name, kind=KIND_TRANSFORM, database=database)
+        for name, database in [("old", old), *(("new", one) for one in new)]
+    ]
+    with pytest.raises(CommandFailed, match=words) if words else nullcontext():
+        check_databases(running, document, services)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import shlex
+from collections.abc import Sequence
 
 from conveyor_cli.checkpoints.places import store_failures
 from conveyor_cli.checkpoints.progress import Progress
@@ -19,7 +20,9 @@ from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_control.errors import StoreError
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import admin_pb2
+from conveyor_registry.core.stage_databases import NOT_REACHED, name_of
 from conveyor_registry.model import Pipeline
+from conveyor_sdk.wire.info_pb2 import KIND_TRANSFORM, ServiceDescription
 
 
 def way_back(savepoint: str) -> str:
@@ -48,7 +51,11 @@ async def switch(
         statuses.append(rest.status)
         await rest.go_on_as(document.canonical())
 
-    _check_running(await client.pipeline_status(place.name, namespace=place.namespace))
+    running = await client.pipeline_status(place.name, namespace=place.namespace)
+    _check_running(running)
+    listed = [one.service for one in (await client.list("Service")).resources]
+    services = [one.description for one in listed if one.namespace == place.namespace]
+    check_databases(running, document, services)
     async with reporter.attempt(client):
         shelf = reporter.shelf(client)
         # The pipeline rests until the savepoint is stored, so most of that is there before.
@@ -68,4 +75,55 @@ def _check_running(status: admin_pb2.PipelineStatusResponse) -> None:
             f"pipeline {status.pipeline} does not run: it is {summary.phase.lower()}",
             ExitCode.REFUSED,
             "`conveyor checkpoint trigger` saves it, and `conveyor apply` changes it",
+        )
+
+
+def check_databases(
+    running: admin_pb2.PipelineStatusResponse,
+    document: Pipeline,
+    services: Sequence[ServiceDescription],
+) -> None:
+    """Refuse a version in which a transform would forget what it remembers, unless it says so.
+
+    Args:
+        running: The old version.
+        document: The new one.
+        services: Those of its namespace.
+
+    Raises:
+        CommandFailed: A stage gets a service with another database, or nobody knows which.
+    """
+
+    def databases(service: str) -> set[str]:
+        return {
+            one.database for one in services if (one.kind, one.name) == (KIND_TRANSFORM, service)
+        }
+
+    before = {one.stage: one for one in running.stages if one.kind == "Transform"}
+    for stage in document.stages:
+        old = before.get(stage.id)
+        if old is None or stage.transform in {None, old.service_name}:
+            continue
+        had = {
+            one
+            for one in databases(old.service_name)
+            if name_of(one) not in {"", stage.abandon_database}
+            and old.database in {"", name_of(one)}
+        }
+        has = databases(stage.service)
+        if not had or (has and has <= {"", *had}):
+            continue
+        name = name_of(min(had))
+        if not has or NOT_REACHED in has:
+            raise CommandFailed(
+                f"transform {stage.service} is not there or has not reached its database, so nobody"
+                f" knows whether it has {name}, with what stage {stage.id} remembers",
+                ExitCode.UNAVAILABLE,
+                "start it, then repeat the command",
+            )
+        raise CommandFailed(
+            f"stage {stage.id} would forget what it remembers: that is in the database {name}, and"
+            f" transform {stage.service} has another one, or a copy",
+            ExitCode.REFUSED,
+            f"give it the same database; or `abandonDatabase: {name}` in the stage goes on without",
         )

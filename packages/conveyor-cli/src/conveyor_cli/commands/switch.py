@@ -77,9 +77,9 @@ def switch(
     """Have a running pipeline become another version, and go back if that does not run.
 
     It rests for a savepoint, and goes on with the manifest, which may have other stages and edges.
-    Stages that keep their id keep what they remember. If it then cannot start, is stuck or makes
-    dead letters, it is restored from the savepoint, and the command exits with 1: what sinks have
-    written since then comes again, and is for you to remove.
+    Stages that keep their id and database keep what they remember. If it then cannot start, is
+    stuck or makes dead letters, it is restored from the savepoint, and the command exits with 1:
+    what sinks have written since then comes again, and is for you to remove.
     """
     manifests = read(paths)
     document = _pipeline_of(manifests)
