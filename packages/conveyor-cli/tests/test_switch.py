@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from conveyor_cli.checkpoints.switching import check_databases
+from conveyor_cli.checkpoints.switching import check_databases, is_pushed
 from conveyor_cli.checkpoints.trial import Trial
 from conveyor_cli.errors import CommandFailed
 from conveyor_grpc.wire import admin_pb2 as wire
@@ -112,3 +112,14 @@ def test_a_stage_keeps_its_database_with_another_service(
     ]
     with pytest.raises(CommandFailed, match=words) if words else nullcontext():
         check_databases(running, document, services)
+
+
+def test_a_pushed_source_is_known_though_its_pipeline_rests() -> None:
+    """Then it has no instances."""
+    stage = wire.StageStatus(stage="in", kind="Source", service_name="hook")
+    status = wire.PipelineStatusResponse(stages=[stage])
+    assert is_pushed(status, [ServiceDescription(name="hook", push=True)])
+    others = [ServiceDescription(name="hook"), ServiceDescription(name="other", push=True)]
+    assert not is_pushed(status, others)
+    status.stages[0].instances.add().instance.capabilities.push = True
+    assert is_pushed(status)

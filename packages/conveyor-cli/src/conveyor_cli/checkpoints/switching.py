@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import shlex
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from conveyor_cli.checkpoints.places import store_failures
 from conveyor_cli.checkpoints.progress import Progress
@@ -25,6 +26,28 @@ from conveyor_registry.model import Pipeline
 from conveyor_sdk.wire.info_pb2 import KIND_TRANSFORM, ServiceDescription
 
 
+class Switched(NamedTuple):
+    """What is known of the old version."""
+
+    savepoint: str
+    """Its name."""
+    before: admin_pb2.PipelineStatusResponse
+    """How the pipeline was at it: at rest, so without instances."""
+    was_pushed: bool
+    """A source of it cannot be read again."""
+
+
+def is_pushed(
+    status: admin_pb2.PipelineStatusResponse, services: Sequence[ServiceDescription] = ()
+) -> bool:
+    """Whether a source cannot be read again; of a pipeline that rests only `services` tell it."""
+    sources = [one for one in status.stages if one.kind == "Source"]
+    names = {one.service_name for one in sources}
+    return any(one.push and one.name in names for one in services) or any(
+        one.instance.capabilities.push for stage in sources for one in stage.instances
+    )
+
+
 def way_back(savepoint: str) -> str:
     """Return the command that has a pipeline be as at a savepoint."""
     return f"conveyor checkpoint restore {shlex.quote(savepoint)} --document"
@@ -36,8 +59,8 @@ async def switch(
     reporter: Reporter,
     patience_s: float,
     progress: Progress,
-) -> tuple[str, admin_pb2.PipelineStatusResponse]:
-    """Return the name of the savepoint, and how the pipeline was at it.
+) -> Switched:
+    """Have a pipeline go on with another document.
 
     Raises:
         CommandFailed: The old version goes on.
@@ -65,7 +88,7 @@ async def switch(
         savepoint, _ = await take_shared(client, place, shelf, patience_s, progress, then=go_on)
     with contextlib.suppress(StoreError):
         await shelf.remove(first)
-    return savepoint.name, statuses[0]
+    return Switched(savepoint.name, statuses[0], is_pushed(running, services))
 
 
 def _check_running(status: admin_pb2.PipelineStatusResponse) -> None:

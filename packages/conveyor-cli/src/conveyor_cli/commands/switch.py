@@ -90,7 +90,7 @@ def switch(
     end_in_order()
     reporter, progress = Reporter(place, target, _say), Progress(_say)
     try:
-        savepoint, before = context.run(
+        savepoint, before, was_pushed = context.run(
             lambda client: switching.switch(client, document, reporter, patience_s, progress)
         )
     except (OSError, CheckpointError) as error:
@@ -106,7 +106,7 @@ def switch(
         return
     _say(f"the new version does not run: {reason}")
     back = f"`{switching.way_back(savepoint)}`"
-    is_pushed = trial.has_run and (_is_pushed(before) or _is_pushed(status))
+    is_pushed = trial.has_run and (was_pushed or switching.is_pushed(status))
     if is_pushed or not rollback:
         lost = ", but records that were pushed since then do not come again" if is_pushed else ""
         _tell(context, place, "not running", "", **facts)
@@ -181,11 +181,6 @@ def _differs(context: CommandContext, manifests: Manifests, document: Pipeline) 
             "the document is refused; nothing was changed", ExitCode.REFUSED, "correct the file"
         )
     return outcome != wire.APPLY_OUTCOME_UNCHANGED
-
-
-def _is_pushed(status: wire.PipelineStatusResponse) -> bool:
-    """Whether a source of it cannot be read again."""
-    return any(one.instance.capabilities.push for stage in status.stages for one in stage.instances)
 
 
 def _tell(context: CommandContext, place: Place, outcome: str, said: str, **facts: Any) -> None:
