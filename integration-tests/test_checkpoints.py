@@ -474,3 +474,31 @@ async def test_a_renamed_service_needs_the_same_database(
         assert (ended, "would forget" in said) == (code, bool(code)), said
         assert (tmp_path / "savepoints").exists() == (not code)
         assert_once(table, {}, await to_the_end(running, tmp_path))
+
+
+@pytest.mark.long
+async def test_a_restore_moves_a_state_off_an_abandoned_database(tmp_path: Path) -> None:
+    """Though the instance that has it is still there. One with a copy of the file is named."""
+    async with counting(tmp_path) as (running, table):
+        await running.apply(with_stages())
+        await more_records(table)
+        await paused(running)
+        saved = await saved_in(running, tmp_path)
+        with (
+            closing(sqlite3.connect(tmp_path / "counts.sqlite", timeout=30)) as state,
+            closing(sqlite3.connect(tmp_path / "copy.sqlite")) as copy,
+        ):
+            state.backup(copy)
+        for name in ("copy", "new"):
+            elsewhere = {"COUNT_STATE": f"{tmp_path}/{name}.sqlite"}
+            running.cluster.add_service(name, app(STAGES["count"]), elsewhere)
+        running.cluster.start()
+        await running.wait_for_services(len(STAGES) + 2)
+        refused = await running.conveyor("checkpoint", "restore", saved["name"], expect=1)
+        assert "2 copies of the database" in refused
+        moved = with_stages(count={"abandonDatabase": await database_of(running, "count")})
+        await running.apply(moved.replace("spec: {", 'spec: {"enabled": false, '))
+        await running.conveyor("checkpoint", "restore", saved["name"])
+        await running.conveyor("resume", "sums")
+        await more_records(table)
+        assert_once(table, {}, await to_the_end(running, tmp_path))

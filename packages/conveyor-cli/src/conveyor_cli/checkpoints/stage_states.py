@@ -11,13 +11,15 @@ from typing import Any
 
 from conveyor_cli.checkpoints.file import Entry, SavedStage
 from conveyor_cli.checkpoints.progress import Progress
-from conveyor_cli.checkpoints.rest import Place
+from conveyor_cli.checkpoints.rest import Place, document_now
 from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_cli.login import sidecar_channel
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.clients.stage_states import StageStatesClient
 from conveyor_grpc.errors import ControlError, DeadlineError, NotFoundError
 from conveyor_grpc.wire import admin_pb2, registry_pb2
+from conveyor_registry.core.stage_databases import name_of
+from conveyor_registry.model.policies import Delivery
 from conveyor_sdk.wire import info_pb2
 from conveyor_sdk.wire import state_pb2 as wire
 
@@ -94,7 +96,8 @@ class StageState:
                     f"transform {self.stage.service} has a database, and cannot say what it"
                     " remembers there",
                     ExitCode.REFUSED,
-                    "bring its conveyor-sdk to the release of the cluster",
+                    "bring its conveyor-sdk to the release of the cluster; without the SDK it has"
+                    " to serve StageState, as docs/other-languages.md says",
                 ) from error
         self.database = found.database
         self.stage = self.stage.model_copy(update={"own_tables": found.own_tables})
@@ -266,9 +269,15 @@ async def states_of(
         raise CommandFailed(
             "the routers know no checkpoints", ExitCode.REFUSED, "upgrade them, then repeat this"
         )
+    spec = (await document_now(client, place))["spec"]
+    stages = spec["stages"] if spec["delivery"] == Delivery.EXACTLY_ONCE else ()
+    given_up = {one["id"]: one.get("abandonDatabase", "") for one in stages}
     found = []
     for stage, instances in await instances_now(client, status):
-        if state := await _shared(instances, stage.stage, stage.service_name, stage.database):
+        abandoned = given_up.get(stage.stage, "")
+        if to_save and abandoned == stage.database:  # it has not run elsewhere yet
+            abandoned = ""
+        if state := await _shared(instances, stage, abandoned):
             if to_save and not state.is_in(stage.database):
                 raise CommandFailed(
                     f"no instance of transform {stage.service_name} has the database"
@@ -317,21 +326,39 @@ def instances_of(
 
 
 async def _shared(
-    instances: Sequence[StageState], stage: str, service: str, database: str
+    instances: Sequence[StageState], stage: admin_pb2.StageStatus, abandoned: str
 ) -> StageState | None:
     """Return one of a transform's instances that share a state; None: it has none.
 
-    Where some have the stage's `database`, the others do not count.
+    Those with an `abandoned` database do not count; where some have the stage's, nor do the others.
     """
+    service = stage.service_name
     if not instances:
         raise CommandFailed(
-            f"transform {service} of stage {stage} is not there, so nobody knows what it remembers",
+            f"transform {service} of stage {stage.stage} is not there, so nobody knows what it"
+            " remembers",
             ExitCode.UNAVAILABLE,
             "start it, then repeat the command",
         )
     known = [one for one in instances if await one.look()]
-    known = [one for one in known if one.is_in(database)] or known
+    if known and abandoned:
+        known = [one for one in known if not one.is_in(abandoned)]
+        if not known:
+            raise CommandFailed(
+                f"transform {service} has only the database {abandoned}, which stage {stage.stage}"
+                " has abandoned",
+                ExitCode.UNAVAILABLE,
+                "start it with another one, then repeat the command",
+            )
+    known = [one for one in known if one.is_in(stage.database)] or known
     databases = {one.database for one in known}
+    if len(databases) > 1 and len(names := {*map(name_of, databases)}) == 1:
+        raise CommandFailed(
+            f"the instances of transform {service} have {len(databases)} copies of the database"
+            f" {names.pop()}, and after a rest the pipeline may go on with any of them",
+            ExitCode.REFUSED,
+            "stop the instances with a copy: `conveyor status` names those that are left out",
+        )
     if len(databases) > 1:
         raise CommandFailed(
             f"the instances of transform {service} have {len(databases)} databases, and a"
