@@ -502,3 +502,21 @@ async def test_a_restore_moves_a_state_off_an_abandoned_database(tmp_path: Path)
         await running.conveyor("resume", "sums")
         await more_records(table)
         assert_once(table, {}, await to_the_end(running, tmp_path))
+
+
+@pytest.mark.long
+async def test_going_back_says_that_a_moved_sink_waits(tmp_path: Path) -> None:
+    """With what the command advises, no record is lost or counted twice."""
+    async with counting(tmp_path) as (running, table):
+        await with_next_version(running, table, tmp_path / "other.sqlite")
+        sink = {"sink": "elsewhere", "abandonDatabase": await database_of(running, "sums")}
+        moved = with_stages(sums=sink).replace(
+            '"elsewhere"', '"elsewhere", "retry": {"attempts": 1}'
+        )
+        code, said = await switched_to(running, tmp_path, moved)
+        assert (code, "back in its old version, and does not run" in said) == (1, True), said
+        await running.apply(
+            with_stages(sums={"abandonDatabase": await database_of(running, "sums")})
+        )
+        await more_records(table)
+        assert_once(table, {}, await to_the_end(running, tmp_path))

@@ -6,15 +6,17 @@ killed before it leaves the old version, which goes on by itself, and after it t
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import shlex
+import time
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from conveyor_cli.checkpoints.places import store_failures
 from conveyor_cli.checkpoints.progress import Progress
 from conveyor_cli.checkpoints.reports import Reporter
-from conveyor_cli.checkpoints.rest import Place, Rest
+from conveyor_cli.checkpoints.rest import LOOK_AGAIN_S, Place, Rest
 from conveyor_cli.checkpoints.shared import SharedCheckpoint
 from conveyor_cli.checkpoints.taking import take_shared
 from conveyor_cli.errors import CommandFailed, ExitCode
@@ -24,6 +26,8 @@ from conveyor_grpc.wire import admin_pb2
 from conveyor_registry.core.stage_databases import NOT_REACHED, name_of
 from conveyor_registry.model import Pipeline
 from conveyor_sdk.wire.info_pb2 import KIND_TRANSFORM, ServiceDescription
+
+BEGIN_S = 5.0
 
 
 class Switched(NamedTuple):
@@ -89,6 +93,18 @@ async def switch(
     with contextlib.suppress(StoreError):
         await shelf.remove(first)
     return Switched(savepoint.name, statuses[0], is_pushed(running, services))
+
+
+async def waits_for(client: RouterAdminClient, place: Place) -> str:
+    """Return why a pipeline that was just resumed does not begin within `BEGIN_S`; else nothing."""
+    end_s = time.monotonic() + BEGIN_S
+    while True:
+        summary = (await client.pipeline_status(place.name, namespace=place.namespace)).summary
+        if summary.phase not in {"Stopped", "Pending", "Failed"} or summary.paused_for:
+            return ""
+        if time.monotonic() > end_s:
+            return summary.reason or f"it is {summary.phase.lower()}"
+        await asyncio.sleep(LOOK_AGAIN_S)
 
 
 def _check_running(status: admin_pb2.PipelineStatusResponse) -> None:

@@ -133,6 +133,13 @@ def _go_back(
     move = "mend the new version, then repeat the command"
     if written:
         move = f"remove the {written} records that its sinks have written: they come again; {move}"
+    if restored.runs and (waits := context.run(lambda client: switching.waits_for(client, place))):
+        raise CommandFailed(
+            f"pipeline {place.name} is back in its old version, and does not run: {waits}",
+            ExitCode.REFUSED,
+            "if a sink waits for the database of the new version, apply the old manifest with"
+            f" `abandonDatabase` of that one, else see `conveyor why {place.name}`; {move}",
+        )
     state = "goes on" if restored.runs else "is paused"
     raise CommandFailed(
         f"pipeline {place.name} {state} in its old version, from the savepoint",
