@@ -131,3 +131,22 @@ async def test_a_router_that_was_never_heard_knows_what_the_state_has(
     await three.leader.node.propose(earlier)
     await three.leader.plane.propose(earlier.model_copy(update={"database": "db-b"}))
     assert (await three.leader.state()).services["out"].database == "db-b"
+
+
+async def test_nobody_is_asked_for_what_the_state_has(
+    three: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A router that is silent would hold up each registration."""
+    monkeypatch.setattr("conveyor_router.common_log.FRESH_S", -1.0)
+    named = RouterCommand.RegisterService(
+        service_id="out", service_type="Sink", endpoint="a:1", database="db-a"
+    )
+    await three.leader.plane.propose(named)
+
+    async def silence(*_: Any, **__: Any) -> None:
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr("conveyor_router.common_log.RouterAdminClient.cluster_status", silence)
+    async with asyncio.timeout(5):
+        await three.leader.plane.propose(named.model_copy(update={"database": "db-b"}))
+    assert (await three.leader.state()).services["out"].database == "db-b"

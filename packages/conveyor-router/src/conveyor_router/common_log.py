@@ -101,12 +101,15 @@ class CommonLog:
 
     async def _missing(self, level: int, state: RouterState) -> str:
         """Say which members do not know a level, and what to do; empty: all do."""
-        await self._ask_all()
+        in_use = level_in_use(state)
+        # A member that is silent would hold up each proposal, and its answer is not needed.
+        if level > in_use or any(one.level < level for one in self._heard.values()):
+            await self._ask_all()
         found = []
         for member in self._others():
             heard = self._heard.get(member)
             where = f"router {member.node_id} at {member.client_address or member.raft_address}"
-            if heard is None and level > level_in_use(state):
+            if heard is None and level > in_use:
                 found.append(
                     f"{where} has not been reached since this router started; start it, or remove"
                     " it from the cluster"
