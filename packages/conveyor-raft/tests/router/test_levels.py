@@ -123,7 +123,14 @@ def test_later_names_are_names_that_exist():
 
 @pytest.mark.parametrize(
     ("spec", "level"),
-    [({"config": {"tls": "a"}}, 1), ({"tls": {}}, 2), ({"token": "${env:A}"}, 2)],
+    [
+        ({"config": {"tls": "a"}}, 1),
+        ({"tls": {}}, 2),
+        ({"token": "${env:A}"}, 2),
+        ({"declares": {"idempotent": True}}, 1),
+        ({"declares": {"transactional": False}}, 2),
+        ({"declares": {"preparedTimeout": "1m"}}, 2),
+    ],
 )
 def test_the_way_to_an_endpoint_is_recorded_once_all_routers_can_read_it(spec, level):
     document = json.dumps({"spec": {"endpoint": "a:1", **spec}}).encode()

@@ -87,9 +87,14 @@ MANY_PARTITIONS = 2
 """More than `FIRST_PARTITIONS_MAX` partitions of a stage, a service or a consumer group."""
 FIRST_PARTITIONS_MAX = 4_096
 
-SERVICE_KEYS: Mapping[str, int] = {"tls": 2, "token": 2}
-"""Keys in the `spec` of a service's document that came later. A router that cannot read the
-document would give its stages to whatever else has the service's name."""
+SERVICE_KEYS: Mapping[str, int] = {
+    "tls": 2,
+    "token": 2,
+    "declares.transactional": 2,
+    "declares.preparedTimeout": 2,
+}
+"""Keys in the `spec` of a service's document that came later, or in its `declares`. A router that
+cannot read the document would give its stages to whatever else has the service's name."""
 
 TABLES: Mapping[str, int] = {"waiting_parts": 2, "join_tokens": 2, "revoked": 2}
 """Tables of the state that the first release does not have."""

@@ -44,8 +44,9 @@ def level_in_use(state: RouterState) -> int:
 def _of_document(document: bytes) -> int:
     try:
         spec = json.loads(document)["spec"]
-        return max(level for key, level in levels.SERVICE_KEYS.items() if key in spec)
-    except (ValueError, LookupError, TypeError):  # it has none of these keys
+        keys = {*spec, *(f"declares.{key}" for key in spec.get("declares") or ())}
+        return max(level for key, level in levels.SERVICE_KEYS.items() if key in keys)
+    except (ValueError, LookupError, TypeError, AttributeError):  # it has none of these keys
         return levels.FIRST
 
 
