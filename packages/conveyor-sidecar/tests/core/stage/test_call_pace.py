@@ -101,3 +101,12 @@ def test_calls_grow_faster_while_many_more_records_should_be_quick() -> None:
     assert [records for records, _ in calls(lambda records, _: 2)[:4]] == [1, 8, 64, 500]
     assert [records for records, _ in calls(lambda records, _: 20)[:4]] == [1, 5, 25, 125]
     assert [records for records, _ in calls(lambda records, _: 50)[:5]] == [1, 2, 4, 8, 16]
+
+
+@pytest.mark.parametrize("frame", [3, 490, 2_000])
+def test_calls_of_whole_frames_grow_though_none_is_filled_to_the_last_record(frame: int) -> None:
+    """As those are behind a filter."""
+    pace = CallPace(frame + 1, timeout_ms=30_000)
+    for _ in range(6):
+        pace.took(pace.records // frame * frame, 20)
+    assert pace.records > 5 * frame

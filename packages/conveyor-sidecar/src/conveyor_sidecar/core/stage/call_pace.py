@@ -82,8 +82,9 @@ class CallPace:
         if self._other is None and took_ms <= TIMEOUT_SHARE * self.timeout_ms / 2:
             # Only another size tells what a call costs by itself.
             wanted = max(wanted, growth * records)
-        tried = growth * max(records, self.records)
-        if records < self.records:
+        tried = max(growth * records, self.records)
+        # Calls are made of whole frames: with more than half, a further one may not have fitted.
+        if 2 * records <= self.records:
             wanted = min(wanted, self.records)  # it was not full: it shows no need for more
         else:
             self.learning = wanted >= tried
