@@ -189,8 +189,8 @@ async def words(folder: Path, options: argparse.Namespace) -> list[dict[str, Any
             for way in WAYS if installed else ():
                 seconds = await asyncio.to_thread(bytewax_words, way, text, options.lines)
                 rates[f"Bytewax, {way}"].append(options.lines / seconds)
-    quickest = "Bytewax, batches" if installed else None
-    return [{**one, "metric": "lines/s"} for one in rates_beside(rates, quickest, bench=BENCH)]
+    peer = "Bytewax, documented" if installed else None
+    return [{**one, "metric": "lines/s"} for one in rates_beside(rates, peer, bench=BENCH)]
 
 
 async def own_words(site: Site, text: Path, lines: int) -> float:
