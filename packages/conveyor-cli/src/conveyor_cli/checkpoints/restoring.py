@@ -79,14 +79,7 @@ async def restore(
             states = {one.stage.stage: one for one in await states_of(client, place)}
             _check_stages(checkpoint, place, [*states, *without])
             sources = await _sought(client, checkpoint, place, say)
-            # A call that is still under way may change an entry after the differences are known.
-            is_still = NOT_DRAINED not in rest.status.summary.reason
-            differences = {
-                name: await stage.differences(checkpoint.mark_of(name)) if is_still else None
-                for name, stage in states.items()
-            }
-            with store_failures():
-                await checkpoint.fetch([name for name in states if differences[name] != set()])
+            differences = await _fetched(checkpoint, states, rest.status)
             say(f"pipeline {place.name} is paused until all is restored")
             await rest.stay()
             changing = True
@@ -113,6 +106,23 @@ async def restore(
                 f"only a part of pipeline {place.name} is restored: repeat the command, then"
                 f" `conveyor resume {place.name}`"
             )
+
+
+async def _fetched(
+    checkpoint: AnyCheckpoint,
+    states: Mapping[str, StageState],
+    status: admin_pb2.PipelineStatusResponse,
+) -> dict[str, set[Spot] | None]:
+    """Fetch what stages need of a checkpoint; return their `StageState.differences`."""
+    # A call that is still under way may change an entry after the differences are known.
+    is_still = NOT_DRAINED not in status.summary.reason
+    differences = {
+        name: await stage.differences(checkpoint.mark_of(name)) if is_still else None
+        for name, stage in states.items()
+    }
+    with store_failures():
+        await checkpoint.fetch([name for name in states if differences[name] != set()])
+    return differences
 
 
 async def _rewind_added_sources(
