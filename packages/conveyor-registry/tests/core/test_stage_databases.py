@@ -97,6 +97,21 @@ def test_one_copy_of_a_file_is_used_at_a_time(running) -> None:
     assert (runners(running), running.phase()[1]) == (["a"], "")
 
 
+def test_after_a_pause_no_copy_is_guessed(running) -> None:
+    """The one that was left out lacks what the stage has done since it was made."""
+    start(running, "a", "db-m@2")
+    running.raft.apply(C.DisablePipeline(pipeline_id=P))
+    running.drained.update((P, sidecar_id) for sidecar_id in ("sources", "m", "o"))
+    running.settle()
+    assert running.phase()[0] is PipelinePhase.STOPPED
+    running.raft.apply(C.EnablePipeline(pipeline_id=P))
+    running.settle()
+    assert not runners(running)
+    assert "several copies of its database db-m" in running.phase()[1]
+    stop(running, "a")
+    assert runners(running) == ["m"]
+
+
 def test_a_rolling_update_to_an_empty_disk_holds_the_stage_up(running) -> None:
     start(running, "a", "db-a")
     running.raft.apply(C.DrainSidecar(sidecar_id="m"))

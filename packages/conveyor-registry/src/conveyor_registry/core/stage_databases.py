@@ -6,7 +6,8 @@ with another one counts from nothing and writes records again, and nothing fails
 The promise: the database that a stage has when its pipeline first runs is recorded, and the stage
 is given to no instance that names another one. If none has it, the stage waits. Only an operator
 changes that: by having the stage's sources read from the start, by restoring a transform's state,
-or by `abandonDatabase`. Of instances that have copies of one file, those with one of them are used.
+or by `abandonDatabase`. Of instances that have copies of one file, those with one of them are used;
+where the stage has to begin again among several copies, it waits until one is left.
 
 A service that names no database is never left out. One that has not reached its database yet is
 used only where nobody else can be, and once the stage's is recorded: calls name it, so the service
@@ -66,7 +67,11 @@ class StageDatabase:
         self._recorded = "" if recorded == stage.abandon_database else recorded
         best = _best_first(stage, candidates, running)
         self.name = self._recorded or next(map(name_of, best), "")
-        self._copy = next((one for one in best if name_of(one) == self.name), "")
+        copies = [one for one in best if name_of(one) == self.name]
+        is_used = any(one.key in running and one.service.database in copies for one in candidates)
+        self._in_doubt = bool(self._recorded) and len(copies) > 1 and not is_used
+        """Nobody knows which copy has all that the stage has done, as after a pause."""
+        self._copy = "" if self._in_doubt else next(iter(copies), "")
         """What those say who are used; empty: nobody usable has the database."""
         self.admitted = [one for one in candidates if not self._objection(one)]
         self._left_out = [one for one in candidates if one.usable and self._objection(one)]
@@ -82,6 +87,11 @@ class StageDatabase:
             who += f", and {more} more"
         if not self.name:
             return f"stage {stage.id!r} waits for a database: {who}"
+        if self._in_doubt:
+            return (
+                f"stage {stage.id!r} waits, since there are several copies of its database"
+                f" {self.name}: {who}. Stop all but those with the one that it has used last"
+            )
         if self.admitted:
             return (
                 f"stage {stage.id!r} leaves out instances without its database {self.name}: {who}"
@@ -105,7 +115,7 @@ class StageDatabase:
             return f"has the abandoned {name_of(said)}"
         if name_of(said) != self.name:
             return f"has {name_of(said)}"
-        return "has a copy of it" if self._copy and one.usable else ""
+        return "has a copy of it" if (self._copy or self._in_doubt) and one.usable else ""
 
 
 def _best_first(
