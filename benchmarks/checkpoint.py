@@ -1,6 +1,6 @@
 """What exactly-once costs: beside at-least-once, with checkpoints, and beside Bytewax.
 
-    nox -s bench -- checkpoint [PART ...] [--json FILE]      # everything: a quarter of an hour
+    nox -s bench -- checkpoint [PART ...] [--json FILE]      # everything: some 25 minutes
     nox -s bench -- checkpoint words --quick                 # one part, in a minute or two
 
 `delivery`: sales without end, a transform that counts those of each product, a sink that writes a
