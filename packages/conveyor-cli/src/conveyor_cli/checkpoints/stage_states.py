@@ -355,7 +355,7 @@ async def _shared(
     if len(databases) > 1 and len(names := {*map(name_of, databases)}) == 1:
         raise CommandFailed(
             f"the instances of transform {service} have {len(databases)} copies of the database"
-            f" {names.pop()}, and after a rest the pipeline may go on with any of them",
+            f" {names.pop()}, and after a rest the pipeline would wait until one is left",
             ExitCode.REFUSED,
             "stop the instances with a copy: `conveyor status` names those that are left out",
         )

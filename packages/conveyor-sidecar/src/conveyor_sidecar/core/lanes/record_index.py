@@ -72,7 +72,8 @@ class RecordIndex(NamedTuple):
         offsets = self.offsets or bytes(8 * self.records)
         if len(self.origins) == 1:
             return [Stretch(self.origins[0], self.records, *neighbour_runs(offsets))]
-        found, at = [], 0
+        found: list[Stretch] = []
+        at = 0
         for origin, same in groupby(read_u32(self.origin_indexes or bytes(4 * self.records))):
             if len(found) > self.records // _WORTH_RECORDS:
                 return []
