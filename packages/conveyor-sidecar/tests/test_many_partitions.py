@@ -13,11 +13,14 @@ PARTITIONS = 2_000
 
 @pytest.mark.asyncio
 async def test_every_one_of_thousands_of_partitions_is_committed(router, sidecar) -> None:
-    """And the sidecar's heartbeats come all along: some tell of a part."""
+    """And the sidecar's heartbeats come all along: the last partition waits for one."""
     written: list[str] = []
+    told_of_a_part = asyncio.Event()
 
     @source(name="many", partitions=[str(number) for number in range(PARTITIONS)])
     async def one_each(partition: str, resume: bytes | None):
+        if partition == str(PARTITIONS - 1):
+            await told_of_a_part.wait()
         if resume is None:
             yield partition, b"1"
         await asyncio.Event().wait()
@@ -30,14 +33,13 @@ async def test_every_one_of_thousands_of_partitions_is_committed(router, sidecar
         await sidecar("a", server.port)
         await router.until(lambda: len(router.sidecars) == 1)
         await router.apply({"spec": {"source": "many", "sink": "collect"}})
-        told: set[int] = set()
 
         def committed() -> bool:
-            if "a" in router.heartbeats:
-                told.update(stage.records_in for stage in router.heartbeats["a"].stages)
+            heartbeat = router.heartbeats.get("a")
+            if heartbeat is not None and any(stage.records_in for stage in heartbeat.stages):
+                told_of_a_part.set()
             return len(router.positions) == PARTITIONS
 
         await router.until(committed, timeout_s=100)
     assert sorted(written, key=int) == [str(number) for number in range(PARTITIONS)]
-    assert told - {0, PARTITIONS}
     assert len(router.left) <= 1
