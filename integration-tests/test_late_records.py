@@ -69,5 +69,15 @@ async def test_a_late_record_goes_to_its_own_stage_and_into_no_window(tmp_path: 
             running.cluster.processes[name].start()
         await wait_until(lambda: len(written("late")) >= 2, "another", timeout_seconds=90)
         await close(2, by=130)
+        assert written("late") == [30, 59]
+        assert written("counts") == [3, 5]
+
+        # After a seek event time begins anew: the first record is not late, whatever has closed.
+        await running.conveyor("pause", "clicks")
+        await running.wait_for_phase("clicks", "Stopped")
+        (tmp_path / "clicks").write_text("15\n")
+        await running.conveyor("seek", "clicks", "--to", "start")
+        await running.conveyor("resume", "clicks")
+        await close(3, by=70)
     assert written("late") == [30, 59]
-    assert written("counts") == [3, 5]
+    assert written("counts") == [1, 3, 5]

@@ -20,9 +20,15 @@ from conveyor_grpc.errors import FellBehindError
 from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_grpc.wire import table_pb2
 from conveyor_raft.errors import CommandRejected
-from conveyor_raft.router import PipelineRecord, RouterState, ServiceOffer, ServiceType
+from conveyor_raft.router import (
+    PartitionSeek,
+    PipelineRecord,
+    RouterState,
+    ServiceOffer,
+    ServiceType,
+)
 from conveyor_raft.router import RouterCommand as C
-from conveyor_registry import Observations, TableInstance, model, plan, table_for
+from conveyor_registry import Observations, TableInstance, model, plan, seeks_of, table_for
 from conveyor_registry.testing import InProcessRaft
 from conveyor_router.sidecars.table_book import TableBook
 from conveyor_router.sidecars.table_watch import Differences, WholeTables
@@ -103,7 +109,7 @@ class World:
         """Let something happen."""
         sidecar, pipeline = chance.choice(SIDECARS), chance.choice(PIPELINES)
         known = sidecar in self.state.sidecars
-        match chance.randrange(11):
+        match chance.randrange(12):
             case 0 | 1:
                 services = [one for one in KINDS if chance.random() < 0.7]
                 self.sidecar(sidecar, *services, boot=f"b{chance.randrange(3)}")
@@ -141,6 +147,14 @@ class World:
                         reason="mended",
                     )
                 )
+            case 11:
+                for row in self.state.partitions_of(f"default/{pipeline}")[:1]:
+                    again = (PartitionSeek(partition=row.partition),)
+                    self.raft.apply(
+                        C.SeekPartitions(
+                            pipeline_id=row.pipeline_id, stage=row.stage, partitions=again
+                        )
+                    )
             case 8 if f"default/{pipeline}" in self.state.pipelines:
                 self.raft.apply(C.DeletePipeline(pipeline_id=f"default/{pipeline}"))
         if chance.random() < 0.7:
@@ -158,9 +172,8 @@ def expected(state: RouterState, sidecar_id: str, *, brief: bool) -> table_pb2.S
     )
     for one in table.pipelines if table.boot_id else ():
         entry = message.pipelines.add()
-        entry.CopyFrom(
-            head_message(state.pipelines[one.pipeline_id], one.documents, one.quarantine)
-        )
+        record, seeks = state.pipelines[one.pipeline_id], seeks_of(state, one.pipeline_id)
+        entry.CopyFrom(head_message(record, one.documents, one.quarantine, seeks))
         own = [instance for instance in one.instances if instance.sidecar_id == sidecar_id]
         near = {stage for instance in own for stage in NEAR[instance.stage]}
         for instance in one.instances:

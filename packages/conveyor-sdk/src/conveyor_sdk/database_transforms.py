@@ -296,7 +296,7 @@ class DatabaseTransform(DatabaseService, Transform):
         if "state" in names:
             assert isinstance(transaction, SqlTransaction)
             watermark = context_of(call).watermark
-            made["state"] = State(transaction, noted_stage(call), watermark)
+            made["state"] = State(transaction, noted_stage(call), watermark, seeks=call.seeks)
         return made
 
     def _arguments(

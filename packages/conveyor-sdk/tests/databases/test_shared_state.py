@@ -238,6 +238,16 @@ def test_the_stage_keeps_the_later_watermark_of_two_calls(stage: Stage) -> None:
     assert [one.outputs(5), one.outputs(6)] == [[[5]], [[9]]]
 
 
+def test_an_instance_that_is_days_behind_another_opens_no_window_again(stage: Stage) -> None:
+    """As in a backfill."""
+
+    def handle(event: Event, state: State) -> list[int]:
+        return [len(state.windows(tumbling("1m")).of("a", at(30)))]
+
+    behind, ahead = stage.instances(2, handle)
+    assert [behind.outputs(5), ahead.outputs(10**6), behind.outputs(6)] == [[[1]], [[0]], [[0]]]
+
+
 def test_a_record_that_fails_after_it_took_the_turn_is_handled_with_the_turn(stage: Stage) -> None:
     """PostgreSQL gives a lock up with the part of a transaction that has taken it."""
 

@@ -18,7 +18,7 @@ from conveyor_sdk import DefinitionError, Record, Reject, transform
 from conveyor_sdk.databases import PostgresDatabase, SqliteDatabase
 from conveyor_sdk.databases.state_table import STATE
 from conveyor_sdk.record_requests import TransformRequest
-from conveyor_sdk.state import State, Windows, session, sliding, tumbling
+from conveyor_sdk.state import State, Windows, changes, saved_state, session, sliding, tumbling
 from conveyor_sdk.testing import PipelineRun, run_pipeline, source_of
 from conveyor_sdk.transforms import Transform
 from conveyor_sdk.wire import transform_pb2
@@ -228,7 +228,56 @@ async def test_what_was_closed_stays_so_when_no_watermark_is_known(
     assert await answer(3, NOON + hour) == {"seen": 0, "open": False}
     assert await answer(4, None) == {"seen": 3, "open": False}
     assert await answer(5, NOON + hour - timedelta(seconds=5)) == {"seen": 3, "open": False}
-    assert await answer(6, NOON - hour) == {"seen": 3, "open": True}
+    assert await answer(6, NOON - 1000 * hour) == {"seen": 3, "open": False}
+
+
+def watermark_after(target: Any, watermark: datetime | None, seeks: int = 0) -> datetime | None:
+    """Return the watermark that a handler sees in a call with this one."""
+    with target.database.transaction() as transaction:
+        state = State(transaction, "shop/hours", watermark, seeks=seeks)
+        state.leave()
+    return state.watermark
+
+
+def test_the_watermark_begins_anew_once_after_each_seek(target: Any) -> None:
+    """However short the way back is. A sidecar that says nothing of seeks changes nothing."""
+    before = NOON - timedelta(seconds=1)
+    for seeks in (2, 5):
+        assert watermark_after(target, NOON, seeks=seeks - 1) == NOON
+        assert watermark_after(target, None, seeks=seeks) is None
+        assert watermark_after(target, before, seeks=seeks) == before
+        assert watermark_after(target, NOON, seeks=seeks) == NOON
+        assert watermark_after(target, before) == NOON
+        assert watermark_after(target, before, seeks=seeks) == NOON
+
+
+@pytest.mark.parametrize("by_differences", [False, True])
+@pytest.mark.parametrize("hours_later", [0, 3])
+def test_a_restored_watermark_outlasts_the_seek_of_the_restore(
+    target: Any, by_differences: bool, hours_later: int
+) -> None:
+    """Or late records would open windows that the checkpoint has closed."""
+    watermark_after(target, NOON, seeks=2)
+    with target.database.transaction() as transaction:
+        changes.mark(transaction, "shop/hours", "noon", ())
+        saved = saved_state.read(transaction, "shop/hours")
+    watermark_after(target, NOON + timedelta(hours=hours_later), seeks=2)
+    differing = saved if hours_later or not by_differences else []
+    with target.database.transaction() as transaction:
+        saved_state.put_aside(transaction, "shop/hours", differing, first=True)
+    for _ in range(2):  # the first answer is lost
+        with target.database.transaction() as transaction:
+            if by_differences:
+                saved_state.replace_changes(transaction, "shop/hours", len(differing), "noon")
+            else:
+                saved_state.replace(transaction, "shop/hours", len(differing))
+    assert watermark_after(target, None, seeks=3) == NOON
+    assert watermark_after(target, None, seeks=4) is None
+
+
+def test_a_watermark_from_a_wrong_clock_does_not_stay(target: Any) -> None:
+    watermark_after(target, datetime.now(UTC) + timedelta(days=365))
+    assert watermark_after(target, NOON) == NOON
 
 
 def test_what_is_long_is_given_out_in_parts(target: Any) -> None:

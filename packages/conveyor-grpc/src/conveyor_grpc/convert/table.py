@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from conveyor_grpc.convert.services import MESSAGE_OF_HEALTH, description_message
 from conveyor_grpc.wire import table_pb2 as wire
@@ -68,6 +68,7 @@ def head_message(
     record: PipelineRecord,
     documents: Iterable[TableDocument],
     quarantine: Iterable[QuarantinedRecord],
+    seeks: Mapping[str, int],
 ) -> wire.TablePipeline:
     """Return what a table says of a pipeline as a whole: all but instances and partitions."""
     return wire.TablePipeline(
@@ -87,4 +88,5 @@ def head_message(
         ],
         incarnation=record.created_ms,
         databases=record.databases,
+        seeks=seeks,
     )

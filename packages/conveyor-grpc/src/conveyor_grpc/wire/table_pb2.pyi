@@ -76,6 +76,26 @@ class TablePipeline(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class SeeksEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     PIPELINE_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     MANIFEST_FIELD_NUMBER: _builtins.int
@@ -86,6 +106,7 @@ class TablePipeline(_message.Message):
     QUARANTINE_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     DATABASES_FIELD_NUMBER: _builtins.int
+    SEEKS_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     """its id: "namespace/name" """
     version: _builtins.int
@@ -115,6 +136,10 @@ class TablePipeline(_message.Message):
     def databases(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """by stage: the one that its calls name"""
 
+    @_builtins.property
+    def seeks(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """by stage: the sum of its partitions' replay terms, unless that is 0"""
+
     def __init__(
         self,
         *,
@@ -128,10 +153,11 @@ class TablePipeline(_message.Message):
         quarantine: _abc.Iterable[Global___QuarantinedRecord] | None = ...,
         incarnation: _builtins.int = ...,
         databases: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        seeks: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "documents", b"documents", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "documents", b"documents", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "seeks", b"seeks", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

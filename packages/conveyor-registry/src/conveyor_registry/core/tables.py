@@ -272,6 +272,15 @@ def instances_of(state: RouterState, pipeline_id: str) -> list[TableInstance]:
     return [table_instance(one) for one in PipelineFacts(state, record).instances()]
 
 
+def seeks_of(state: RouterState, pipeline_id: str) -> dict[str, int]:
+    """For each stage that has had a seek, a number that rises with each of them."""
+    seeks: dict[str, int] = {}
+    for row in state.partitions_of(pipeline_id):
+        if row.replay_term:
+            seeks[row.stage] = seeks.get(row.stage, 0) + row.replay_term
+    return seeks
+
+
 def _stage_facts(state: RouterState, pipeline: Pipeline) -> dict[str, StageFacts]:
     facts = {}
     for stage in pipeline.stages:

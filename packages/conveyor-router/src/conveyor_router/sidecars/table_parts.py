@@ -12,7 +12,7 @@ import zlib
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from copy import copy
-from functools import cached_property
+from functools import cached_property, partial
 from hashlib import blake2b
 from itertools import islice
 from typing import NamedTuple
@@ -29,6 +29,7 @@ from conveyor_registry import (
     InstanceFacts,
     PipelineFacts,
     TableInstance,
+    seeks_of,
     table_instance,
     table_partition,
 )
@@ -195,9 +196,8 @@ class PipelinePart:
         self.documents = facts.document_keys
         quarantine = state.quarantine_of(self.pipeline_id)
         self.quarantined = bool(quarantine)
-        self.head = head_message(facts.record, facts.documents, quarantine).SerializeToString(
-            deterministic=True
-        )
+        self._head_with = partial(head_message, facts.record, facts.documents, quarantine)
+        self.head = self._head(state)
         self._neighbours = facts.neighbours
         self.instances = {part.name: part for part in instances}
         self.own: dict[str, list[InstancePart]] = {}
@@ -209,6 +209,10 @@ class PipelinePart:
         self.owned = _owned(state, self.pipeline_id)
         self._run: dict[str, frozenset[str]] = {}
         self._surroundings: dict[frozenset[str], LocalProcesses] = {}
+
+    def _head(self, state: RouterState) -> bytes:
+        head = self._head_with(seeks_of(state, self.pipeline_id))
+        return head.SerializeToString(deterministic=True)
 
     def changed(
         self,
@@ -251,7 +255,7 @@ class PipelinePart:
                 del new._stages[stage]
         new._surroundings = {}
         if partitions:
-            new.owned = _owned(state, self.pipeline_id)
+            new.owned, new.head = _owned(state, self.pipeline_id), self._head(state)
         return new
 
     def surroundings(self, sidecar_id: str) -> LocalProcesses:

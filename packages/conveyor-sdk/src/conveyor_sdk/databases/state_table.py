@@ -12,6 +12,9 @@ from typing import Any, NamedTuple
 STATE = "conveyor_state"
 WATERMARK = ""
 """The name of the entry that ends at the latest watermark; those of users are not empty."""
+SEEKS = "seeks of the sources"
+"""The name of the entry with the `Call.seeks` that the watermark belongs to. No checkpoint has it:
+a restore leaves it empty, so that the restored watermark outlasts the restore's own seek."""
 
 Place = tuple[str, str]
 """Stage and name of a state."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from conveyor_sdk.databases.database import SqlTransaction
 from conveyor_sdk.databases.noted_changes import CHANGES, MARKS
-from conveyor_sdk.databases.state_table import STATE
+from conveyor_sdk.databases.state_table import SEEKS, STATE
 
 MARKS_MAX = 16
 """Of a stage: for a further one, the oldest that nobody asks for is forgotten."""
@@ -136,7 +136,7 @@ def read(
     found = transaction.read_state(
         "SELECT c.name, c.key, c.start,"  # noqa: S608
         f" (SELECT until FROM {STATE} WHERE {this}), (SELECT value FROM {STATE} WHERE {this})"
-        f" FROM {CHANGES} c WHERE c.stage = ? AND c.changed >= ?"
+        f" FROM {CHANGES} c WHERE c.stage = ? AND c.changed >= ? AND c.name != '{SEEKS}'"
         f" {'AND (c.name, c.key, c.start) > (?, ?, ?)' if after else ''}"
         " ORDER BY c.name, c.key, c.start LIMIT ?",
         (stage, number, *after, most),

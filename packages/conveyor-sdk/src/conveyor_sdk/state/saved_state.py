@@ -10,7 +10,8 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeVar
 
 from conveyor_sdk.databases.database import SqlTransaction
-from conveyor_sdk.databases.state_table import PUT, STATE
+from conveyor_sdk.databases.lasting_values import FOREVER
+from conveyor_sdk.databases.state_table import PUT, SEEKS, STATE
 from conveyor_sdk.state import changes
 from conveyor_sdk.state.changes import Change
 
@@ -21,7 +22,8 @@ ENTRIES_AT_ONCE = 500
 """So many are read at a time: those that have no room are read again for the next answer."""
 _ASIDE = " (put aside)"
 """Behind a stage's name; no stage is called so."""
-_COUNT = f"SELECT count(*) FROM {STATE} WHERE stage = ?"  # noqa: S608
+_SAVED = f"FROM {STATE} WHERE stage = ? AND name != '{SEEKS}'"
+_COUNT = f"SELECT count(*) {_SAVED}"
 _DELETE = f"DELETE FROM {STATE} WHERE stage = ?"  # noqa: S608
 _MOVE = f"UPDATE {STATE} SET stage = ? WHERE stage = ?"  # noqa: S608
 
@@ -59,8 +61,8 @@ def read(
     def some(place: Place, most: int) -> Sequence[SavedEntry]:
         behind = "AND (name, key, start) > (?, ?, ?)" if place else ""
         found = transaction.read_state(
-            f"SELECT name, key, start, until, value FROM {STATE}"  # noqa: S608
-            f" WHERE stage = ? {behind} ORDER BY name, key, start LIMIT ?",
+            f"SELECT name, key, start, until, value {_SAVED}"
+            f" {behind} ORDER BY name, key, start LIMIT ?",
             (stage, *place, most),
         )
         return [SavedEntry(*row) for row in found]
@@ -128,12 +130,14 @@ def replace(transaction: SqlTransaction, stage: str, total: int, mark: str = "")
     if not aside:
         ((known,),) = transaction.execute(_COUNT, (stage,))
         if known == total:  # this was done, and the answer was lost
+            _keep_watermark(transaction, stage)
             return
     if aside != total:
         raise IncompleteState(f"{aside} entries have arrived of {total}")
     changes.begin_anew(transaction, stage)
     transaction.execute(_DELETE, (stage,))
     transaction.execute(_MOVE, (stage, stage + _ASIDE))
+    _keep_watermark(transaction, stage)
     if mark:
         changes.mark(transaction, stage, mark, ())
 
@@ -158,7 +162,8 @@ def replace_changes(transaction: SqlTransaction, stage: str, total: int, since: 
     changed, values = changes.condition(transaction, stage, since)
     ((aside,),) = transaction.execute(_COUNT, (stage + _ASIDE,))
     if not aside and not changes.read(transaction, stage, since, (), 1):
-        return  # this was done, and the answer was lost
+        _keep_watermark(transaction, stage)
+        return  # nothing differs, or this was done and the answer was lost
     if aside != total:
         raise IncompleteState(f"{aside} entries have arrived of {total}")
     latest = changes.latest(transaction, stage)
@@ -169,4 +174,10 @@ def replace_changes(transaction: SqlTransaction, stage: str, total: int, since: 
         )
     transaction.execute(f"{_DELETE} AND {changed}", (stage, *values))
     transaction.execute(_MOVE, (stage, stage + _ASIDE))
+    _keep_watermark(transaction, stage)
     changes.repeat(transaction, stage, since)
+
+
+def _keep_watermark(transaction: SqlTransaction, stage: str) -> None:
+    """Have the next call take the restored watermark, whatever seeks there were until then."""
+    transaction.execute(PUT, (stage, SEEKS, "", 0, FOREVER, ""))

@@ -9,7 +9,8 @@ from typing import Literal
 
 from conveyor_sdk.carrier.end_of_input import HIGHEST_WATERMARK_US
 from conveyor_sdk.databases.database import SqlTransaction
-from conveyor_sdk.databases.state_table import WATERMARK, Entry
+from conveyor_sdk.databases.lasting_values import FOREVER
+from conveyor_sdk.databases.state_table import SEEKS, WATERMARK, Entry
 from conveyor_sdk.state.ended_entries import EndedEntries, Late
 from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.joins import Join, JoinSide
@@ -24,8 +25,8 @@ from conveyor_sdk.state.window_kinds import Regular, WindowKind, microseconds, m
 from conveyor_sdk.state.windows import Window, Windows
 
 Duration = str | timedelta
-READ_AGAIN = microseconds("1h")
-"""By so much a watermark does not go back when processes start again."""
+_AHEAD_MAX = timedelta(hours=1)
+"""A watermark that is further in the future was said by a wrong clock."""
 _ENDED = "ended"
 """The value of the entry `WATERMARK` after the end of input."""
 
@@ -35,9 +36,9 @@ class State:
 
     It lasts as long as a call of the handler. Several states of one stage have names.
 
-    The watermark is remembered, too: after a restart it is not known for a while, and begins a bit
-    earlier, and what was closed stays so. One that is much earlier is that of records which are
-    read once more: then windows open again. So they do for all that comes after the end of input.
+    The watermark is remembered, too, and what was closed stays so: after a restart it is not known
+    for a while, and one instance may be far behind another. Only after a seek it begins anew: then
+    windows open again. So they do for all that comes after the end of input.
 
     Attributes:
         watermark: As `Context.watermark`, or the latest one that this stage had.
@@ -50,6 +51,7 @@ class State:
         stage: str,
         watermark: datetime | None = None,
         *,
+        seeks: int = 0,
         is_end: bool = False,
     ) -> None:
         """Have the state until the transaction ends.
@@ -58,6 +60,7 @@ class State:
             transaction: That it is read and changed in.
             stage: With its pipeline.
             watermark: Of the call.
+            seeks: Of the call.
             is_end: It is for what is given out at the end of input.
 
         Raises:
@@ -78,7 +81,7 @@ class State:
         self._lifetimes: dict[tuple[object, ...], Lifetime] = {}
         self.record_times = NO_RECORD
         self._closes_all = now == HIGHEST_WATERMARK_US
-        self._now = self._known() if self._closes_all else self._latest(now)
+        self._now = self._known() if self._closes_all else self._latest(now, seeks)
         self.watermark = watermark if self._closes_all else _time(self._now)
 
     @property
@@ -130,17 +133,28 @@ class State:
         known = self._watermark_entry()
         return known.end or None if known is not None else None
 
-    def _latest(self, now: int | None) -> int | None:
-        """Return the latest watermark of all calls, and remember another one."""
-        known = self._watermark_entry()
-        if known is not None and known.value == _ENDED:
+    def _latest(self, now: int | None, seeks: int) -> int | None:
+        """Return the latest watermark since the last seek, and remember a later one."""
+        known, follows_seek = self._watermark_entry(), self._follows_seek(seeks)
+        if known is not None and (follows_seek or known.value == _ENDED):
             self._entries(WATERMARK).drop(known)
             known = None
-        if known is not None and (now is None or known.end - READ_AGAIN <= now <= known.end):
+        if known is not None and (now is None or now == known.end or _holds(known.end, now)):
             return known.end
         if now is not None:
             self._entries(WATERMARK).put(Entry("", 0, now, ""))
         return now
+
+    def _follows_seek(self, seeks: int) -> bool:
+        """Return whether this call is the first one after a seek, and remember its number."""
+        if not seeks:
+            return False
+        entries = self._entries(SEEKS)
+        known = entries.at("", 0)
+        if known is not None and known.value == str(seeks):
+            return False
+        entries.put(Entry("", 0, FOREVER, str(seeks)))
+        return known is None or bool(known.value)
 
     def values(self, name: str = "values", *, kept: Duration | None = None) -> KeyedValues:
         """Return a dictionary that stays.
@@ -352,6 +366,11 @@ class State:
         if lasting is not None:
             lasting.become(KeyedValues(*self._kept(name, None)))
         return entries
+
+
+def _holds(watermark: int, instead_of: int) -> bool:
+    """Whether the stage's watermark counts, and not that of a call."""
+    return instead_of < watermark < moment_of(datetime.now(UTC) + _AHEAD_MAX)
 
 
 def _checked(name: str) -> str:

@@ -150,6 +150,7 @@ class Call(_message.Message):
     TIMEOUT_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     DATABASE_FIELD_NUMBER: _builtins.int
+    SEEKS_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     """which of the process's services is meant; UNIMPLEMENTED if it has none of that name"""
     pipeline: _builtins.str
@@ -163,6 +164,8 @@ class Call(_message.Message):
     """of the pipeline: another one after it was deleted and applied again; 0: not known"""
     database: _builtins.str
     """the stage's, as in ServiceDescription up to the `@`: in another one records fail as BUSY; empty: any"""
+    seeks: _builtins.int
+    """another number after each seek of a source that leads to the stage: event time may begin anew; 0: none, or not known"""
     @_builtins.property
     def config(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """from the manifest: the document's, overridden by the stage's"""
@@ -189,10 +192,11 @@ class Call(_message.Message):
         timeout: _duration_pb2.Duration | None = ...,
         incarnation: _builtins.int = ...,
         database: _builtins.str = ...,
+        seeks: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "attempt", b"attempt", "config", b"config", "database", b"database", "incarnation", b"incarnation", "pipeline", b"pipeline", "service", b"service", "sidecar", b"sidecar", "stage", b"stage", "timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "attempt", b"attempt", "config", b"config", "database", b"database", "incarnation", b"incarnation", "pipeline", b"pipeline", "seeks", b"seeks", "service", b"service", "sidecar", b"sidecar", "stage", b"stage", "timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -13,6 +13,7 @@ reason, and the others run.
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
@@ -70,6 +71,8 @@ class StageFacts:
     """Of the pipeline."""
     database: str = ""
     """In which its service has to handle records; empty: any."""
+    seeks: int = 0
+    """Rises with each seek of a source that leads to it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +188,12 @@ def _part(
     offers = {item.stage: item for item in entry.instances}
     keyed = {edge.from_stage for edge in pipeline.edges if edge.order is model.Order.KEY}
     spilling = [edge.from_stage for edge in pipeline.edges if edge.slow is model.Slow.SPILL]
-    spills = model.Graph.of(pipeline).ancestors(spilling)
+    graph = model.Graph.of(pipeline)
+    spills = graph.ancestors(spilling)
+    seeks: Counter[str] = Counter()
+    for stage in pipeline.stages:
+        if stage.kind is model.ServiceKind.SOURCE and stage.id in entry.seeks:
+            seeks.update(dict.fromkeys(graph.descendants([stage.id]), entry.seeks[stage.id]))
     stages: dict[str, routes.Stage] = {}
     facts: dict[tuple[str, str], StageFacts] = {}
     for stage in pipeline.stages:
@@ -204,6 +212,7 @@ def _part(
             miss=stage.on_miss,
             incarnation=entry.incarnation,
             database=entry.databases.get(stage.id, ""),
+            seeks=seeks[stage.id],
         )
     services: dict[str, LocalService] = {}
     for item in entry.instances:

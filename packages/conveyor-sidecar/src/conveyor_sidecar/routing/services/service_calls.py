@@ -457,6 +457,7 @@ class ServiceCalls:
             sidecar=self._sidecar_id,
             incarnation=0 if facts is None else facts.incarnation,
             database="" if facts is None else facts.database,
+            seeks=0 if facts is None else facts.seeks,
         )
         call.timeout.FromMilliseconds(effect.timeout_ms)
         if effect.watermark_us is not None:
