@@ -416,3 +416,60 @@ def test_what_others_have_changed_is_read_again(tmp_path: Path) -> None:
     assert run_pipeline(source_of(said), others, counted, batch=1).written == [
         *(1, 2, 3, 11, 12, 0, 101, 102)
     ]
+
+
+@pytest.mark.parametrize(
+    ("size", "zone", "time", "start", "hours"),
+    [
+        ("1d", "Asia/Kolkata", "2026-01-01T18:29Z", "2025-12-31T18:30Z", 24),
+        ("1d", "Asia/Kolkata", "2026-01-01T18:30Z", "2026-01-01T18:30Z", 24),
+        ("1d", "Europe/Berlin", "2026-03-29T12:00Z", "2026-03-28T23:00Z", 23),
+        ("1d", "Europe/Berlin", "2026-10-25T22:30Z", "2026-10-24T22:00Z", 25),
+        ("1d", "America/Sao_Paulo", "2018-11-04T03:00Z", "2018-11-04T03:00Z", 23),  # no midnight
+        ("1d", "America/St_Johns", "2010-11-07T03:00Z", "2010-11-07T02:30Z", 25),  # two of them
+        ("7d", "UTC", "2026-01-01T12:00Z", "2025-12-29T00:00Z", 168),
+    ],
+)
+def test_days_may_be_those_of_a_time_zone(
+    size: str, zone: str, time: str, start: str, hours: int
+) -> None:
+    @transform
+    def day(record: Record[int], state: State) -> list[object]:
+        window = state.window(tumbling(size, zone=zone), key=None)
+        return [f"{window.start:%Y-%m-%dT%H:%MZ}", (window.end - window.start) / timedelta(hours=1)]
+
+    record = Record(1, event_time=datetime.fromisoformat(time))
+    assert run([record], day).written == [[start, hours]]
+
+
+@pytest.mark.parametrize(
+    ("size", "zone", "words"),
+    [("1h", "UTC", "whole days"), ("1d", "Berlin", "like Europe/Berlin"), ("1d", "Asia", "like")],
+)
+def test_a_zone_that_cannot_be_meant_is_refused(size: str, zone: str, words: str) -> None:
+    with pytest.raises(ValueError, match=words):
+        tumbling(size, zone=zone)
+
+
+@pytest.mark.parametrize("year", [1969, 1970, 2026])
+def test_windows_of_any_key_and_year_close_after_crashes_without_their_keys(
+    target: Any, year: int
+) -> None:
+    """Each key comes twice at the beginning, and never again; its value is no less odd."""
+    first = datetime(year, 1, 1, tzinfo=UTC)
+    keys = [None, "", "a\0b", "\N{GRINNING FACE}'%s?", ("tea", 1), 2**70, 1.5]
+
+    @transform(database=target.database)
+    def twice(record: Record[int], state: State) -> Iterator[object]:
+        if record.value < len(keys):
+            key = keys[record.value]
+            window = state.window(tumbling("1m"), key=key)
+            window.value = [*(window.value or []), key]
+        for window in state.windows(tumbling("1m")).closed():
+            yield [keys.index(window.key), window.start == first, window.value]
+
+    early = [Record(place, event_time=first) for place in [*range(len(keys))] * 2]
+    later = [Record(99, event_time=first + timedelta(minutes=step)) for step in range(2, 9)]
+    found = run_pipeline(source_of(early + later), twice, crashes=0.4, batch=1, seed=year)
+    expected = [[place, True, [key, key]] for place, key in enumerate(keys)]
+    assert sorted(found.written) == json.loads(json.dumps(expected))

@@ -1,6 +1,7 @@
 """Kinds of windows: which stretches of event time a moment belongs to.
 
     tumbling("1h")                    each moment to one hour
+    tumbling("1d", zone="Asia/Tokyo") to one day of that calendar
     sliding("1h", every="5m")         to the twelve hours that begin every five minutes
     session("30m", merge=add)         to whatever has come without a pause of half an hour
 
@@ -18,6 +19,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 _UNITS = {
     "ms": timedelta(milliseconds=1),
@@ -64,6 +66,29 @@ class Regular(WindowKind):
 
 
 @dataclass(frozen=True, slots=True)
+class LocalDays(WindowKind):
+    """Windows from midnight to midnight in a time zone, however long its days are."""
+
+    days: int
+    zone: ZoneInfo
+
+    def stretches(self, moment: int) -> Sequence[Stretch]:
+        """See `WindowKind`."""
+        day = time_of(moment).astimezone(self.zone).toordinal()
+        first = day - (day - 1) % self.days  # the first day of the calendar was a Monday
+        start, end = self._midnight(first), self._midnight(first + self.days)
+        if moment >= end:  # clocks were set back across midnight
+            start, end = end, self._midnight(first + 2 * self.days)
+        return ((start, end),)
+
+    def _midnight(self, day: int) -> int:
+        return moment_of(datetime.fromordinal(day).replace(tzinfo=self.zone))
+
+    def __str__(self) -> str:
+        return f"{self.days}d in {self.zone}"
+
+
+@dataclass(frozen=True, slots=True)
 class Session(WindowKind):
     """Windows that grow with what comes, and end with a pause."""
 
@@ -79,13 +104,29 @@ class Session(WindowKind):
 
 
 @lru_cache
-def tumbling(size: str | timedelta) -> WindowKind:
-    """Return windows side by side, of a size such as `"1h"`; days are those of UTC.
+def tumbling(size: str | timedelta, *, zone: str | None = None) -> WindowKind:
+    """Return windows side by side.
+
+    Args:
+        size: Such as `"1h"`. Windows are counted from 1970 in UTC.
+        zone: Such as `"Europe/Berlin"`, for whole days: they begin at midnight there, so one may
+            have 23 or 25 hours, and `"7d"` begins on Monday.
 
     Raises:
-        ValueError: The size is none.
+        ValueError: The size is none; or the zone is not known, or the size is no whole days.
     """
     length = microseconds(size)
+    if zone is not None:
+        days, rest = divmod(length, microseconds("1d"))
+        if rest:
+            raise ValueError(f"windows of {size} in {zone}: a zone is for whole days, such as 1d")
+        try:
+            return LocalDays(days, ZoneInfo(zone))
+        except (ZoneInfoNotFoundError, ValueError, OSError) as error:
+            raise ValueError(
+                f"there is no time zone {zone!r} here; write it like Europe/Berlin. On a machine"
+                " that has none at all: pip install tzdata"
+            ) from error
     return Regular(length, length)
 
 
