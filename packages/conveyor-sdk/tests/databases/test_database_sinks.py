@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import sqlite3
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
+from harness.postgresql import make_database
 
 from conveyor_sdk import Busy, Context, DefinitionError, Partial, Reject, sink
 from conveyor_sdk.carrier import LINEAGE_BYTES
@@ -194,6 +197,40 @@ def test_a_database_that_is_away_costs_no_attempt(tmp_path: Path) -> None:
     assert run.written == [1, 2]
     with pytest.raises(Busy, match="unable to open"):
         SqliteDatabase(tmp_path / "x" / "y").transaction().__enter__()
+
+
+def test_a_server_that_is_read_only_for_a_while_costs_no_attempt(postgresql: str) -> None:
+    """As in a failover, or when its disk is nearly full: under an old connection and a new one."""
+    tries = []
+
+    def read_only(setting: str) -> None:
+        with psycopg.connect(postgresql, autocommit=True) as server:
+            server.execute(f"ALTER SYSTEM SET default_transaction_read_only = {setting}")
+            server.execute("SELECT pg_reload_conf()")
+            while server.execute("SHOW default_transaction_read_only").fetchone() != (setting,):
+                time.sleep(0.01)
+        time.sleep(0.1)  # until the other connections have heard of it
+
+    class FailingOver(PostgresDatabase):
+        def transaction(self) -> Any:
+            tries.append(1)
+            if len(tries) in (2, 4):
+                read_only("on" if len(tries) == 2 else "off")
+            return super().transaction()
+
+    database = FailingOver(make_database(postgresql, "failing_over"))
+
+    @sink(database=database)
+    def save(value: int, db: psycopg.Connection) -> None:
+        db.execute("CREATE TABLE IF NOT EXISTS numbers (value int)")
+        db.execute("INSERT INTO numbers VALUES (%s)", (value,))
+
+    try:
+        run = run_pipeline(source_of([1, 2]), save, attempts=1, batch=1)
+    finally:
+        read_only("off")
+        database.close()
+    assert (run.written, run.dead_letters, len(tries)) == ([1, 2], [], 4)
 
 
 def test_a_database_that_was_deleted_is_made_anew(tmp_path: Path) -> None:

@@ -93,14 +93,18 @@ class PostgresDatabase(Database):
                     yield transaction
                     transaction.finish()
             finally:
-                if connection.closed:
+                if connection.closed or _is_read_only(connection):
                     connection.close()
                 else:
                     with self._lock:
                         self._idle.append(connection)
         except (errors.DeadlockDetected, errors.SerializationFailure) as error:
             raise Busy(f"PostgreSQL: {error}", after=0) from error
-        except (errors.OperationalError, errors.InterfaceError) as error:
+        except (
+            errors.OperationalError,
+            errors.InterfaceError,
+            errors.ReadOnlySqlTransaction,
+        ) as error:
             raise Busy(f"PostgreSQL: {error}", after=1) from error
 
     def memory_of(self, stage: str) -> StageMemory:
@@ -134,9 +138,15 @@ class PostgresDatabase(Database):
                 return self._idle.pop()
         connection = self._psycopg.connect(self._conninfo, autocommit=True, connect_timeout=10)
         connection.isolation_level = self._psycopg.IsolationLevel.READ_COMMITTED
-        with connection.transaction():
-            for statement in _CREATE:
-                connection.execute(statement)
+        try:
+            if _is_pooled(connection):
+                connection.prepare_threshold = None
+            with connection.transaction():
+                for statement in _CREATE:
+                    connection.execute(statement)
+        except BaseException:
+            connection.close()
+            raise
         return connection
 
 
@@ -313,8 +323,10 @@ class PostgresTransaction(SqlTransaction):
                 self._connection.transaction(),
             ):
                 yield
-        except BaseException:
+        except BaseException as error:
             self._states = states  # one that was taken within has lost its lock
+            if isinstance(error, Exception) and _is_read_only(self._connection):
+                raise Busy("PostgreSQL: the database is read-only", after=1) from error
             raise
         finally:
             self._may_dare = may_dare
@@ -342,6 +354,22 @@ class PostgresTransaction(SqlTransaction):
         if places:
             locks = sorted(_lock_number(stage, place) for place in places)
             self._connection.execute(_LOCKS, (locks,))
+
+
+def _is_pooled(connection: psycopg.Connection) -> bool:
+    """Whether a pool such as PgBouncer is in between: it names no process of the server's.
+
+    Behind one, a prepared statement may be gone in the next transaction, or be somebody else's.
+    """
+    found = connection.execute("SELECT pg_backend_pid()").fetchone()
+    return found != (connection.info.backend_pid,)
+
+
+def _is_read_only(connection: psycopg.Connection) -> bool:
+    """Whether the server has said so, as it does from version 14 on."""
+    if connection.closed:
+        return False
+    return connection.info.parameter_status("default_transaction_read_only") == "on"
 
 
 def _lock_number(stage: str, place: int) -> int:
