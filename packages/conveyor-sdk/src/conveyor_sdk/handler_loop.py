@@ -6,7 +6,8 @@ own. It is the same loop for each call, since clients of libraries belong to the
 first used on, and it turns only while a call is handled.
 
 Tasks that a handler has started end with it. One that lived on, as the others of a `gather` do when
-one has failed, would write into the transaction of the next attempt.
+one has failed, would write into the transaction of the next attempt. So a client that needs a task
+in the background is opened and closed within the handler.
 """
 
 from __future__ import annotations

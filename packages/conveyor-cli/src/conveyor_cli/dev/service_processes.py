@@ -15,6 +15,7 @@ from pathlib import Path
 from types import TracebackType
 
 from conveyor_cli.processes import LocalCluster, LocalProcess
+from conveyor_sdk.carrier.accepting import stop_accepting
 
 STOP_S = 10.0
 POLL_S = 0.05
@@ -87,7 +88,7 @@ class ServiceProcesses:
         trace: TracebackType | None,
     ) -> None:
         if self._server is not None:
-            self._server.close()
+            await stop_accepting(self._server)
 
     @property
     def services(self) -> list[tuple[str, str]]:
