@@ -67,8 +67,9 @@ async def run_all(
 
         print(_HEAD, flush=True)
         alone = [case for case in cases if case.step.actor == "router"]
-        outcomes = await asyncio.gather(*(one(case) for case in cases if case not in alone))
-        return [*outcomes, *[await one(case) for case in alone]]
+        async with asyncio.TaskGroup() as group:
+            runs = [group.create_task(one(case)) for case in cases if case not in alone]
+        return [run.result() for run in runs] + [await one(case) for case in alone]
 
 
 def _told(outcome: Outcome) -> Outcome:
@@ -102,7 +103,9 @@ def _arguments() -> argparse.Namespace:
 def main() -> int:
     """Run the cases; return 1 if one is not good."""
     arguments = _arguments()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that everything is cleaned up
+    # As Ctrl-C, which lets each case stop its processes.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     cases = arguments.cases or (QUICK if arguments.quick else CASES)
     began = time.monotonic()
     with tempfile.TemporaryDirectory() as temporary, kafka() as broker, postgresql() as server:
