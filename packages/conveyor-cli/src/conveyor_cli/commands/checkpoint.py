@@ -155,6 +155,8 @@ def _repeat(
 def end_in_order() -> None:
     """Have SIGTERM end this process as Ctrl-C does: a pipeline that rests for it goes on."""
     if threading.current_thread() is threading.main_thread():
+        # A script's `&` has it ignored, and SIGTERM would be, too.
+        signal.signal(signal.SIGINT, signal.default_int_handler)
         signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
 
 
