@@ -157,6 +157,27 @@ async def test_the_generator_runs_ahead_by_one_batch_at_most():
 
 
 @pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("waiting_max", "sizes"), [(1, [500, 500, 1000, 2000, 2000]), (0, [500] * 5)]
+)
+async def test_batches_that_wait_for_credit_grow_unless_many_do(monkeypatch, waiting_max, sizes):
+    """Also those that are never quick, as where several partitions take turns."""
+    monkeypatch.setattr(partition_stream, "LINGER_S", 60)
+    monkeypatch.setattr(partition_stream, "QUICK_S", 0)
+    monkeypatch.setattr(partition_stream, "WAITING_MAX", waiting_max)
+    monkeypatch.setattr("conveyor_sdk.loop_share.HELD_S", 60)
+    async with Sidecar(counter(PLENTY)) as sidecar:
+        await sidecar.open()
+        sent_bytes = 0
+        for size in sizes:
+            await sidecar.settled()
+            await sidecar.grant(size=sent_bytes + 1)  # one batch may overshoot
+            batch = (await sidecar.answer()).batch
+            sent_bytes += sum(record.ByteSize() for record in batch.records)
+            assert len(batch.records) == size
+
+
+@pytest.mark.asyncio
 async def test_many_partitions_together_leave_the_loop_its_turns(monkeypatch):
     """None keeps it for long, but one after the other they would: health checks had no answer."""
     now_s, names = 0.0, [str(number) for number in range(20)]

@@ -4,8 +4,8 @@ Two tasks serve an open partition: the reader drives the user's generator into a
 batch, the sender empties it when it is full, when its oldest record has waited for the linger time,
 or at once if the last batch went out longer ago than that, as far as the credit reaches. So a
 generator that never waits is read in full batches, and one that trickles is not held up. As long as
-batches are soon full each next one may be larger. One that waits without `await` is made to share
-the loop (`loop_share.py`).
+batches are soon full, or have to wait for credit, each next one may be larger. A generator that
+waits without `await` is made to share the loop (`loop_share.py`).
 
 What was yielded is turned into a payload at once, and copied once, when its batch is joined
 (`carrier/record_run.py`). Plain `bytes` with stable offsets do not even come by here one by one.
@@ -54,9 +54,11 @@ from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2
 
 LINGER_S = 0.005
 BATCH_TIMES_MAX = 4
-"""A batch may be so many times `FRAME_RECORDS_MAX`, if those before it were full and quick."""
+"""A batch may be so many times `FRAME_RECORDS_MAX`, if those before it were quick, or waited."""
 QUICK_S = 0.01
 """So long a batch may take that is to be followed by a larger one: nothing else runs meanwhile."""
+WAITING_MAX = 32
+"""While more partitions wait for credit their batches stay small, for the sake of memory."""
 REOPEN_AFTER_S = 1.0
 """When the generator of an unbounded source returns, it is asked again after this."""
 _log = logging.getLogger(__name__)
@@ -82,6 +84,11 @@ class Credit:
         self._bytes = 0
         self._waiting: deque[asyncio.Future[None]] = deque()
 
+    @property
+    def place_in_line(self) -> int:
+        """How many will wait if another one asks; 0: it need not."""
+        return len(self._waiting) + 1 if self._waiting or not self._open() else 0
+
     def grant(self, credit: record_pb2.Credit) -> None:
         """Raise the limits; a grant that is below an earlier one is old news."""
         self._records_limit = max(self._records_limit, credit.records_limit)
@@ -93,7 +100,7 @@ class Credit:
 
         What is sent is to be spent before anything else is awaited.
         """
-        if self._waiting or not self._open():
+        if self.place_in_line:
             turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiting.append(turn)
             try:
@@ -343,7 +350,9 @@ class PartitionStream:
         """Choose the size of the next batch, as this one leaves."""
         took_s = asyncio.get_running_loop().time() - self._last_sent_at
         quick = self._run.full and took_s < QUICK_S
-        self._expect(min(2 * self._batch_times, BATCH_TIMES_MAX) if quick else 1)
+        # What has to wait for credit anyway is no later for being more.
+        grows = quick or (self.has_sent and 0 < self._credit.place_in_line <= WAITING_MAX)
+        self._expect(min(2 * self._batch_times, BATCH_TIMES_MAX) if grows else 1)
 
     def _batch(self, parts: list[Any], marks: list[Any]) -> bytes:
         """Return the message with these records; see `SourceRun` for what they are."""
