@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import json
+import re
 import tracemalloc
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -16,6 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from conveyor_sdk import json_text
+from conveyor_sdk.carrier import native, payloads
 
 pytest.importorskip("orjson")
 
@@ -126,3 +128,10 @@ def test_texts_that_are_kept_take_hardly_more_memory_than_their_bytes() -> None:
     finally:
         tracemalloc.stop()
     assert taken < 100 * len(kept)
+
+
+@given(st.text("09/:a", max_size=40), st.integers(1, 6))
+def test_the_loop_finds_digits_in_a_row_wherever_they_stand(text: str, count: int) -> None:
+    expected = re.search(f"[0-9]{{{count}}}", text) is not None
+    for module in (payloads, native.payloads):
+        assert module.has_digits(text.encode(), count) == expected

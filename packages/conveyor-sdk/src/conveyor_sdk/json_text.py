@@ -13,6 +13,7 @@ import math
 from collections.abc import Sequence
 from uuid import UUID
 
+from conveyor_sdk.carrier import native
 from conveyor_sdk.json_forms import form_of
 
 try:
@@ -61,7 +62,7 @@ def loads(text: bytes) -> object:
         ValueError: It is not JSON, or has NaN or an infinity.
         RecursionError: It is nested too deeply.
     """
-    if orjson is not None and text.translate(_ZEROS_FOR_DIGITS).find(_LONG_NUMBER) < 0:
+    if orjson is not None and not _has_long_number(text):
         try:
             return orjson.loads(text)
         except ValueError:
@@ -75,13 +76,20 @@ def loads(text: bytes) -> object:
 
 
 def loads_all(texts: Sequence[bytes]) -> list[object]:
-    """Return the values of many texts, in half the time that `loads` takes for each; as that."""
-    if orjson is not None and b" ".join(texts).translate(_ZEROS_FOR_DIGITS).find(_LONG_NUMBER) < 0:
+    """Return the values of many texts, in less time than `loads` takes for each; as that."""
+    if orjson is not None and not _has_long_number(b" ".join(texts)):
         try:
             return list(map(orjson.loads, texts))
         except ValueError:
             pass
     return list(map(loads, texts))
+
+
+def _has_long_number(text: bytes) -> bool:
+    """Whether it may have a whole number of more than 64 bits."""
+    if native.COMPILED and type(text) is bytes:
+        return native.payloads.has_digits(text, len(_LONG_NUMBER))
+    return text.translate(_ZEROS_FOR_DIGITS).find(_LONG_NUMBER) >= 0
 
 
 def _is_finite(value: object) -> bool:

@@ -48,6 +48,24 @@ def cut_payloads(data: bytes, at: int, lengths: bytes) -> tuple[list[bytes], lis
     return payloads, others
 
 
+def has_digits(payload: bytes, count: int) -> bool:
+    """Return whether so many digits, one or more, stand in a row; few bytes are looked at."""
+    size = len(payload)
+    at = count - 1
+    while 0 <= at < size:
+        start = at
+        while start >= 0 and _is_digit(payload[start]):
+            start -= 1
+            if at - start == count:
+                return True
+        at = start + count
+    return False
+
+
+def _is_digit(byte: int) -> bool:
+    return 0x30 <= byte <= 0x39
+
+
 def _split(data: bytes, at: int, end: int) -> tuple[bytes, bytes]:
     """Return a record's payload, and its other fields in one piece."""
     payload = b""
