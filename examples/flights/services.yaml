@@ -7,18 +7,15 @@ spec: {}
 apiVersion: conveyor/v1
 kind: Transform
 metadata: {name: drop-cancelled, labels: {dataset: nycflights13}}
-spec:
-  batch: {records: 500, bytes: 256KiB}
+spec: {}
 ---
 apiVersion: conveyor/v1
 kind: Transform
 metadata: {name: enrich, labels: {dataset: nycflights13}}
-spec:
-  batch: {records: 500, bytes: 256KiB}
+spec: {}
 ---
 apiVersion: conveyor/v1
 kind: Sink
 metadata: {name: warehouse, labels: {dataset: nycflights13}}
 spec:
   timeout: 60s
-  batch: {records: 1000, bytes: 512KiB}
