@@ -15,6 +15,7 @@ from conveyor_sidecar.core.events import (
     PositionRefusal,
     PositionsCommitted,
     PositionsFailed,
+    SourceFinished,
     SourceRevoked,
     StopReading,
     TableChanged,
@@ -111,6 +112,16 @@ def test_the_last_position_of_what_drains_is_committed_at_once() -> None:
     bench.do(SourceRevoked(bench.source, bench.stream, "0"))
     bench.do(CallFinished(call.call_id))
     assert bench.one(CommitPositions).positions[0].position == b"2"
+
+
+def test_the_end_of_a_partition_is_committed_at_once() -> None:
+    """The last windows wait for it, and whoever waits for the pipeline."""
+    bench = reading("0")
+    bench.read("a", position=b"1")
+    bench.do(CallFinished(bench.one(CallService).call_id))
+    bench.do(PositionsCommitted(bench.one(CommitPositions).request_id))
+    bench.do(SourceFinished(bench.source, bench.stream, "0"))
+    assert bench.one(CommitPositions).positions[0].finished
 
 
 def test_a_partition_is_released_only_when_its_source_has_stopped_reading() -> None:

@@ -36,6 +36,8 @@ RESTING_S = 0.01
 """A pipeline that drains reads nothing meanwhile, as for a checkpoint: so often it is looked at,"""
 RESTING_SHARE = 0.1
 """unless that takes more than this share of the time; then up to `DRAINING_S`."""
+POSITIONS_SHARE = 0.02
+"""Of the time, for plans after mere progress of positions; so long they wait at most:"""
 POSITIONS_PAUSE_S = 0.25
 UNSETTLED_PAUSE_S = 1.0
 SLICE_S = 0.003
@@ -77,13 +79,13 @@ class Planner:
             if not await self.settle():
                 await asyncio.sleep(UNSETTLED_PAUSE_S)
             idle_s = DRAINING_S if self._moving else IDLE_S
+            took_s = time.perf_counter() - began_s
             if self._draining:
-                took_s = time.perf_counter() - began_s
                 idle_s = min(max(RESTING_S, took_s / RESTING_SHARE), DRAINING_S)
             if await feed.revision.wait_above(planned, idle_s):
                 state = await self._plane.node.state()
                 if state.table_revision == tables:
-                    await asyncio.sleep(min(POSITIONS_PAUSE_S, idle_s))
+                    await asyncio.sleep(min(took_s / POSITIONS_SHARE, POSITIONS_PAUSE_S, idle_s))
 
     async def settle(self) -> bool:
         """Plan and propose until nothing is left to propose; tell whether it came to that."""

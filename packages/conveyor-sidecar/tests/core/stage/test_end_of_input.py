@@ -65,7 +65,6 @@ def test_it_is_asked_until_nothing_comes_and_then_the_end_is_committed() -> None
     last = bench.one(CallService)
     assert (list(last.frame.offsets), last.stable) == ([2], [2])
     bench.do(CallFinished(last.call_id, NOTHING))
-    bench.do(Tick(), after_ms=1_000)
     assert bench.one(CommitPositions).positions[0].finished
     assert not bench.got(CallService)
 

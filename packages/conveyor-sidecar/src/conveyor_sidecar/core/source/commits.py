@@ -54,7 +54,7 @@ class Commits:
             partition.committed(partition.commit())  # its records are in the custody of clients
             return
         self._due[partition] = None
-        if partition.draining and partition.empty:  # somebody waits for this
+        if (partition.draining or partition.read_out) and partition.empty:  # somebody waits for it
             self._next_ms = 0
             if self._timer is not None:
                 self._timer.cancel()
