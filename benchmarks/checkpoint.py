@@ -252,14 +252,14 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="one run, shorter: for a first look")
     parser.add_argument("--runs", type=int, help="of each, for medians (default: 3)")
     parser.add_argument("--seconds", type=float, help="that each rate is measured (default: 20)")
-    parser.add_argument("--lines", type=int, help="of text (default: 500000)")
+    parser.add_argument("--lines", type=int, help="of text (default: 2000000)")
     parser.add_argument("--mebibytes", type=int, help="of the large state (default: 1024)")
     parser.add_argument("--value-bytes", type=int, default=500, help="of an entry (default: 500)")
     options = parser.parse_args()
     ends_in_order()
     if unknown := set(options.parts) - set(PARTS):
         parser.error(f"no part {', '.join(sorted(unknown))}; there are {', '.join(PARTS)}")
-    usual = (1, 10.0, 100_000, 100) if options.quick else (3, 20.0, 500_000, 1_024)
+    usual = (1, 10.0, 100_000, 100) if options.quick else (3, 20.0, 2_000_000, 1_024)
     for name, value in zip(("runs", "seconds", "lines", "mebibytes"), usual, strict=True):
         if getattr(options, name) is None:
             setattr(options, name, value)

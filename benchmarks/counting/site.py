@@ -122,7 +122,7 @@ class Site:
         while (await self._admin.pipeline_status(name)).summary.phase != "Completed":
             if time.monotonic() > deadline:
                 raise TimeoutError(f"{name} has not come to its end in {TIMEOUT_S:g} s")
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(LOOK_S / 4)  # the time until it is seen counts
 
     async def committed(self, name: str, records: int, timeout_s: float = TIMEOUT_S) -> None:
         """Wait until so many records of a pipeline have ended."""
