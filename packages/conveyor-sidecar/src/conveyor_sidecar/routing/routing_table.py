@@ -188,12 +188,8 @@ def _part(
     offers = {item.stage: item for item in entry.instances}
     keyed = {edge.from_stage for edge in pipeline.edges if edge.order is model.Order.KEY}
     spilling = [edge.from_stage for edge in pipeline.edges if edge.slow is model.Slow.SPILL]
-    graph = model.Graph.of(pipeline)
-    spills = graph.ancestors(spilling)
-    seeks: Counter[str] = Counter()
-    for stage in pipeline.stages:
-        if stage.kind is model.ServiceKind.SOURCE and stage.id in entry.seeks:
-            seeks.update(dict.fromkeys(graph.descendants([stage.id]), entry.seeks[stage.id]))
+    spills = model.Graph.of(pipeline).ancestors(spilling)
+    seeks = _seeks(entry, pipeline)
     stages: dict[str, routes.Stage] = {}
     facts: dict[tuple[str, str], StageFacts] = {}
     for stage in pipeline.stages:
@@ -236,6 +232,16 @@ def _part(
         stages=facts,
         dead_letters=DeadLetterLimits(letters.bytes, letters.keep_ms),
     )
+
+
+def _seeks(entry: table_pb2.TablePipeline, pipeline: model.Pipeline) -> Counter[str]:
+    """For each stage, the sum of what the table says of the sources that lead to it."""
+    seeks: Counter[str] = Counter()
+    for stage in pipeline.stages:
+        if stage.kind is model.ServiceKind.SOURCE and stage.id in entry.seeks:
+            behind = model.Graph.of(pipeline).descendants([stage.id])
+            seeks.update(dict.fromkeys(behind, entry.seeks[stage.id]))
+    return seeks
 
 
 def _quarantine(entry: table_pb2.TablePipeline, stage_id: str) -> Quarantine:
