@@ -69,6 +69,10 @@ async def test_a_full_disk_is_named_and_nothing_is_lost(tmp_path: Path, disk: Sm
         disk.clear()
         enough.touch()
         await running.wait_for_phase("endless", "Completed")
-        code, said = await running.said("status")
-        assert code == 0
-        assert "cannot write" not in said
+
+        async def is_well() -> bool:
+            code, said = await running.said("status")
+            return code == 0 and "cannot write" not in said
+
+        # The router hears of its disk a moment later, and the pipeline may be quicker.
+        await wait_until(is_well, "a status without trouble", timeout_seconds=10)
