@@ -139,6 +139,7 @@ class FakeRouter(
         self.positions: dict[tuple[str, str, str], checkpoint_pb2.PositionCommit] = {}
         self.commits_total = 0
         self.commit_failures = 0
+        self.deregistering_s = 0.0
         self.quarantine: dict[str, list[table_pb2.QuarantinedRecord]] = {}
         self.fenced: set[tuple[str, str, str]] = set()
         self.phase = "Running"
@@ -218,6 +219,7 @@ class FakeRouter(
         existed = self.sidecars.pop(request.sidecar_id, None) is not None
         self.left.append(request.sidecar_id)
         await self.changed()
+        await asyncio.sleep(self.deregistering_s)
         return sidecar_pb2.DeregisterSidecarResponse(existed=existed)
 
     async def QuarantineRecords(self, request, context):

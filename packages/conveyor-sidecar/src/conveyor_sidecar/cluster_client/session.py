@@ -230,7 +230,7 @@ class ClusterSession:
         # A registration says as much as a heartbeat; those who registered together begin apart.
         await self._pause(self._heartbeat_interval_s * random.uniform(*_FIRST_HEARTBEAT))
         loop = asyncio.get_running_loop()
-        while True:
+        while not self._leaving:  # `leave` sends the last one
             pause_s = self._heartbeat_interval_s * random.uniform(*_HEARTBEAT_SPREAD)
             began_s = loop.time()
             try:

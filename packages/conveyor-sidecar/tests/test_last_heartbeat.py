@@ -1,0 +1,28 @@
+"""What a whole sidecar says when it stops."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from conveyor_sdk import Server, sink
+
+
+@pytest.mark.asyncio
+async def test_no_heartbeat_follows_the_last_counters(router, sidecar) -> None:
+    """The routers would take it that more was counted, and call their totals incomplete."""
+
+    @sink
+    async def nothing(values: list[bytes]) -> None:
+        """Get no record."""
+
+    async with Server([nothing]) as server:
+        running = await sidecar("a", server.port)
+        await router.until(lambda: "a" in router.heartbeats)
+        router.deregistering_s = 0.6  # three heartbeats
+        stopping = asyncio.create_task(running.stop())
+        await router.until(lambda: router.left)
+        last = router.heartbeats["a"]
+        await stopping
+    assert router.heartbeats["a"] is last
