@@ -29,10 +29,14 @@ from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.wire import record_pb2
 
 JSON = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False) | st.text(),
+    st.none()
+    | st.booleans()
+    | st.integers()
+    | st.floats(allow_nan=False, allow_infinity=False)
+    | st.text(),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(), inner, max_size=3),
     max_leaves=5,
-).filter(lambda value: not isinstance(value, float) or abs(value) != float("inf"))
+)
 
 
 @dataclass
@@ -41,15 +45,7 @@ class Order:
     price: float = 1.0
 
 
-def finite(value):
-    if isinstance(value, float):
-        return abs(value) != float("inf")
-    if isinstance(value, list):
-        return all(map(finite, value))
-    return not isinstance(value, dict) or all(map(finite, value.values()))
-
-
-@given(JSON.filter(lambda value: isinstance(value, dict | list | int | float) and finite(value)))
+@given(JSON.filter(lambda value: isinstance(value, dict | list | int | float)))
 def test_json_values_come_back(value):
     """decode(encode(value)) == value for everything that JSON can say."""
     assert decode_json(encode(value)) == value
@@ -174,7 +170,7 @@ def test_opaque_positions_come_back_as_they_were(position):
     try:
         data = positions.encode(position)
     except CodecError as error:
-        assert "bytes; at most 1024" in str(error) or not finite(position)
+        assert "bytes; at most 1024" in str(error)
     else:
         assert 0 < len(data) <= 1024
         assert positions.decode(data) == position
