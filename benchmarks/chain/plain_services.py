@@ -7,7 +7,10 @@ A run is described by the configuration of its stages: ``count`` records of ``re
 frames of ``frame``, one frame every ``interval_ms`` (0: as fast as they are taken), and ``report``,
 the file that the sink writes when it has them all. With ``stuck`` the sink never answers.
 
-The same processes also push to each other without any sidecar (`pushing.py`).
+The same processes also push to each other without any sidecar (`pushing.py`). So that no road
+gains by what another one has left behind, glibc keeps freed memory for all of them. By itself it
+would do so only for messages that are much smaller than the largest one so far: for those of the
+proxies, once sidecars have called.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from frames import AllArrivals, Frames
 from grpc_reflection.v1alpha import reflection
 from pushing import PushServer, start, written
 
+from conveyor_sdk.allocator import keep_freed_memory
 from conveyor_sdk.wire import closed_pb2, info_pb2, info_pb2_grpc, source_pb2
 
 PACKAGE = "conveyor.service.v1"
@@ -165,4 +169,5 @@ async def main(kind: str, port: int, stream_port: int) -> None:
 
 
 if __name__ == "__main__":
+    keep_freed_memory()
     asyncio.run(main(sys.argv[1], int(sys.argv[2]), int(sys.argv[3])))
