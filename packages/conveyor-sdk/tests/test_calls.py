@@ -422,7 +422,9 @@ async def test_a_sink_in_order_writes_nothing_past_a_record_that_comes_again():
 
 
 @pytest.mark.asyncio
-async def test_context_tells_the_watermark_where_there_is_one():
+@pytest.mark.parametrize("year", [1, 1969, 2026, 9999])
+async def test_context_tells_the_watermark_where_there_is_one(year):
+    moment = datetime(year, 12, 31, 23, 59, 59, 999_999, tzinfo=UTC)
     seen = []
 
     @sink(name="windows")
@@ -430,5 +432,5 @@ async def test_context_tells_the_watermark_where_there_is_one():
         seen.append(ctx.watermark)
 
     await write(windows, numbers(1))
-    await write(windows, numbers(1), watermark=datetime(2026, 1, 2, 3, tzinfo=UTC))
-    assert seen == [None, datetime(2026, 1, 2, 3, tzinfo=UTC)]
+    await write(windows, numbers(1), watermark=moment)
+    assert seen == [None, moment]

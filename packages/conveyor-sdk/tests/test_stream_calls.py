@@ -66,6 +66,11 @@ class Client:
         self.stream.send(*exchange_parts(Exchange(call=number, method=method, **head), request))
         return number
 
+    def write(self, values: list[int]) -> int:
+        frame = frame_of(values)
+        request = service_request(CALL, [frame.body], b"", 0)
+        return self.call(WRITE_METHOD, request, index=index_of(frame))
+
     async def next(self) -> tuple[Exchange, bytes]:
         async with asyncio.timeout(10):
             return split_exchange(await self.heard.get())
@@ -258,6 +263,53 @@ async def test_calls_of_a_sidecar_that_stays_away_are_cancelled(
         await asyncio.wait({task})
     assert task.cancelled()
     assert len(client.server._streams._sessions) == 1
+
+
+@pytest.mark.asyncio
+async def test_a_handler_that_cancels_its_own_task_fails_one_record(
+    client: Client, monkeypatch
+) -> None:
+    """Libraries do so for a time-out, and may never take it back."""
+
+    async def impatient(value: int, ctx) -> None:
+        if value % 2:
+            asyncio.current_task().cancel()
+            await asyncio.sleep(60)
+
+    monkeypatch.setattr(remembered, "handler", impatient)
+    client.write([0, 1, 2, 3, 4])
+    head, payload = await client.next()
+    assert not head.status
+    assert [one.index for one in sink_pb2.SinkResponse.FromString(payload).failures] == [1, 3]
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("by", ["the sidecar", "a program that cancels its tasks"])
+async def test_a_call_that_nobody_wants_begins_no_further_record(
+    client: Client, monkeypatch, by: str
+) -> None:
+    """Nor is the record under way answered as failed, which would cost it an attempt."""
+    entered: asyncio.Queue[int] = asyncio.Queue()
+
+    async def endless(value: int, ctx) -> None:
+        entered.put_nowait(value)
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(remembered, "handler", endless)
+    number = client.write([7, 8])
+    assert await entered.get() == 7
+    (task,) = client.server._streams.tasks
+    (session,) = client.server._streams._sessions.values()
+    if by == "the sidecar":
+        cancelled = grpc.StatusCode.CANCELLED.value[0]
+        client.stream.send(*exchange_parts(Exchange(call=number, end=True, status=cancelled)))
+    else:
+        task.cancel()
+        session._owner.cancel()
+    await asyncio.wait({task}, timeout=5)
+    assert task.cancelled()
+    assert entered.empty()
+    assert client.heard.empty()
 
 
 @pytest.mark.asyncio

@@ -10,6 +10,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, TypeVar
 
 from conveyor_sdk.call_time import NO_LIMIT, CallTime
@@ -80,7 +81,7 @@ class CalledService(Service, ABC):
         """Whether it needs that of the records of a call."""
         return self.input.wants_context
 
-    @property
+    @cached_property
     def on_loop(self) -> bool:
         """Whether it answers on the event loop of the process; else in a thread."""
         return self.shape.on_loop

@@ -199,8 +199,8 @@ class StreamedCalls:
         refusals: Sequence[BaseException] = ()
         try:
             async with asyncio.TaskGroup() as group:
-                while (request := await self._following(requests, stopping)) is not None:
-                    group.create_task(self._one(request, context, writer))
+                reading = group.create_task(self._begin_all(requests, group, context, writer))
+                stopping.add_done_callback(lambda _: reading.cancel())
         except* Refusal as refused:
             refusals = refused.exceptions
         finally:
@@ -211,16 +211,18 @@ class StreamedCalls:
         if self._handlers.stopping.is_set():
             raise Refusal(grpc.StatusCode.UNAVAILABLE, SHUTTING_DOWN)
 
-    async def _following(self, requests: AsyncIterator[Any], stopping: asyncio.Task[Any]) -> Any:
-        """Return the next request once there is room for it, or None when there are no more."""
+    async def _begin_all(
+        self,
+        requests: AsyncIterator[Any],
+        group: asyncio.TaskGroup,
+        context: ServicerContext,
+        writer: StreamWriter,
+    ) -> None:
+        """Begin with each request once there is room for it, until there are no more."""
         await self._room.acquire()
-        following = asyncio.ensure_future(anext(requests, None))
-        try:
-            await asyncio.wait({following, stopping}, return_when=asyncio.FIRST_COMPLETED)
-            return following.result() if following.done() else None
-        finally:
-            following.cancel()
-            await asyncio.wait({following})
+        async for request in requests:
+            group.create_task(self._one(request, context, writer))
+            await self._room.acquire()
 
     async def _one(self, request: Any, context: ServicerContext, writer: StreamWriter) -> None:
         try:

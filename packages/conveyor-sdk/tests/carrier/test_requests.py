@@ -115,6 +115,7 @@ def test_a_plain_batch_is_what_the_long_way_finds(data, records, offsets_first, 
     batch += b"".join(parts if offsets_first else reversed(parts)) + more
     message = b"\x0a" + varint(len(batch)) + batch
     found = plain_batch(message)
+    assert plain_batch(batch, bare=True) == found
     if found is None:
         assert not native.COMPILED or more or len(numbers) != len(records)
         return

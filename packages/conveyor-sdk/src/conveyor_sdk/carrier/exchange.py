@@ -15,8 +15,9 @@ from google.protobuf.message import DecodeError
 
 from conveyor_sdk.carrier.columns import sum_u32, varint, write_u32
 from conveyor_sdk.carrier.errors import MalformedMessage, MalformedStream
-from conveyor_sdk.carrier.frame import Frame
+from conveyor_sdk.carrier.frame import Frame, check_frame
 from conveyor_sdk.carrier.framing import Received
+from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sdk.carrier.requests import (
     SourceAnswer,
     TransformAnswer,
@@ -37,6 +38,9 @@ alive. One that ends closes its connections by itself."""
 PROCESS_METHOD = "/conveyor.service.v1.Transform/Process"
 WRITE_METHOD = "/conveyor.service.v1.Sink/Write"
 READ_METHOD = "/conveyor.service.v1.Source/Read"
+
+SHORT_BYTES = 4 * 1024
+"""So short an answer is quicker taken apart by compiled loops than by its index and protobuf."""
 
 _HEAD = struct.Struct(">I")
 
@@ -87,7 +91,7 @@ def index_of(frame: Frame) -> frame_pb2.Data:
         origin_indexes=frame.origin_indexes_column,
         offsets=frame.offsets_column,
         paths=frame.paths_column,
-        origins=[origin.encode() for origin in frame.origins],
+        origins=map(Origin.encode, frame.origins),
     )
 
 
@@ -167,13 +171,8 @@ def lineage_of(index: frame_pb2.Data) -> bytes:
         MalformedFrame: Its columns do not fit together.
     """
     count = index.count
-    return Frame.from_wire(
-        frame_pb2.Data(
-            count=count,
-            lengths=bytes(4 * count),
-            origin_indexes=index.origin_indexes,
-            offsets=index.offsets,
-            paths=index.paths,
-            origins=index.origins,
-        )
-    ).lineage()
+    origins = tuple(map(Origin.decode, index.origins))
+    columns = bytes(4 * count), index.origin_indexes, index.offsets, index.paths, b""
+    frame = Frame(count, *columns, origins, b"")
+    check_frame(frame)
+    return frame.lineage()

@@ -143,9 +143,9 @@ class MessageReader:
             if size or last:
                 messages.append(Message(bytes(self._view[start : start + size]), last))
             at = start + size
-        if at:
+        if 0 < at < end:
             self._view[: end - at] = self._view[at:end]
-            self._filled = end - at
+        self._filled = end - at
         return messages
 
     def _begin_large(self, size: int, start: int, end: int) -> None:

@@ -50,23 +50,28 @@ class PieceWriter:
         """Bytes that the socket has not taken yet."""
         return self._bytes + self._transport.get_write_buffer_size()
 
-    def write(self, *pieces: bytes) -> None:
-        """Send these pieces, or have them wait behind all others."""
+    def write(self, *pieces: bytes) -> bool:
+        """Send these pieces, or have them wait behind all others.
+
+        Returns:
+            True if it is known that nothing is `unsent`.
+        """
         if self._socket is None:
             self._transport.writelines(pieces)
-            return
+            return False
         if not (self._pieces or self._transport.get_write_buffer_size()):
             size = sum(map(len, pieces))
             if size <= _SHORT_BYTES:  # such a one comes alone, and has nobody to wait for
                 sent = self._write_now(pieces)
                 if sent == size:
-                    return
+                    return True
                 pieces = (b"".join(pieces)[sent:],)
         for piece in pieces:
             if piece:
                 self._pieces.append(memoryview(bytes(piece)))  # which copies only what may change
                 self._bytes += len(piece)
         self._send()
+        return False
 
     def resume(self) -> None:
         """The transport has sent what it was given."""

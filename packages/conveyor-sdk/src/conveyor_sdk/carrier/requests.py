@@ -191,8 +191,12 @@ def batch_id_of(answer: bytes) -> int:
         raise MalformedMessage("an answer on a stream cannot be parsed") from error
 
 
-def plain_batch(data: bytes) -> tuple[str, bytes, bytes, bytes] | None:
+def plain_batch(data: bytes, *, bare: bool = False) -> tuple[str, bytes, bytes, bytes] | None:
     """Take a `ReadResponse` apart that holds a batch of records with offsets, and nothing else.
+
+    Args:
+        data: The message.
+        bare: It is the `SourceBatch` itself.
 
     Returns:
         The partition, the records, their lengths (u32 column) and offsets (u64 column, one for each
@@ -201,7 +205,7 @@ def plain_batch(data: bytes) -> tuple[str, bytes, bytes, bytes] | None:
     if not native.COMPILED:
         return None
     loops = native.loops
-    start, end = loops.field(data, 0, _BATCH_TAG)
+    start, end = (0, len(data)) if bare else loops.field(data, 0, _BATCH_TAG)
     name, name_end = loops.field(data, start, _PARTITION_TAG) if end == len(data) else (0, 0)
     if not name_end:
         return None

@@ -115,6 +115,7 @@ class MessageStream(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._writer: PieceWriter | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._backlog = False
         self._spoke = False
         self._heard = False
         self._silences = 0
@@ -138,11 +139,12 @@ class MessageStream(asyncio.BufferedProtocol):
         transport, writer = self._transport, self._writer
         if transport is None or writer is None or self._finishing or transport.is_closing():
             return False
-        if writer.unsent > self._limits.unsent_bytes_max:
+        if self._backlog and writer.unsent > self._limits.unsent_bytes_max:
             self.abort("the peer no longer reads")
             return False
-        writer.write(message_head(sum(map(len, parts))), *parts)
-        self._look_at_unsent(writer)
+        gone = writer.write(message_head(sum(map(len, parts))), *parts)
+        if self._backlog or not gone:
+            self._look_at_unsent(writer)
         self._spoke = True
         return True
 
@@ -280,6 +282,7 @@ class MessageStream(asyncio.BufferedProtocol):
 
     def _look_at_unsent(self, writer: PieceWriter) -> None:
         unsent = writer.unsent
+        self._backlog = unsent > 0
         if unsent > _MUCH_BYTES:
             self._writable.clear()
         elif unsent <= _LITTLE_BYTES:
