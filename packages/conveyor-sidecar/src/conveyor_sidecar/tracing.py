@@ -80,6 +80,8 @@ def table_span(revision: int) -> Iterator[Span]:
 
 def traceparent_of(span: Span) -> str:
     """The header that stands for the span; empty where there is no trace."""
+    if span is INVALID_SPAN:
+        return ""
     context = span.get_span_context()
     if not context.is_valid:
         return ""

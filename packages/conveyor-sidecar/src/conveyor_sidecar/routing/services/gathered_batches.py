@@ -58,6 +58,7 @@ class GatheredBatches:
 
     def __init__(self, deliver: Callable[[CheckedBatch], None]) -> None:
         self._deliver = deliver
+        self._loop = asyncio.get_running_loop()
         self._held: list[CheckedBatch] = []
         self._records = 0
         self._bytes = 0
@@ -73,10 +74,12 @@ class GatheredBatches:
             batch: With at least one record, sent or named.
             hold: It may wait for others, for 20 ms at most, if there seem to be some.
         """
-        loop = asyncio.get_running_loop()
-        now_s = loop.time()
+        now_s = self._loop.time()
         self._row = self._row + 1 if now_s - self._last_s < _CLOSE_S else 0
         self._last_s = now_s
+        if not (hold or self._held):
+            self._deliver(batch)
+            return
         records, size = len(batch.lengths) // 4, len(batch.body)
         if self._held and (
             batch.partition != self._held[0].partition
@@ -93,7 +96,7 @@ class GatheredBatches:
         if full or batch.oversize or not (hold and (self._row >= _ROW or records >= _LONG)):
             self.flush()
         elif self._timer is None:
-            self._timer = loop.call_later(_HOLD_S, self.flush)
+            self._timer = self._loop.call_later(_HOLD_S, self.flush)
 
     def flush(self) -> None:
         """Deliver what is held."""

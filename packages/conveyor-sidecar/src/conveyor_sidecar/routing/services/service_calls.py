@@ -32,6 +32,7 @@ from conveyor_sdk.carrier import (
 )
 from conveyor_sdk.carrier.exchange import (
     PROCESS_METHOD,
+    SHORT_BYTES,
     WRITE_METHOD,
     index_of,
     transform_answer_of,
@@ -121,6 +122,7 @@ class ServiceCalls:
         withdraw: Withdraw,
         lines: ServiceConnections,
     ) -> None:
+        self._loop = asyncio.get_running_loop()
         self._pool = pool
         self._lines = lines
         self._on_lines: dict[int, tuple[ServiceConnection, int, Span, InstanceKey]] = {}
@@ -223,9 +225,7 @@ class ServiceCalls:
             reason = f"service {effect.service_id} is not beside this sidecar"
             self._post(CallFailed(effect.call_id, CallFailureKind.UNREACHABLE, reason))
             return
-        began = since or _Began(
-            asyncio.get_running_loop().time(), self._pool.connected(service.endpoint)
-        )
+        began = since or _Began(self._loop.time(), self._pool.connected(service.endpoint))
         with batch_span(*_span_of(effect, service)) as span:
             event: CallFinished | CallFailed
             try:
@@ -269,7 +269,7 @@ class ServiceCalls:
         if stream is None:
             return False
         call_id = effect.call_id
-        began = _Began(asyncio.get_running_loop().time(), connected=True)
+        began = _Began(self._loop.time(), connected=True)
 
         def ended(result: bytes | Exception) -> None:
             if self._on_streams.pop(call_id, None) is None:
@@ -282,17 +282,22 @@ class ServiceCalls:
                 event = self._answered(effect, result, sink, "")
             except (ProtocolError, MalformedMessage) as error:
                 event = CallFailed(call_id, CallFailureKind.GARBAGE, str(error))
-            if isinstance(event, CallFinished) and not event.failures:  # the records go first
-                self._post(event)
-                self._note(effect, event, INVALID_SPAN)
-            else:
-                self._note(effect, event, INVALID_SPAN)
-                self._post(event)
+            self._end(effect, event, INVALID_SPAN)
 
         request = self._request(effect, service, effect.frame.lineage())
         self._on_streams[call_id] = stream, effect.instance
         stream.begin(call_id, request, ended)
         return True
+
+    def _end(self, effect: CallService, event: CallFinished | CallFailed, span: Span) -> None:
+        """End a call that has no task; with nothing to hide or to trace, its records go first."""
+        if span is INVALID_SPAN and isinstance(event, CallFinished) and not event.failures:
+            self._post(event)
+            self._note(effect, event, span)
+        else:
+            self._note(effect, event, span)
+            span.end()
+            self._post(event)
 
     def _note(self, effect: CallService, event: CallFinished | CallFailed, span: Span) -> None:
         """Remember the latest failure of a stage, and take secrets out of what its service said."""
@@ -312,37 +317,29 @@ class ServiceCalls:
     ) -> None:
         """Begin a call on a line. The engine's deadline is the only one: it gives the call up."""
         request = self._request(effect, service, b"")
-        span = begin_batch_span(*_span_of(effect, service))
+        traced = is_traced(effect.frame.traceparent)
+        span = begin_batch_span(*_span_of(effect, service)) if traced else INVALID_SPAN
         traceparent = traceparent_of(span)
-        began = _Began(asyncio.get_running_loop().time(), connected=True)
+        sink = service.kind is ServiceKind.SINK
+        began = _Began(self._loop.time(), connected=True)
 
         async def explain(error: grpc.aio.AioRpcError) -> None:
-            end(await self._failed(effect, service, error, began))
-
-        def end(event: CallFinished | CallFailed) -> None:
-            self._note(effect, event, span)
-            span.end()
-            self._post(event)
+            self._end(effect, await self._failed(effect, service, error, began), span)
 
         def answered(head: Exchange, payload: memoryview) -> None:
             self._on_lines.pop(effect.call_id, None)
+            if head.status:
+                self._task(effect, explain(line.error_of(head)))
+                return
             event: CallFinished | CallFailed
             try:
-                if head.status:
-                    self._task(effect, explain(line.error_of(head)))
-                    return
-                if service.kind is ServiceKind.SINK:
-                    failures = sink_answer(bytes(payload), effect.frame.count)
-                    event = CallFinished(effect.call_id, None, failures)
-                else:
-                    answer = transform_answer_of(head, payload)
-                    event = self._finished(effect, answer, traceparent)
+                event = self._answered_indexed(effect, head, payload, sink, traceparent)
             except (ProtocolError, MalformedMessage) as error:
                 event = CallFailed(effect.call_id, CallFailureKind.GARBAGE, str(error))
-            end(event)
+            self._end(effect, event, span)
 
         number = line.call(
-            WRITE_METHOD if service.kind is ServiceKind.SINK else PROCESS_METHOD,
+            WRITE_METHOD if sink else PROCESS_METHOD,
             *request,
             answered=answered,
             index=index_of(effect.frame),
@@ -381,14 +378,31 @@ class ServiceCalls:
         """
         if sink:
             return CallFinished(effect.call_id, None, sink_answer(data, effect.frame.count))
+        plain = self._plainly_finished(effect, data, traceparent)
+        return plain or self._finished(effect, split_transform_response(data), traceparent)
+
+    def _answered_indexed(
+        self, effect: CallService, head: Exchange, payload: memoryview, sink: bool, traceparent: str
+    ) -> CallFinished:
+        """The same for an answer over a line."""
+        if sink:
+            return self._answered(effect, bytes(payload), sink, traceparent)
+        short = len(payload) <= SHORT_BYTES
+        plain = self._plainly_finished(effect, bytes(payload), traceparent) if short else None
+        return plain or self._finished(effect, transform_answer_of(head, payload), traceparent)
+
+    def _plainly_finished(
+        self, effect: CallService, data: bytes, traceparent: str
+    ) -> CallFinished | None:
+        """The same in fewer steps, if there is one output for each input and nothing else."""
         count = effect.frame.count
         plain = plain_outputs(data, count, effect.call_id)
-        if plain is not None:
-            body, lengths = plain
-            hashes = self.key_hashes(effect.instance.pipeline, effect.instance.stage, body)
-            outputs = Outputs(body, lengths, range(count), (), hashes, traceparent)
-            return CallFinished(effect.call_id, outputs)
-        return self._finished(effect, split_transform_response(data), traceparent)
+        if plain is None:
+            return None
+        body, lengths = plain
+        hashes = self.key_hashes(effect.instance.pipeline, effect.instance.stage, body)
+        outputs = Outputs(body, lengths, range(count), (), hashes, traceparent)
+        return CallFinished(effect.call_id, outputs)
 
     async def _call(
         self,
@@ -432,7 +446,7 @@ class ServiceCalls:
             data = await self._streams.call(service.endpoint, path, number, request, timeout_s)
         if data is None:
             method: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(path)
-            passed_s = asyncio.get_running_loop().time() - began.at_s
+            passed_s = self._loop.time() - began.at_s
             remaining_s = max(0.0, timeout_s - passed_s)
             data = await method(request, timeout=remaining_s, metadata=metadata)
         return self._answered(effect, data, sink, traceparent)
@@ -494,7 +508,7 @@ class ServiceCalls:
         """What the error that a call ended with is to the engine."""
         if isinstance(error, ConnectionLost):
             return CallFailed(effect.call_id, CallFailureKind.LOST, error.details() or "")
-        passed_s = asyncio.get_running_loop().time() - began.at_s + _CLOCK_GRAIN_S
+        passed_s = self._loop.time() - began.at_s + _CLOCK_GRAIN_S
         status = Status.of(error)
         doubtful = may_be_lost(status)
         kind = kind_of(

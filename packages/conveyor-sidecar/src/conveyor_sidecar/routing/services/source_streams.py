@@ -29,7 +29,7 @@ from conveyor_sdk.carrier import (
     SourceRecords,
     split_read_response,
 )
-from conveyor_sdk.carrier.exchange import READ_METHOD, source_answer_of
+from conveyor_sdk.carrier.exchange import READ_METHOD, SHORT_BYTES, source_answer_of
 from conveyor_sdk.carrier.requests import plain_batch
 from conveyor_sdk.wire import record_pb2, source_pb2
 from conveyor_sdk.wire.carrier_pb2 import Exchange
@@ -301,7 +301,7 @@ class _Stream:
                 if head.end:
                     over.set_result("the source ended its stream")
                 else:
-                    self._take(source_answer_of(head, payload))
+                    self._receive_indexed(head, payload)
             except (ProtocolError, MalformedMessage, grpc.aio.AioRpcError) as error:
                 over.set_exception(error)
 
@@ -343,17 +343,29 @@ class _Stream:
             await self._wake.wait()
 
     def _receive(self, data: bytes) -> None:
-        """Take a message of the source; a batch that says no more than it has to in fewer steps."""
-        plain = plain_batch(data) if self._stable else None
-        last = int.from_bytes(plain[3][-8:], "little") if plain is not None else OFFSET_MAX + 1
-        if plain is None or last > OFFSET_MAX:
+        """Take a message of the source."""
+        if not self._take_plain(data, bare=False):
             self._take(split_read_response(data))
-            return
-        self._answered = True
+
+    def _receive_indexed(self, head: Exchange, payload: memoryview) -> None:
+        """Take one that has come over a line."""
+        short = head.records_at and len(payload) <= SHORT_BYTES
+        if not (short and self._take_plain(bytes(payload), bare=True)):
+            self._take(source_answer_of(head, payload))
+
+    def _take_plain(self, data: bytes, *, bare: bool) -> bool:
+        """Take a batch that says no more than it has to, in fewer steps; False: it is none."""
+        plain = plain_batch(data, bare=bare) if self._stable else None
+        if plain is None:
+            return False
         partition, body, lengths, offsets = plain
-        position = (last + 1).to_bytes(8, "big")
-        checked = CheckedBatch(partition, body, lengths, position, offsets)
+        last = int.from_bytes(offsets[-8:], "little")
+        if last > OFFSET_MAX:
+            return False
+        self._answered = True
+        checked = CheckedBatch(partition, body, lengths, (last + 1).to_bytes(8, "big"), offsets)
         self._gathered.add(checked, hold=self._owner._demand.high)
+        return True
 
     def _take(self, answer: SourceAnswer) -> None:
         effect, post = self.effect, self._owner._post
