@@ -313,6 +313,25 @@ async def test_a_call_that_nobody_wants_begins_no_further_record(
 
 
 @pytest.mark.asyncio
+async def test_a_handler_runs_in_a_task_of_the_loops_factory(client: Client, monkeypatch) -> None:
+    """Error trackers put their own there, to keep what they know of one task from the others."""
+    made, ran_in = [], []
+
+    def factory(loop, coroutine, **options) -> asyncio.Task:
+        made.append(asyncio.Task(coroutine, loop=loop, **options))
+        return made[-1]
+
+    async def watched(value: int, ctx) -> None:
+        ran_in.append(asyncio.current_task())
+
+    monkeypatch.setattr(remembered, "handler", watched)
+    asyncio.get_running_loop().set_task_factory(factory)
+    client.write([1])
+    await client.next()
+    assert ran_in == made
+
+
+@pytest.mark.asyncio
 async def test_an_answer_is_kept_until_it_is_confirmed(client: Client) -> None:
     """No longer, and not for a caller that cannot come back."""
     client.call(PROCESS_METHOD, CALL)

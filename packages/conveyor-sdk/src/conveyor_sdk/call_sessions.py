@@ -22,7 +22,7 @@ from typing import Any
 import grpc
 from google.protobuf.message import DecodeError
 
-from conveyor_sdk.cancellation import CallTask
+from conveyor_sdk.cancellation import give_up, start_call
 from conveyor_sdk.carrier.exchange import exchange_parts, split_exchange, too_large
 from conveyor_sdk.carrier.framing import Received
 from conveyor_sdk.carrier.stream import MessageStream
@@ -63,7 +63,7 @@ class CallSession:
         self._lasting = lasting
         self._stream: MessageStream | None = None
         self._bytes_max = 0
-        self._calls: dict[int, tuple[StreamedCall, CallTask]] = {}
+        self._calls: dict[int, tuple[StreamedCall, asyncio.Task[None]]] = {}
         self._answers: dict[int, tuple[bytes, ...]] = {}
         self._timer: asyncio.TimerHandle | None = None
 
@@ -89,7 +89,7 @@ class CallSession:
             return
         call, task = self._calls.get(head.call, (None, None))
         if task is not None and head.status:
-            task.give_up()  # the sidecar has given it up
+            give_up(task)  # the sidecar has given it up
             return
         try:
             if head.method:
@@ -128,7 +128,7 @@ class CallSession:
         if self._timer is not None:
             self._timer.cancel()
         for _, task in self._calls.values():
-            task.give_up()
+            give_up(task)
         self._owner.cancel()
         self._answers.clear()
         self._ended()
@@ -150,14 +150,14 @@ class CallSession:
     def _end_streams(self) -> None:
         for call, task in self._calls.values():
             if not call.answered_once:
-                task.give_up()
+                give_up(task)
 
     def _resume(self, wanted: Iterable[int]) -> None:
         """Go on with the calls that the sidecar still waits for, and with no others."""
         missing = set(wanted)
         for number, (_, task) in self._calls.items():
             if number not in missing:
-                task.give_up()
+                give_up(task)
         self._answers = {n: said for n, said in self._answers.items() if n in missing}
         for message in self._answers.values():
             self._send(message)
@@ -172,7 +172,7 @@ class CallSession:
         if handler is None:
             raise CallEnded(grpc.StatusCode.UNIMPLEMENTED, f"there is no {head.method} here")
         call = StreamedCall(self, head, handler)
-        task = CallTask(call.serve(), head.method, self._owner)
+        task = start_call(call.serve(), f"call {head.method}", self._owner)
         self._calls[head.call] = (call, task)
         self._began(task)
         task.add_done_callback(lambda _: self._calls.pop(head.call, None))
@@ -181,6 +181,6 @@ class CallSession:
     def _refuse(self, number: int, code: grpc.StatusCode, details: str) -> None:
         _, task = self._calls.pop(number, (None, None))
         if task is not None:
-            task.give_up()
+            give_up(task)
         head = Exchange(call=number, end=True, status=code.value[0], details=details)
         self._send(exchange_parts(head))
