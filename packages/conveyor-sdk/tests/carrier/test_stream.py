@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from conveyor_raft.testing.certificates import Authority, write
+from conveyor_sdk.carrier import handshake
 from conveyor_sdk.carrier.errors import MalformedStream, StreamRefused
 from conveyor_sdk.carrier.framing import message_head
 from conveyor_sdk.carrier.handshake import Offer, StreamListener, connect, new_ticket
@@ -97,6 +98,19 @@ async def test_messages_of_all_sizes_go_both_ways_and_the_end_has_a_reason(kind,
         assert await there.heard.get() == b"one more"
         assert await there.streams[0].closed() == "that was all"
         assert await stream.closed() == "closed by this side"
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("kind", ["tcp", "tls"])
+async def test_no_message_waits_for_the_one_before_it(kind, tmp_path, monkeypatch) -> None:
+    """Nagle's algorithm would hold it for 40 ms; asyncio leaves it on for a wildcard's socket."""
+    monkeypatch.setattr(handshake, "wildcard_socket", lambda *place: socket.create_server(place))
+    there = End()
+    async with listening(kind, tmp_path, there) as (offer, named):
+        stream = await connect(offer, "127.0.0.1", "test/1", End().receive, limits=QUICK, **named)
+        for end in (stream, *there.streams):
+            connected = end._transport.get_extra_info("socket")
+            assert connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
 @pytest.mark.asyncio

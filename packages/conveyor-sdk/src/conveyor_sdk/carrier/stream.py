@@ -29,7 +29,9 @@ joins chunks 14 and 69 to 103 µs; with `StreamReader` 15 to 18 and 90 to 116 µ
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, cast
 
@@ -221,6 +223,7 @@ class MessageStream(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """See `asyncio.Protocol`."""
         self._transport = cast(asyncio.Transport, transport)
+        _send_without_delay(transport)
         self._writer = PieceWriter(self._transport)
         self._writable.set()
         self._after(
@@ -355,3 +358,14 @@ class MessageStream(asyncio.BufferedProtocol):
             self._writer.write(ALIVE)
         self._heard = self._spoke = False
         self._after(self._limits.alive_s, self._check)
+
+
+def _send_without_delay(transport: asyncio.BaseTransport) -> None:
+    """Switch Nagle's algorithm off, by which a message waits up to 40 ms behind another one.
+
+    asyncio does it only for sockets that were made as it makes them, not for `wildcard_socket`.
+    """
+    connected = transport.get_extra_info("socket")
+    if connected is not None and connected.family in (socket.AF_INET, socket.AF_INET6):
+        with suppress(OSError):  # The peer has gone already; the transport will hear of it.
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
