@@ -36,7 +36,8 @@ class EngineOptions:
             records; see `EngineContext.linger_ms`.
         busy_records: With so many under way a stage is busy, and not only slow.
         silence_ms: A lane on which nothing was confirmed for so long is asked where it stands;
-            consumers speak each second.
+            consumers speak each second. One that waits for DONE or credit is asked after three
+            times as long.
         resume_ms: A broken link may be resumed for so long; then its frames go elsewhere.
         reconnect_min_ms: First wait before a broken link is opened again; doubled up to the
             maximum.

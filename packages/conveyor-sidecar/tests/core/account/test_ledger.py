@@ -10,6 +10,7 @@ from conveyor_sidecar.core.messages import (
     HelloAck,
     LaneAccept,
     LaneAccount,
+    LaneCredit,
     LaneMessage,
     LaneStatus,
 )
@@ -233,6 +234,39 @@ def test_a_lane_goes_on_while_its_consumer_is_asked() -> None:
     accept = LaneAccept(lane, LaneStatus.OPEN, next_sequence=2)
     bench.hear(link, LaneMessage(hello_ack=HelloAck("peer", "peer-boot", [accept])))
     assert bench.effects == []
+
+
+@pytest.mark.parametrize("lost", ["DONE", "a grant"])
+def test_a_last_word_that_was_lost_is_asked_for(lost: str) -> None:
+    """All is confirmed, and the consumer believes that it has said everything."""
+    bench = Harness(linger_ms=0)
+    bench.services_up("src")
+    mine = SourcePartition("src", 0, "0", term=1)
+    bench.table("src>k", {"src": "me", "k": "peer"}, partitions=(mine,))
+    bench.open_source()
+    link = bench.link_up(records=1 if lost == "a grant" else 100)
+    bench.read("a")
+    (frame,) = bench.said(link).data
+    word = LaneMessage(accounts=[LaneAccount(frame.lane, NOTHING.after(frame))])
+    if lost == "a grant":
+        word.done.append(Done(frame.lane, 1, []))
+    bench.hear(link, word)
+    bench.do(Tick(), 5_999)
+    assert bench.said(link).hello is None, "it may be slow"
+    bench.do(Tick(), 1)
+    assert bench.said(link).hello is not None
+    said = LaneAccept(
+        frame.lane,
+        LaneStatus.OPEN,
+        next_sequence=2,
+        done=Done(frame.lane, 1, []),
+        credit=LaneCredit(frame.lane, 100, 10**9),
+    )
+    bench.hear(link, LaneMessage(hello_ack=HelloAck("peer", "peer-boot", [said])))
+    bench.do(Tick(), 60_000)
+    assert bench.said(link).hello is None, "nothing is waited for"
+    bench.read("b")
+    assert bench.said(link).data
 
 
 def test_a_consumer_that_is_only_slow_is_not_accused() -> None:

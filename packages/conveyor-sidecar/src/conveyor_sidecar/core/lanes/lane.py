@@ -69,6 +69,7 @@ class LaneProducer:
         local: It is on this very sidecar.
         ready: The consumer has accepted the lane on the link that stands.
         expired: The link has been down for longer than a resume may take.
+        heard_ms: When its consumer last said what is done, or where the lane stands.
         retained: Frames that are not done, by sequence, ascending.
         stale: Stable marks that the consumer does not know yet.
         marked_ms: When it was told the others.
@@ -84,6 +85,7 @@ class LaneProducer:
         "consumer_boot",
         "ended",
         "expired",
+        "heard_ms",
         "local",
         "marked_ms",
         "name",
@@ -120,6 +122,7 @@ class LaneProducer:
         self.outstanding_bytes = 0
         self.outstanding_records = 0
         self.sent_ms = 0
+        self.heard_ms = 0
         self.sent_records = 0
         self.sent_bytes = 0
         self.records_limit = 0

@@ -217,6 +217,7 @@ class Links:
                 self._agrees(*entry, entry[0].book.compare(said.account))
         for done in message.done:
             if (entry := self._entry(link, done.lane)) is not None:
+                entry[0].heard_ms = self._context.now_ms
                 entry[1].done(entry[0], done)
         for nack in message.nacks:
             if (entry := self._entry(link, nack.lane)) is not None:
@@ -246,7 +247,7 @@ class Links:
         if lane.consumer_boot not in ("", boot_id):
             sender.replace(lane, "the consumer's process is another one")
             return True
-        lane.consumer_boot = boot_id
+        lane.consumer_boot, lane.heard_ms = boot_id, self._context.now_ms
         problem = "" if accept.account is None else lane.book.compare(accept.account)
         problem = problem or lane.book.answered(accept.next_sequence)
         if not self._agrees(lane, sender, problem):
@@ -323,23 +324,23 @@ class Links:
             self._forget(peer)
 
     def _ask_silent(self) -> None:
-        """Ask where lanes stand on which nothing was confirmed for long; they go on meanwhile.
+        """Ask where lanes stand that have waited long for a word; they go on meanwhile.
 
-        The next look is when the first of the others may have been silent for as long.
+        The next look is when the first of the others may have waited for as long.
         """
         self._doubt = None
-        now_ms, wait_ms = self._context.now_ms, self._context.options.silence_ms
+        now_ms = self._context.now_ms
         remote = [peer for peer in self._peers.values() if peer.link != LOCAL and peer.lanes]
-        next_ms = now_ms + wait_ms
+        next_ms = now_ms + self._context.options.silence_ms
         for peer in remote:
             silent: list[LaneOpen] = []
             for lane, _ in peer.lanes.values():
-                since_ms = lane.book.since_ms
-                if since_ms is None or not lane.ready or lane.book.asked is not None:
+                due_ms = self._question_due_ms(lane)
+                if due_ms is None:
                     continue
-                if since_ms + wait_ms > now_ms:
-                    next_ms = min(next_ms, since_ms + wait_ms)
-                elif lane.retained:
+                if due_ms > now_ms:
+                    next_ms = min(next_ms, due_ms)
+                elif lane.retained or lane.book.since_ms is None:
                     lane.book.asked = lane.book.last
                     silent.append(lane.opening())
                 else:
@@ -347,6 +348,21 @@ class Links:
             self._hello(peer, silent)
         if remote:
             self._doubt = self._context.timers.at(next_ms, self._ask_silent)
+
+    def _question_due_ms(self, lane: LaneProducer) -> int | None:
+        """When a consumer is to be asked where its lane stands; None: nothing is waited for.
+
+        What it has confirmed may take long to end, and until then there may be no credit. But it
+        says each of the two once only, and never learns that its last word was lost.
+        """
+        if not lane.ready or lane.book.asked is not None:
+            return None
+        silence_ms, since_ms = self._context.options.silence_ms, lane.book.since_ms
+        if since_ms is not None:
+            return since_ms + silence_ms
+        if lane.retained or not lane.may_send:
+            return max(lane.sent_ms, lane.heard_ms) + _PATIENCE * silence_ms
+        return None
 
     def _ask_later(self, peer: _PeerLink, wait_ms: int) -> None:
         if peer.retry_timer is None:
