@@ -87,7 +87,7 @@ def context_of(
 
 
 def _moment(timestamp: Timestamp) -> datetime:
-    """Return what its `ToDatetime` does, in a fourth of the time."""
+    """Return what its `ToDatetime` does, in fewer steps."""
     return _EPOCH + timedelta(0, timestamp.seconds, timestamp.nanos // 1_000)
 
 

@@ -253,6 +253,8 @@ def test_a_last_word_that_was_lost_is_asked_for(lost: str) -> None:
     bench.hear(link, word)
     bench.do(Tick(), 5_999)
     assert bench.said(link).hello is None, "it may be slow"
+    bench.do(Tick(), 1_999)
+    assert bench.said(link).hello is None, "all such lanes share one look in 2 seconds"
     bench.do(Tick(), 1)
     assert bench.said(link).hello is not None
     said = LaneAccept(

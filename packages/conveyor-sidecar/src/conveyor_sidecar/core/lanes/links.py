@@ -326,7 +326,8 @@ class Links:
     def _ask_silent(self) -> None:
         """Ask where lanes stand that have waited long for a word; they go on meanwhile.
 
-        The next look is when the first of the others may have waited for as long.
+        The next look is when the first of the others may have been unconfirmed for as long. Those
+        that wait for DONE or credit have no look of their own: before a stuck sink they are many.
         """
         self._doubt = None
         now_ms = self._context.now_ms
@@ -339,7 +340,7 @@ class Links:
                 if due_ms is None:
                     continue
                 if due_ms > now_ms:
-                    next_ms = min(next_ms, due_ms)
+                    next_ms = next_ms if lane.book.since_ms is None else min(next_ms, due_ms)
                 elif lane.retained or lane.book.since_ms is None:
                     lane.book.asked = lane.book.last
                     silent.append(lane.opening())
