@@ -5,14 +5,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
-
-from google.protobuf.timestamp_pb2 import Timestamp
+from datetime import UTC, datetime
 
 from conveyor_sdk.wire import record_pb2
 
 _log = logging.getLogger("conveyor_sdk.user")
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,13 +79,8 @@ def context_of(
         assignment_term=call.assignment_term,
         lineages=lineages,
         traceparent=traceparent,
-        watermark=_moment(call.watermark) if call.HasField("watermark") else None,
+        watermark=call.watermark.ToDatetime(tzinfo=UTC) if call.HasField("watermark") else None,
     )
-
-
-def _moment(timestamp: Timestamp) -> datetime:
-    """Return what its `ToDatetime` does, in fewer steps."""
-    return _EPOCH + timedelta(0, timestamp.seconds, timestamp.nanos // 1_000)
 
 
 def with_lineages(context: Context, lineages: Sequence[bytes]) -> Context:
