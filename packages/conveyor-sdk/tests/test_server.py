@@ -107,6 +107,54 @@ async def test_unary_and_streamed_calls():
 
 
 @pytest.mark.asyncio
+async def test_a_streamed_handler_that_cancels_its_own_task_fails_one_record():
+    """Libraries do so for a time-out, and may never take it back. The stream goes on."""
+
+    @transform
+    async def impatient(value: int) -> int:
+        if value % 2:
+            asyncio.current_task().cancel()
+            await asyncio.sleep(60)
+        return value
+
+    async with served(impatient) as (_, channel):
+        stream = transform_pb2_grpc.TransformStub(channel).ProcessStream(timeout=5)
+        for batch_id in (1, 2):
+            await stream.write(request_of(0, 1, 2, 3, 4, batch_id=batch_id))
+            answer = await stream.read()
+            assert answer.batch_id == batch_id
+            assert [one.index for one in answer.failures] == [1, 3]
+        await stream.done_writing()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("by", ["the sidecar", "a request that makes no sense"])
+async def test_a_stream_that_ends_begins_no_further_record(by):
+    """The handler that is cancelled with it is not taken for one that has failed."""
+    entered, left = asyncio.Queue(), asyncio.Event()
+
+    @transform
+    async def endless(value: int) -> None:
+        entered.put_nowait(value)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            left.set()
+
+    async with served(endless) as (_, channel), asyncio.timeout(10):
+        stream = transform_pb2_grpc.TransformStub(channel).ProcessStream()
+        await stream.write(request_of(7, 8, batch_id=1))
+        assert await entered.get() == 7
+        if by == "the sidecar":
+            stream.cancel()
+        else:
+            await stream.write(request_of(9, service="another", batch_id=2))
+            assert await stream.code() is grpc.StatusCode.UNIMPLEMENTED
+        await left.wait()
+        assert entered.empty()
+
+
+@pytest.mark.asyncio
 async def test_calls_that_make_no_sense_are_refused():
     """An unknown service is named with those that exist; a lineage that does not fit is invalid."""
     tripled = transform(name="tripled")(lambda value: value * 3)

@@ -25,7 +25,10 @@ _given_up: WeakSet[asyncio.Task[Any]] = WeakSet()
 
 
 def start_call(
-    serving: Coroutine[Any, Any, None], name: str, owner: asyncio.Task[Any]
+    serving: Coroutine[Any, Any, None],
+    name: str,
+    owner: asyncio.Task[Any],
+    group: asyncio.TaskGroup | None = None,
 ) -> asyncio.Task[None]:
     """Return the task of one call, in which user code may run.
 
@@ -34,8 +37,10 @@ def start_call(
         name: For whoever lists tasks.
         owner: Runs no user code, and is cancelled only when all its calls are to end: as by a
             program that cancels every task before it exits.
+        group: One that `owner` has entered, and which the task is to belong to. A group cancels
+            its tasks only together with that one.
     """
-    task = asyncio.create_task(serving, name=name)
+    task = (group or asyncio).create_task(serving, name=name)
     _waiting[task] = owner
     return task
 

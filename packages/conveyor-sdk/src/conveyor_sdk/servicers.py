@@ -20,6 +20,7 @@ import grpc
 from conveyor_sdk.call_parts import Part, joined, parts_of, size_of, untouched
 from conveyor_sdk.call_time import CallTime
 from conveyor_sdk.calls import CalledService, MalformedCall
+from conveyor_sdk.cancellation import start_call
 from conveyor_sdk.carrier import LINEAGE_BYTES
 from conveyor_sdk.context import context_of
 from conveyor_sdk.database_service import DatabaseService
@@ -196,10 +197,16 @@ class StreamedCalls:
         """
         stopping = asyncio.create_task(self._handlers.stopping.wait())
         writer = StreamWriter(context.write)
+        owner = asyncio.current_task()
+        assert owner is not None
+
+        def begin(request: Any) -> None:
+            start_call(self._one(request, context, writer), "call on a stream", owner, group)
+
         refusals: Sequence[BaseException] = ()
         try:
             async with asyncio.TaskGroup() as group:
-                reading = group.create_task(self._begin_all(requests, group, context, writer))
+                reading = group.create_task(self._begin_all(requests, begin))
                 stopping.add_done_callback(lambda _: reading.cancel())
         except* Refusal as refused:
             refusals = refused.exceptions
@@ -211,17 +218,11 @@ class StreamedCalls:
         if self._handlers.stopping.is_set():
             raise Refusal(grpc.StatusCode.UNAVAILABLE, SHUTTING_DOWN)
 
-    async def _begin_all(
-        self,
-        requests: AsyncIterator[Any],
-        group: asyncio.TaskGroup,
-        context: ServicerContext,
-        writer: StreamWriter,
-    ) -> None:
+    async def _begin_all(self, requests: AsyncIterator[Any], begin: Callable[[Any], None]) -> None:
         """Begin with each request once there is room for it, until there are no more."""
         await self._room.acquire()
         async for request in requests:
-            group.create_task(self._one(request, context, writer))
+            begin(request)
             await self._room.acquire()
 
     async def _one(self, request: Any, context: ServicerContext, writer: StreamWriter) -> None:

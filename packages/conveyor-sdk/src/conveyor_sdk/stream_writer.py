@@ -36,9 +36,7 @@ class StreamWriter:
 
     async def settle(self) -> None:
         """Wait until no write is under way, however it ends."""
-        while (begun := self._begun) is not None:
+        while (begun := self._begun) is not None and not begun.done():
             await asyncio.wait({begun})
-            if not begun.cancelled():
-                begun.exception()  # seen: it was raised where the write was awaited, if anywhere
-            if begun is self._begun:
-                return
+        if begun is not None and not begun.cancelled():
+            begun.exception()  # seen: it was raised where the write was awaited, if anywhere
