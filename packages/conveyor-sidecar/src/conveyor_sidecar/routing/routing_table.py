@@ -188,8 +188,8 @@ def _part(
     offers = {item.stage: item for item in entry.instances}
     keyed = {edge.from_stage for edge in pipeline.edges if edge.order is model.Order.KEY}
     spilling = [edge.from_stage for edge in pipeline.edges if edge.slow is model.Slow.SPILL]
-    spills = model.Graph.of(pipeline).ancestors(spilling)
-    seeks = _seeks(entry, pipeline)
+    graph = model.Graph.of(pipeline)
+    spills, seeks = graph.ancestors(spilling), _seeks(entry, pipeline, graph)
     stages: dict[str, routes.Stage] = {}
     facts: dict[tuple[str, str], StageFacts] = {}
     for stage in pipeline.stages:
@@ -234,13 +234,14 @@ def _part(
     )
 
 
-def _seeks(entry: table_pb2.TablePipeline, pipeline: model.Pipeline) -> Counter[str]:
+def _seeks(
+    entry: table_pb2.TablePipeline, pipeline: model.Pipeline, graph: model.Graph
+) -> Counter[str]:
     """For each stage, the sum of what the table says of the sources that lead to it."""
     seeks: Counter[str] = Counter()
     for stage in pipeline.stages:
         if stage.kind is model.ServiceKind.SOURCE and stage.id in entry.seeks:
-            behind = model.Graph.of(pipeline).descendants([stage.id])
-            seeks.update(dict.fromkeys(behind, entry.seeks[stage.id]))
+            seeks.update(dict.fromkeys(graph.descendants([stage.id]), entry.seeks[stage.id]))
     return seeks
 
 

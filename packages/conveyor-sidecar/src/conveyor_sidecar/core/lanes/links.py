@@ -32,7 +32,8 @@ from conveyor_sidecar.core.timers import Timer
 IDLE_CLOSE_MS = 10_000
 """A link without lanes is closed after it."""
 _PATIENCE = 3
-"""Times the silence after which a consumer is asked: if it has not answered by then, it is away."""
+"""So many times `silence_ms` a consumer may be silent. One that has frames to confirm is away then;
+one that owes only DONE or credit is asked where it stands."""
 
 
 class _PeerLink:
