@@ -38,7 +38,11 @@ class NotUsableError(Exception):
 
 
 class Http2Client:
-    """One connection; `connect` makes it. It closes itself when the server wants it to."""
+    """One connection; `connect` makes it. It closes itself when the server wants it to.
+
+    Attributes:
+        on_goaway: Called once if the server wants that while calls are under way.
+    """
 
     def __init__(
         self, connected: socket.socket, connection: Connection, keepalive_s: float | None
@@ -52,6 +56,7 @@ class Http2Client:
         self._mute = False
         self._greeted: asyncio.Future[None] = self._loop.create_future()
         self.closed = False
+        self.on_goaway: Callable[[], None] | None = None
         self._keepalive_s = keepalive_s
         self._heard = self._asked = False
         self._timer: asyncio.TimerHandle | None = None
@@ -234,6 +239,9 @@ class Http2Client:
             elif connection.greeted:
                 self._greeted.set_result(None)
         self._close_if_unused()
+        if connection.leaving and not self.closed and self.on_goaway is not None:
+            tell, self.on_goaway = self.on_goaway, None
+            tell()
 
     def _dispatch(self, events: list[Event]) -> None:
         for place, event in enumerate(events):

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
@@ -41,6 +42,7 @@ _REPLACED_S = 30.0
 """Calls on a channel that another one has replaced have so long to end."""
 
 _NEVER_MS = 2**31 - 1
+_UNDECIDED = (grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.CONNECTING)
 
 
 class NotPinnedError(RuntimeError):
@@ -219,10 +221,9 @@ class ClientPool:
             return False
         if not doubtful:
             return True
-        ready = grpc.ChannelConnectivity.READY
         try:
             async with asyncio.timeout(_BREAK_KNOWN_S):
-                await self._channels[endpoint].wait_for_state_change(ready)
+                await self._disconnected(endpoint)
         except TimeoutError:
             return True
         return False
@@ -233,21 +234,37 @@ class ClientPool:
         Some servers close a connection without calls. If the streams to this one go on, its channel
         is connected once more, and nothing has happened.
         """
-        if self._streams is None or not self._streams.in_use(endpoint):
+        streams = self._streams
+        if streams is None or not streams.in_use(endpoint):
             return False
+        return await self.reconnects(endpoint) and streams.in_use(endpoint)
+
+    async def reconnects(self, endpoint: str) -> bool:
+        """Whether a process whose connection has just ended takes another one at once."""
         await asyncio.sleep(_BOTH_BREAK_S)
-        try:
+        with suppress(TimeoutError):
             async with asyncio.timeout(_BREAK_KNOWN_S):
-                while self._streams.in_use(endpoint) and endpoint in self._channels:
-                    state = self._channels[endpoint].get_state(try_to_connect=True)
-                    if state is grpc.ChannelConnectivity.READY:
-                        return True
-                    if state is grpc.ChannelConnectivity.SHUTDOWN:
-                        return False
-                    await self._channels[endpoint].wait_for_state_change(state)
-        except TimeoutError:
-            pass
-        return False
+                while (channel := self._channels.get(endpoint)) is not None:
+                    state = channel.get_state(try_to_connect=True)
+                    if state not in _UNDECIDED:
+                        break
+                    await channel.wait_for_state_change(state)
+        return self.connected(endpoint)
+
+    async def interrupted(self, endpoint: str) -> None:
+        """Return when the endpoint is no longer `connected`, or its server wants streams to end."""
+        waits = {asyncio.create_task(self._disconnected(endpoint))}
+        if self._streams is not None:
+            waits.add(asyncio.create_task(self._streams.goaway(endpoint)))
+        try:
+            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for wait in waits:
+                wait.cancel()
+
+    async def _disconnected(self, endpoint: str) -> None:
+        if self.connected(endpoint):
+            await self._channels[endpoint].wait_for_state_change(grpc.ChannelConnectivity.READY)
 
     async def retain(self, endpoints: Iterable[str]) -> None:
         """Close every channel whose endpoint is not among these."""

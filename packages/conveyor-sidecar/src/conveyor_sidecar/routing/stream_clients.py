@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from typing import Any, Protocol
 
 import grpc
@@ -53,6 +54,7 @@ class StreamClients:
         self._clients: dict[str, list[Http2Client]] = {}
         self._connecting: dict[str, asyncio.Lock] = {}
         self._left_to_grpc: set[str] = set()
+        self._goaways: dict[str, asyncio.Event] = {}
 
     def call(
         self, endpoint: str, channel: grpc.aio.Channel, path: str, metadata: Metadata = ()
@@ -78,10 +80,15 @@ class StreamClients:
             client.calls and not client.leaving for client in self._clients.get(endpoint, ())
         )
 
+    async def goaway(self, endpoint: str) -> None:
+        """Return when the endpoint's server next wants streams that are under way to end."""
+        await self._goaways.setdefault(endpoint, asyncio.Event()).wait()
+
     def close(self, endpoint: str) -> None:
         """Close the connections to an endpoint; calls on them end as cancelled."""
         self._left_to_grpc.discard(endpoint)
         self._connecting.pop(endpoint, None)
+        self._goaways.pop(endpoint, None)
         for client in self._clients.pop(endpoint, ()):
             client.close()
 
@@ -124,8 +131,14 @@ class StreamClients:
         if self._clients.get(endpoint) is not clients:  # closed meanwhile
             client.close()
             raise asyncio.CancelledError
+        client.on_goaway = partial(self._heard_goaway, endpoint)
         clients.append(client)
         return client
+
+    def _heard_goaway(self, endpoint: str) -> None:
+        heard = self._goaways.pop(endpoint, None)
+        if heard is not None:
+            heard.set()
 
 
 async def chosen(call: StreamCall) -> StreamCall:

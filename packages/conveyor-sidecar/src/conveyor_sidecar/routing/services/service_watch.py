@@ -7,6 +7,10 @@ Where a process serves ``grpc.health.v1``, NOT_SERVING means down as well: it is
 cannot work now. Calls that it has are left to end, and a source of our SDK ends its streams itself,
 once it has sent what it had read; until then it counts as up. A health stream that ends is opened
 again, for its last word need not hold for ever.
+
+A server that asks for a new connection (GOAWAY) may be about to stop, or only limit their age. The
+service is down in either case, so that its streams end in order and leave the old connection. Only
+if there is no new one at once is that worth a warning.
 """
 
 from __future__ import annotations
@@ -33,6 +37,7 @@ _SOURCE_ENDS_S = 30.0
 """How long a source that is about to stop may take over its streams."""
 
 _NOT_SERVING = "it says that it is not serving"
+_BROKE = "its connection broke"
 
 Post = Callable[[Event], None]
 
@@ -152,20 +157,29 @@ class ServiceWatch:
                 await asyncio.sleep(0)
                 continue
             if state is grpc.ChannelConnectivity.READY:
-                health = asyncio.create_task(self._follow_health(service, channel))
-                try:
-                    await channel.wait_for_state_change(state)
-                finally:
-                    health.cancel()
-                    await asyncio.wait({health})
-                if await self._pool.was_unused(service.endpoint):
-                    continue
-                self._is_down(service, "its connection broke")
-                self._lines.doubt(service.endpoint)
+                await self._follow_connection(service, channel)
                 continue
-            self._is_down(service, "its connection broke")
+            self._is_down(service, _BROKE)
             if connect is None:
                 await channel.wait_for_state_change(state)
+
+    async def _follow_connection(self, service: LocalService, channel: grpc.aio.Channel) -> None:
+        """Follow a connection that stands until it has broken, or its server wants another one."""
+        endpoint = service.endpoint
+        health = asyncio.create_task(self._follow_health(service, channel))
+        try:
+            await self._pool.interrupted(endpoint)
+        finally:
+            health.cancel()
+            await asyncio.wait({health})
+        if await self._pool.was_unused(endpoint):
+            return
+        was_up = service.service_id in self._up
+        self._report(service, _BROKE)
+        self._lines.doubt(endpoint)
+        # Of a static endpoint `connect` says it, if there is no new connection.
+        if service.static is None and not await self._pool.reconnects(endpoint) and was_up:
+            _say_down(service, _BROKE)
 
     async def _follow_health(self, service: LocalService, channel: grpc.aio.Channel) -> None:
         """Believe what the process says of itself, if it says anything."""
@@ -220,5 +234,9 @@ class ServiceWatch:
 
     def _is_down(self, service: LocalService, reason: str) -> None:
         if service.service_id in self._up:
-            logger.warning("service %s at %s is down: %s", service.name, service.endpoint, reason)
+            _say_down(service, reason)
             self._report(service, reason)
+
+
+def _say_down(service: LocalService, reason: str) -> None:
+    logger.warning("service %s at %s is down: %s", service.name, service.endpoint, reason)
