@@ -1,7 +1,7 @@
 """The data plane: source → sidecar → transform → sidecar → sink, and what others do in its place.
 
     nox -s bench -- dataplane [--json FILE] [--quick] [--part PART ...] [--frames N ...]
-        [--record-bytes N ...] [--services plain|sdk ...] [--runs N] [--beside COMMIT]
+        [--record-bytes N ...] [--services plain|sdk ...] [--goals] [--runs N] [--beside COMMIT]
 
 Parts: `speed` (records/s, age of frames at the sink, processor time of every process), `latency`
 (single records, one at a time), `memory` (sidecars before a sink that never answers) and `tls` (the
@@ -13,7 +13,8 @@ gRPC services, and with services that have every record in hand (sidecars: writt
 The roads take turns on the same machine, so their ratios mean something where the figures do not.
 
 Everything together takes long; `memory`, `latency`, `tls`, or `speed` with one kind of services,
-one size of records and two of frames, stays within five minutes on a quiet machine.
+one size of records and two of frames, stays within five minutes on a quiet machine. `--goals` takes
+a quarter of an hour for every load that has something to reach.
 `docs/internals/data-plane-performance.md` says how to read the results.
 """
 
@@ -25,6 +26,7 @@ import json
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from itertools import product
@@ -43,6 +45,11 @@ COUNTS = {1: 4_000, 100: 200_000, 500: 1_000_000, 1_000: 1_000_000}
 """Records of one run by frame size: some seconds through sidecars. Large ones, and those that SDK
 services have in hand, take longer: of them half."""
 RECORD_BYTES = (200, 1_024)
+WITH_GOALS = (
+    *((services, 200, 500) for services in SERVICES),
+    *(("plain", 1_024, frame) for frame in (1, 100, 1_000)),
+)
+"""The loads of `speed` that have something to reach: services, bytes of a record, frame size."""
 SINGLE = Load(frame=1, record_bytes=200, count=200, interval_ms=10)
 BETWEEN_MACHINES = Load(frame=500, record_bytes=200, count=500_000)
 ENCRYPTED_RUNS = 3
@@ -151,7 +158,7 @@ async def measure(options: argparse.Namespace, results: Results, beside: Earlier
                 site = Site(Path(folder) / "memory", stack)
                 await site.add_sidecars()
                 await memory(site, results, STUCK_S / less)
-        if "tls" in options.part:
+        if "tls" in options.part and not options.goals:
             async with AsyncExitStack() as stack:
                 site = Site(Path(folder) / "tls", stack)
                 await encrypted(site, results, min(runs, ENCRYPTED_RUNS), less)
@@ -165,11 +172,16 @@ async def measure(options: argparse.Namespace, results: Results, beside: Earlier
                 results.skipped += site.skipped
                 for services in options.services if "latency" in options.part else ():
                     await latency(site, results, replace(SINGLE, services=services), runs)
-                sizes = product(options.services, options.record_bytes, options.frames)
-                for services, size, frame in sizes if "speed" in options.part else ():
-                    light = size == RECORD_BYTES[0] and services == "plain"
-                    count = COUNTS[frame] // less // (1 if light else 2)
-                    await speed(site, results, Load(frame, size, count, services=services), runs)
+                for load in speed_loads(options, less) if "speed" in options.part else ():
+                    await speed(site, results, load, runs)
+
+
+def speed_loads(options: argparse.Namespace, less: int) -> Iterator[Load]:
+    """Yield the loads of `speed` that were asked for, with `less` times fewer records."""
+    for services, size, frame in product(options.services, options.record_bytes, options.frames):
+        if not options.goals or (services, size, frame) in WITH_GOALS:
+            light = size == RECORD_BYTES[0] and services == "plain"
+            yield Load(frame, size, COUNTS[frame] // less // (1 if light else 2), services=services)
 
 
 def arguments() -> argparse.Namespace:
@@ -184,6 +196,7 @@ def arguments() -> argparse.Namespace:
         "--record-bytes", nargs="+", type=int, choices=RECORD_BYTES, default=RECORD_BYTES
     )
     parser.add_argument("--services", nargs="+", choices=SERVICES, default=SERVICES)
+    parser.add_argument("--goals", action="store_true", help="only what has something to reach")
     parser.add_argument("--runs", type=int, help="of each road, for medians; 5, quickly 2")
     parser.add_argument("--quick", action="store_true", help="a tenth of the records, two runs")
     parser.add_argument("--beside", metavar="COMMIT", help="measure that commit's sidecars, too")

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import random
 import socket
 import sys
 from collections.abc import Mapping, Sequence
@@ -39,6 +40,8 @@ CARRIERS = ("grpc", "stream")
 ENCRYPTED = ", encrypted"
 """Ends the name of a road whose hop between machines is; the same without it is in the clear."""
 RUN_TIMEOUT_S = 120.0
+_OWN_PORTS = range(20_000, 30_000)
+"""Below those that the kernel hands out, and below the node ports of Kubernetes."""
 
 
 @dataclass(frozen=True)
@@ -154,13 +157,16 @@ def cpu_seconds(
 
 
 def adjacent_ports(count: int) -> list[int]:
-    """Return free ports side by side, so that a sidecar's scan sees them and no other."""
-    for first in free_ports(100):
+    """Return free ports side by side, so that a sidecar's scan sees them and no other.
+
+    They are none that the kernel gives to `free_ports` or to a connection before they are used.
+    """
+    for first in random.sample(_OWN_PORTS[:-count], 100):
         with contextlib.ExitStack() as stack:
             try:
                 for port in range(first, first + count):
                     stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            except (OSError, OverflowError):
+            except OSError:
                 continue
             return list(range(first, first + count))
     raise RuntimeError(f"no {count} adjacent ports are free")
@@ -190,8 +196,8 @@ class Site:
         self._earlier = earlier
         # Plain ones stand between the two others, so a sidecar's scan sees them and one of these.
         makers = ["sdk", "plain", *([EARLIER_SDK] if earlier else [])]
-        near = adjacent_ports(2 * len(makers))
-        far = adjacent_ports(len(makers))
+        ports = adjacent_ports(len(KINDS) * len(makers))
+        near, far = ports[: 2 * len(makers)], ports[2 * len(makers) :]
         self._ports = {
             (services, kind): port
             for at, services in enumerate(makers)
