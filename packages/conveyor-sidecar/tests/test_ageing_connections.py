@@ -86,7 +86,7 @@ class Unhurried:
 async def test_a_new_connection_is_no_failure(
     router, sidecar, serve, caplog, streams, client
 ) -> None:
-    """No service counts as down, and no record comes twice."""
+    """Nothing is warned of, and no record comes twice."""
     source, sink = Trickle(), Unhurried(streams=streams)
     reads = await serve([SERVICE + "Source"], add=source.add, options=AGEING)
     writes = await serve([SERVICE + "Sink"], add=sink.add, options=AGEING)
