@@ -535,7 +535,7 @@ def kind(session: nox.Session) -> None:
 def images(session: nox.Session) -> None:
     """Build the images for this platform: `-- --push`; then `-- --join` makes one of all platforms.
 
-    They go below `REGISTRY`, and are called as the pushed tag says (`deploy-v0.1.0`), else `main`.
+    They go below `REGISTRY`, and are called as the pushed tag says (`deploy-v0.3.0`), else `main`.
     """
     registry = os.environ.get("REGISTRY", "localhost").lower()
     name = os.environ.get("GITHUB_REF_NAME", "main")

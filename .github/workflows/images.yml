@@ -1,5 +1,5 @@
 # Images for two architectures, each built on its own kind of machine, and tried in a cluster. A push to main publishes
-# them as :main, a tag deploy-v0.1.0 as :0.1.0, below ghcr.io/OWNER.
+# them as :main, a tag deploy-v0.3.0 as :0.3.0, below ghcr.io/OWNER.
 name: images
 on:
   push:

@@ -1,4 +1,4 @@
-# A release of one package: push the tag conveyor-raft-v0.1.0. Publishing is trusted (no token): each project on
+# A release of one package: push the tag conveyor-raft-v0.3.0. Publishing is trusted (no token): each project on
 # the index names this workflow and the environment pypi.
 name: release
 on:

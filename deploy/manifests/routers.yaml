@@ -8,7 +8,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: conveyor
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
 spec:
   selector:
@@ -27,7 +27,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: conveyor
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
     conveyor.dev/metrics: "true"
 spec:
@@ -50,7 +50,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: conveyor
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
 spec:
   serviceName: conveyor-router-peers
@@ -71,7 +71,7 @@ spec:
         app.kubernetes.io/name: conveyor
         app.kubernetes.io/instance: conveyor
         app.kubernetes.io/component: router
-        app.kubernetes.io/version: "0.1.0"
+        app.kubernetes.io/version: "0.3.0"
         app.kubernetes.io/managed-by: kubectl
     spec:
       serviceAccountName: conveyor-router
@@ -104,7 +104,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: router
-          image: registry.example/team/conveyor-router:0.1.0
+          image: registry.example/team/conveyor-router:0.3.0
           imagePullPolicy: IfNotPresent
           env:
             - name: CONVEYOR_NODE_ID
@@ -178,7 +178,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: conveyor
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
 spec:
   maxUnavailable: 1
@@ -197,7 +197,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: conveyor
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
 spec:
   podSelector:
@@ -234,7 +234,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: conveyor
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
 ---
 # Lets routers ask whose token a sidecar has.
@@ -246,7 +246,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: conveyor
     app.kubernetes.io/component: router
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:auth-delegator"}
 subjects:
@@ -261,7 +261,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: conveyor
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -272,7 +272,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: conveyor
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
 rules:
   - apiGroups: [conveyor.dev]
@@ -290,7 +290,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: conveyor
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: conveyor-conveyor-controller}
 subjects:
@@ -305,7 +305,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: conveyor
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
@@ -319,7 +319,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: conveyor
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
@@ -336,7 +336,7 @@ metadata:
     app.kubernetes.io/name: conveyor
     app.kubernetes.io/instance: conveyor
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
 spec:
   # Never two of them.
@@ -353,7 +353,7 @@ spec:
         app.kubernetes.io/name: conveyor
         app.kubernetes.io/instance: conveyor
         app.kubernetes.io/component: controller
-        app.kubernetes.io/version: "0.1.0"
+        app.kubernetes.io/version: "0.3.0"
         app.kubernetes.io/managed-by: kubectl
     spec:
       serviceAccountName: conveyor-controller
@@ -367,7 +367,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: controller
-          image: registry.example/team/conveyor-kubernetes:0.1.0
+          image: registry.example/team/conveyor-kubernetes:0.3.0
           imagePullPolicy: IfNotPresent
           env:
             - {name: CONVEYOR_ENDPOINT, value: "conveyor-router:50051"}

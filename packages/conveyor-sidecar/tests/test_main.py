@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 import urllib.request
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -33,12 +34,13 @@ def test_help_teaches_every_variable() -> None:
 
 def test_version() -> None:
     """The distribution's own version, and whether loops run compiled."""
+    installed = version("conveyor-sidecar")
     native = [sys.executable, "-m", "conveyor_sidecar", "--version"]
     plain = {**os.environ, "CONVEYOR_NATIVE": "false"}
     said = subprocess.run(native, capture_output=True, text=True, check=True, env=plain).stdout
-    assert said == "conveyor-sidecar, version 0.1.0 (pure Python)\n"
+    assert said == f"conveyor-sidecar, version {installed} (pure Python)\n"
     said = CliRunner().invoke(main, ["--version"]).output
-    assert said == f"conveyor-sidecar, version 0.1.0 ({description()})\n"
+    assert said == f"conveyor-sidecar, version {installed} ({description()})\n"
 
 
 @pytest.mark.parametrize(

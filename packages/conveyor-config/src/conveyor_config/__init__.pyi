@@ -43,3 +43,5 @@ __all__ = [
     "read_yaml",
     "variables",
 ]
+
+__version__: str

@@ -200,3 +200,5 @@ __all__ = [
     "set_cluster_tls",
     "with_documents",
 ]
+
+__version__: str

@@ -5,3 +5,5 @@ from .errors import ControlError
 from .server import Server, ServerOptions
 
 __all__ = ["ControlError", "LeaderChannel", "Server", "ServerOptions"]
+
+__version__: str

@@ -181,3 +181,5 @@ __all__ = [
     "Watcher",
     "WrongIdentity",
 ]
+
+__version__: str

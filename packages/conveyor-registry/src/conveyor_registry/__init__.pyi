@@ -83,3 +83,5 @@ __all__ = [
     "table_instance",
     "table_partition",
 ]
+
+__version__: str

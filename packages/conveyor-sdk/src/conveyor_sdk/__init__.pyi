@@ -47,3 +47,5 @@ __all__ = [
     "source",
     "transform",
 ]
+
+__version__: str
