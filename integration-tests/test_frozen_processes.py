@@ -61,6 +61,7 @@ async def test_who_stands_still_is_named_replaced_and_taken_back(tmp_path: Path)
     """A sidecar together with the leading router, then a sink's service, then the only source."""
     flow = SteadyFlow(tmp_path)
     environment = {"HEARTBEAT_INTERVAL_SECS": "1", "CONVEYOR_DISCOVERY__INTERVAL_MS": "500"}
+    environment["CONVEYOR_DISCOVERY__UNRESPONSIVE_AFTER_MS"] = "5000"
     async with deployed(
         tmp_path, environment=environment | flow.environment, router_environment=QUICK_LEASES
     ) as running:

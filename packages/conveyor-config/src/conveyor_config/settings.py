@@ -401,7 +401,9 @@ class DiscoverySection(Section):
     interval_ms: Annotated[Count, Field(ge=50, le=600_000), Live()] = 5_000
     """Milliseconds between two looks at the ports."""
     probe_timeout_ms: Annotated[Count, Field(ge=10, le=60_000), Live()] = 500
-    """Milliseconds that a service may take to say what it is."""
+    """Milliseconds that a scan waits for a service. A later response counts in the next scan."""
+    unresponsive_after_ms: Annotated[Count, Field(ge=100, le=3_600_000), Live()] = 30_000
+    """Milliseconds without any response after which a connected service is withdrawn as frozen."""
     sockets: SettingPath | None = None
     """A directory whose unix sockets are looked at beside the ports."""
 

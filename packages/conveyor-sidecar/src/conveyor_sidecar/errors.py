@@ -53,6 +53,10 @@ class ProbeError(SidecarError):
     """A port answers, but not as a service of ours; ``str`` says why."""
 
 
+class ProbeBusyError(ProbeError):
+    """A port accepts connections, but its process is too busy to respond to a probe."""
+
+
 class ProbeRefusedError(ProbeError):
     """A port answers, and does not say what it is for want of the right token."""
 

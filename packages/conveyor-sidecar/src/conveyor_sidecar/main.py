@@ -82,7 +82,11 @@ CONVEYOR_LOCAL_TOKEN       A token, or @FILE that has it: services are shown
 CONVEYOR_DISCOVERY__INTERVAL_MS
                            Between scans. Default: 5000
 CONVEYOR_DISCOVERY__PROBE_TIMEOUT_MS
-                           Patience with one port. Default: 500
+                           How long a scan waits for one port. A later
+                           response counts in the next scan. Default: 500
+CONVEYOR_DISCOVERY__UNRESPONSIVE_AFTER_MS
+                           A connected service that does not respond for this
+                           long is withdrawn as frozen. Default: 30000
 CONVEYOR_DISCOVERY__SOCKETS
                            A directory whose unix sockets are looked at like
                            ports. Default: none

@@ -441,6 +441,7 @@ class SidecarNode:
             settings.discovery_end_port,
             skip_ports={one for one in (self.port, self.metrics_port, self._health_port) if one},
             probe_deadline_ms=settings.discovery.probe_timeout_ms,
+            unresponsive_after_ms=settings.discovery.unresponsive_after_ms,
             identify=partial(identify, ingress=self._addresses.local, token=self._token),
             sockets=settings.discovery.sockets,
         )
@@ -460,6 +461,7 @@ class SidecarNode:
         self._data_plane.allow(limits.connections_max)
         self._ingress.streams_max = limits.connections_max
         self._scanner.probe_deadline_ms = discovery.probe_timeout_ms
+        self._scanner.unresponsive_after_ms = discovery.unresponsive_after_ms
         self._local_processes.interval_s = discovery.interval_ms / 1000
         self._local_processes.ending_max_s = limits.drain_timeout_ms / 1000
         self._post(events.BoundsChanged(limits.retained_bytes_max))

@@ -16,8 +16,8 @@ import grpc.aio
 import pytest
 
 from conveyor_sdk.wire import info_pb2
-from conveyor_sidecar.discovery import DescribedService, FoundProcess, PortScanner
-from conveyor_sidecar.errors import ProbeError
+from conveyor_sidecar.discovery import DescribedService, FoundProcess, PortScanner, identify
+from conveyor_sidecar.errors import ProbeBusyError, ProbeError
 
 INFO = "conveyor.service.v1.ServiceInfo"
 TRANSFORM = "conveyor.service.v1.Transform"
@@ -30,6 +30,7 @@ def description(name: str = "enrich") -> info_pb2.ServiceDescription:
 
 
 def scanner_of(port: int, **options: object) -> PortScanner:
+    options.setdefault("probe_deadline_ms", 10_000)
     return PortScanner(port, port, **options)  # type: ignore[arg-type]
 
 
@@ -114,10 +115,12 @@ async def test_listeners_that_speak_no_grpc_or_nothing_cost_one_deadline(caplog)
         async with await asyncio.start_server(handler, "127.0.0.1", 0) as server:
             port = server.sockets[0].getsockname()[1]
             begun = asyncio.get_running_loop().time()
-            assert await scanner_of(port, probe_deadline_ms=200).scan() == ()
+            scanner = scanner_of(port, probe_deadline_ms=200, unresponsive_after_ms=300)
+            assert await scanner.scan() == ()
             assert asyncio.get_running_loop().time() - begun < 2
             for _ in range(2):  # the connect and the question
                 await ended.acquire()
+            await scanner.close()
 
 
 @pytest.mark.asyncio
@@ -166,11 +169,11 @@ async def test_own_ports_are_skipped(serve) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_busy_service_is_kept_for_some_rounds(serve) -> None:
-    """Missing a deadline is not leaving: only the third silence in a row is."""
+async def test_a_service_that_fails_probes_is_kept_for_some_rounds(serve) -> None:
+    """Only the third error in a row withdraws it."""
     port = await serve(None)
     process = FoundProcess(f"127.0.0.1:{port}", (TRANSFORM,))
-    answers: list[FoundProcess | ProbeError] = [process, *(ProbeError("slow") for _ in range(3))]
+    answers: list[FoundProcess | ProbeError] = [process, *(ProbeError("reset") for _ in range(3))]
 
     async def identify(endpoint: str, deadline_ms: int) -> FoundProcess:
         answer = answers.pop(0)
@@ -180,6 +183,86 @@ async def test_a_busy_service_is_kept_for_some_rounds(serve) -> None:
 
     scanner = scanner_of(port, identify=identify)
     assert [await scanner.scan() for _ in range(4)] == [(process,)] * 3 + [()]
+
+
+class SlowProcess:
+    """Responds to probes only while `running` is set, on a clock that the test advances."""
+
+    def __init__(self, port: int) -> None:
+        self.found = FoundProcess(f"127.0.0.1:{port}", (TRANSFORM,))
+        self.running, self.probed = asyncio.Event(), asyncio.Event()
+        self.now, self.probes = 0.0, 0
+        self.scanner = scanner_of(
+            port, probe_deadline_ms=10, identify=self._identify, clock=lambda: self.now
+        )
+
+    async def _identify(self, endpoint: str, deadline_ms: int) -> FoundProcess:
+        self.probes += 1
+        self.probed.set()
+        await self.running.wait()
+        return self.found
+
+    async def respond_once(self) -> None:
+        await self.scanner.scan()
+        await self.probed.wait()
+        self.probed.clear()
+        self.running.set()
+        self.running.clear()
+
+
+@pytest.mark.asyncio
+async def test_a_slow_service_is_discovered_and_stays_until_it_is_frozen(serve, caplog) -> None:
+    """It misses the deadline of every round."""
+    slow = SlowProcess(await serve(None))
+    for _ in range(3):
+        await slow.respond_once()
+        for _ in range(5):
+            assert await slow.scanner.scan() == (slow.found,)
+            slow.now += 5
+    await slow.probed.wait()
+    assert slow.probes == 4, "a pending probe is not repeated"
+    slow.now += 5
+    assert await slow.scanner.scan() == ()
+    assert any("has not responded for 30 s" in line for line in caplog.messages)
+    await slow.respond_once()
+    assert await slow.scanner.scan() == (slow.found,)
+    await slow.scanner.close()
+
+
+@pytest.mark.asyncio
+async def test_a_pause_of_the_sidecar_withdraws_no_service(serve) -> None:
+    """The hour passes while a probe is pending."""
+    slow = SlowProcess(await serve(None))
+    await slow.respond_once()
+    await slow.scanner.scan()
+    slow.now += 3_600
+    assert await slow.scanner.scan() == (slow.found,)
+    await slow.scanner.close()
+
+
+@pytest.mark.asyncio
+async def test_a_service_at_its_concurrency_limit_stays_until_its_port_closes(serve) -> None:
+    """RESOURCE_EXHAUSTED means busy, not broken."""
+    responses = [info_pb2.DescribeResponse(services=[description()]).SerializeToString()]
+
+    async def describe(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
+        if not responses:
+            await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "Concurrent RPC limit exceeded")
+        return responses.pop()
+
+    def add(server: grpc.aio.Server) -> None:
+        handler = grpc.unary_unary_rpc_method_handler(describe)
+        server.add_generic_rpc_handlers(
+            (grpc.method_handlers_generic_handler(INFO, {"Describe": handler}),)
+        )
+
+    port = await serve([INFO, TRANSFORM], add=add)
+    scanner = scanner_of(port)
+    assert [len(await scanner.scan()) for _ in range(6)] == [1] * 6
+    with pytest.raises(ProbeBusyError):
+        await identify(f"127.0.0.1:{port}", 10_000)
+    await serve.servers[port].stop(None)
+    assert await scanner.scan() == ()
 
 
 @pytest.mark.asyncio

@@ -76,6 +76,12 @@ class LocalProcesses:
 
     async def watch(self) -> None:
         """Scan at once and then each interval, until cancelled."""
+        try:
+            await self._watch()
+        finally:
+            await self._scanner.close()
+
+    async def _watch(self) -> None:
         first = True
         while True:
             found = await self._scanner.scan()

@@ -28,7 +28,7 @@ from conveyor_registry.model import is_name
 from conveyor_sdk.channels import open_channel
 from conveyor_sdk.local_token import ADVICE, bearer
 from conveyor_sdk.wire import info_pb2
-from conveyor_sidecar.errors import ProbeError, ProbeRefusedError
+from conveyor_sidecar.errors import ProbeBusyError, ProbeError, ProbeRefusedError
 
 _PACKAGE = "conveyor.service.v1"
 SERVICE_INFO = f"{_PACKAGE}.ServiceInfo"
@@ -53,10 +53,7 @@ _SERVICES_MAX = 64
 _LABELS_MAX = 64
 _PARTITIONS_MAX = 10_000
 _PARTITION_CHARACTERS_MAX = 253
-_CHANNEL_OPTIONS = {
-    "grpc.enable_retries": 0,
-    "grpc.min_reconnect_backoff_ms": 500,  # an attempt to connect outlives the channel
-}
+_BUSY = (grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,12 +115,15 @@ async def identify(
     Raises:
         ProbeError: it is not ours, or did not answer properly in time; the text says which.
     """
+    # gRPC also uses the minimum backoff as its handshake timeout. It must not expire first, or a
+    # slow process would look like a broken one.
+    options = {"grpc.enable_retries": 0, "grpc.min_reconnect_backoff_ms": deadline_ms + 500}
     try:
         async with asyncio.timeout(deadline_ms / 1000):
-            async with open_channel(endpoint, _CHANNEL_OPTIONS) as channel:
+            async with open_channel(endpoint, options) as channel:
                 return await _identify(channel, endpoint, ingress, token)
     except TimeoutError as error:
-        raise ProbeError(f"{endpoint} did not answer within {deadline_ms} ms") from error
+        raise ProbeBusyError(f"{endpoint} did not answer within {deadline_ms} ms") from error
 
 
 async def _identify(
@@ -167,7 +167,7 @@ async def _list_services(channel: grpc.aio.Channel, endpoint: str) -> tuple[str,
                     f"{endpoint} wants a token for reflection; if it is a service for Conveyor, "
                     "let it answer reflection without one"
                 ) from None
-            raise ProbeError(f"{endpoint} answers no reflection: {_status(error)}") from error
+            raise _failure(f"{endpoint} answers no reflection", error) from error
         finally:
             call.cancel()
         if not isinstance(answer, reflection_pb2.ServerReflectionResponse):
@@ -192,7 +192,7 @@ async def _describe(
         if error.code() is grpc.StatusCode.UNAUTHENTICATED:
             fault = "refuses this sidecar's token" if token else "wants a token"
             raise ProbeRefusedError(f"the service at {endpoint} {fault}; {ADVICE}") from None
-        raise ProbeError(f"{endpoint} failed to describe itself: {_status(error)}") from error
+        raise _failure(f"{endpoint} failed to describe itself", error) from error
     except DecodeError as error:
         raise ProbeError(f"{endpoint} describes itself with garbage") from error
     if len(answer.services) > _SERVICES_MAX:
@@ -238,5 +238,8 @@ def _service(endpoint: str, item: info_pb2.ServiceDescription) -> DescribedServi
     )
 
 
-def _status(error: grpc.aio.AioRpcError) -> str:
-    return f"{error.code().name}: {(error.details() or '')[:200]}"
+def _failure(what: str, error: grpc.aio.AioRpcError) -> ProbeError:
+    details = (error.details() or "")[:200]
+    # An oversized response has the same status as a server at its concurrency limit.
+    busy = error.code() in _BUSY and "larger than max" not in details
+    return (ProbeBusyError if busy else ProbeError)(f"{what}: {error.code().name}: {details}")

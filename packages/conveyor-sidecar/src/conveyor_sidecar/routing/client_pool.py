@@ -41,6 +41,9 @@ _BOTH_BREAK_S = 0.05
 _REPLACED_S = 30.0
 """Calls on a channel that another one has replaced have so long to end."""
 
+_LOCAL_HANDSHAKE_MS = 20_000
+"""A local service may take this long to connect: it is throttled, or its port would refuse."""
+
 _NEVER_MS = 2**31 - 1
 _UNDECIDED = (grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.CONNECTING)
 
@@ -180,7 +183,8 @@ class ClientPool:
             return pinned.open(self._options)
         security = self._security(endpoint)
         if security is None:
-            return open_channel(endpoint, self._options)
+            slow = {"grpc.min_reconnect_backoff_ms": _LOCAL_HANDSHAKE_MS}
+            return open_channel(endpoint, self._options | (slow if is_beside(endpoint) else {}))
         presented = security.newest()
         self._presented[endpoint] = security, presented
         credentials = grpc.ssl_channel_credentials(*presented)

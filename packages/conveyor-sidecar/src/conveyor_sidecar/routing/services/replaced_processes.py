@@ -84,10 +84,13 @@ class ReplacedProcesses:
             )
         except ProbeError:
             return False  # nobody answers at all
-        known = self._boots.get(endpoint, "")
-        if now.boot and known:
-            return now.boot != known
-        return not await _within(question, ANSWER_S)
+        if now.boot and now.boot == self._boots.get(endpoint):
+            return False
+        # A different boot ID proves nothing yet: the known one may come from an outdated scan.
+        if not await _within(question, ANSWER_S):
+            return True
+        self._boots[endpoint] = now.boot
+        return False
 
 
 async def _answers(channel: grpc.aio.Channel) -> None:

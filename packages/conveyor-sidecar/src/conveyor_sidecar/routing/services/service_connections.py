@@ -27,7 +27,8 @@ from conveyor_sidecar.routing.client_pool import ClientPool
 from conveyor_sidecar.routing.services.service_connection import ServiceConnection
 from conveyor_sidecar.routing.stream_dialer import StreamDialer
 
-_DESCRIBE_TIMEOUT_S = 1.0
+_DESCRIBE_TIMEOUT_S = 20.0
+"""Long enough for a throttled process, which would otherwise be called over gRPC for good."""
 _AGAIN_S = 1.0
 _HEARD_S = 1.0
 """The processes have so long to hear that this sidecar ends."""
