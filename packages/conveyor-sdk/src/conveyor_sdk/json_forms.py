@@ -4,11 +4,12 @@
 |---|---|
 | `datetime`, `date`, `time` | ISO 8601 text |
 | `timedelta` | seconds, a number |
-| `Decimal`, `UUID` | text |
+| `Decimal`, `UUID`, paths, IP addresses | text |
 | an enum's member | its value |
 | a dataclass, a pydantic model, a mapping, a row of `sqlite3` | an object |
-| `tuple`, `set`, `frozenset` | an array; a set's is sorted, so that every replay is the same |
+| `tuple`, `deque`, `set`, `frozenset` | an array; a set is sorted, so every replay is the same |
 | `bytes` inside of a value | base64 text |
+| NumPy and pandas values | see `numeric_forms.py` |
 
 NaN and the infinities are no JSON and have no form, nor has text with half a surrogate pair. A
 value that cannot be sent is looked through once more, slowly, to name the field:
@@ -23,16 +24,20 @@ import enum
 import json
 import math
 import reprlib
+from collections import deque
 from collections.abc import Callable, Iterable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from pathlib import PurePath
 from typing import Any
 from uuid import UUID
 
 from conveyor_sdk.errors import text_of
+from conveyor_sdk.numeric_forms import numeric_form_for, seconds_of
 
 DEPICTED_CHARS_MAX = 1000
 _INT_BITS_SHOWN = 2000
+_MICROSECOND = timedelta(microseconds=1)
 
 _Form = Callable[[Any], object]
 
@@ -52,9 +57,11 @@ _FORMS: dict[type, _Form] = {
     datetime: datetime.isoformat,
     date: date.isoformat,
     time: time.isoformat,
-    timedelta: timedelta.total_seconds,
+    timedelta: lambda value: seconds_of(value // _MICROSECOND * 1000),
     Decimal: str,
     UUID: str,
+    PurePath: str,
+    deque: list,
     set: _sorted,
     frozenset: _sorted,
     bytes: _base64,
@@ -76,6 +83,11 @@ def form_of(value: object) -> object:
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     if isinstance(value, enum.Enum):
         return value.value
+    cls: type = type(value)
+    if form := numeric_form_for(cls):
+        return form(value)
+    if cls.__module__ == "ipaddress":
+        return str(value)
     for kind in type(value).__mro__:
         if kind in _FORMS:
             return _FORMS[kind](value)
@@ -85,6 +97,36 @@ def form_of(value: object) -> object:
     if dump is not None:
         return dump(value, mode="json")
     raise TypeError(f"{kind_name(value)} is not a JSON value")
+
+
+def with_text_keys(value: object) -> object:
+    """Return a value in which keys such as dates, UUIDs and NumPy integers have their JSON form.
+
+    Raises:
+        TypeError: A part of the value has no JSON form.
+        ValueError: Two keys of a dictionary have the same form.
+    """
+    if isinstance(value, str | int | float | None):
+        return value
+    if isinstance(value, list | tuple):
+        return list(map(with_text_keys, value))
+    if not isinstance(value, dict):
+        return with_text_keys(form_of(value))
+    found = {_key_form(key): with_text_keys(item) for key, item in value.items()}
+    if len(found) < len(value):
+        raise ValueError(f"two of the keys {depicted(list(value))} are the same in JSON")
+    return found
+
+
+def _key_form(key: object) -> object:
+    """Return the JSON form of a key if that is a scalar, or else the key itself."""
+    if isinstance(key, str | int | float | None):
+        return key
+    try:
+        form = form_of(key)
+    except TypeError:
+        return key
+    return key if isinstance(form, list | tuple | dict) else _key_form(form)
 
 
 def fault_in(value: object) -> str:
@@ -152,7 +194,7 @@ def _fault(value: object, path: str, above: tuple[int, ...]) -> str:
     above = (*above, id(value))
     if isinstance(value, dict):
         for key, item in value.items():
-            if not isinstance(key, str | int | float | None):
+            if not isinstance(_key_form(key), str | int | float | None):
                 return f"{where}the key {depicted(key)} is {kind_name(key)}; keys are text"
             inner = f"{path}.{key}" if path else str(key)
             if fault := _fault(key, path, above) or _fault(item, inner, above):

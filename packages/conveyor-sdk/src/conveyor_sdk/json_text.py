@@ -8,13 +8,16 @@ everything does.
 
 from __future__ import annotations
 
+import functools
 import json
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from typing import Any
 from uuid import UUID
 
 from conveyor_sdk.carrier import native
-from conveyor_sdk.json_forms import form_of
+from conveyor_sdk.json_forms import form_of, with_text_keys
 
 try:
     import orjson
@@ -52,7 +55,10 @@ def dumps(value: object) -> bytes:
         else:
             if text.find(b"null") < 0 or _is_finite(value):
                 return b"".join((text, b""))  # a copy without the 4 KiB and more that orjson keeps
-    return _encode(value).encode()
+    try:
+        return _encode(value).encode()
+    except TypeError:  # a key may need its JSON form, for which the encoder has no hook
+        return _encode(with_text_keys(value)).encode()
 
 
 def loads(text: bytes) -> object:
@@ -83,6 +89,36 @@ def loads_all(texts: Sequence[bytes]) -> list[object]:
         except ValueError:
             pass
     return list(map(loads, texts))
+
+
+def loads_exact(text: bytes) -> object:
+    """Like `loads`, but a number with a fraction or an exponent is a `Decimal` with its digits."""
+    try:
+        return _exact_decoder()(text)
+    except ValueError:  # the standard library accepts a little more, and words the error
+        pass
+    except ArithmeticError as error:
+        raise ValueError("the exponent of a number is out of range") from error
+    return json.loads(text.decode(), parse_float=Decimal, parse_constant=_refuse)
+
+
+@functools.cache
+def _exact_decoder() -> Callable[[bytes], object]:
+    import msgspec  # noqa: PLC0415 - most services never need it
+
+    return msgspec.json.Decoder(float_hook=Decimal).decode
+
+
+def with_floats(value: Any) -> Any:
+    """Return a value from `loads_exact` as `loads` would have returned it."""
+    kind = type(value)
+    if kind is Decimal:
+        return float(value)
+    if kind is dict and not _SCALARS.issuperset(map(type, value.values())):
+        return {key: with_floats(item) for key, item in value.items()}
+    if kind is list and not _SCALARS.issuperset(map(type, value)):
+        return list(map(with_floats, value))
+    return value
 
 
 def _has_long_number(text: bytes) -> bool:
