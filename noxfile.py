@@ -43,7 +43,9 @@ SIMULATIONS = sorted(
 # Looks at routers with a browser; `nox -s browser` runs it.
 DASHBOARD = "integration-tests/test_dashboard.py"
 # Opens what releases have stored; `nox -s compat` runs it.
-RELEASED = "integration-tests/test_released.py"
+RELEASED = sorted(
+    str(path.relative_to(ROOT)) for path in ROOT.glob("integration-tests/test_released*.py")
+)
 # Of runs of pytest beside others, whose list of failed tests they must not write over.
 APART = ("-p", "no:cacheprovider")
 # What `unit` does in full: tests marked `long`, and a hundred examples of each property.
@@ -71,7 +73,7 @@ BUDGET_MINUTES = {
     "build and unit": 10.0,
     "simulation": 9.0,
     "crash images": 1.5,
-    "compatibility": 2.0,
+    "compatibility": 3.0,
     "kubernetes": 2.0,
     "integration": 12.0,
     "browser": 1.0,
@@ -250,7 +252,7 @@ def run_crash_matrix(session: nox.Session, *arguments: str) -> None:
 def run_compat(session: nox.Session) -> None:
     with part(session, "compatibility"):
         session.run("python", "tools/compat.py")
-        session.run("pytest", "-q", *APART, "--tb=short", RELEASED)
+        session.run("pytest", "-q", *APART, "--tb=short", *RELEASED)
 
 
 def run_kubernetes(session: nox.Session) -> None:
@@ -320,7 +322,7 @@ def tests(session: nox.Session) -> None:
         with part(session, "crash images"):
             run_crash(session)
     with part(session, "integration"):
-        apart = (f"--ignore={RELEASED}", f"--ignore={DASHBOARD}")
+        apart = [f"--ignore={path}" for path in (*RELEASED, DASHBOARD)]
         run_integration(session, "-m", "not long", *apart)
     with part(session, "browser"):
         run_browser(session, "-m", "not long")

@@ -5,9 +5,10 @@
 
 Compared are Python names and signatures (by griffe), protocols (by buf), flags, variables, keys,
 exit codes, events and metrics. What a release stored is opened by
-`integration-tests/test_released.py`; `nox -s compat` does both.
+`integration-tests/test_released*.py`; `nox -s compat` does both.
 
-Another checkout is recorded with its packages first on PYTHONPATH, and `--root` naming it.
+To record another checkout, run this script with the Python of that checkout's environment and
+name the checkout with `--root`.
 """
 
 from __future__ import annotations

@@ -13,7 +13,10 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import shutil
+import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,7 +26,8 @@ from compatibility import api, offered, outputs, protocols, running, stored, sur
 from compatibility.breaks import Break
 from compatibility.stubs import stub
 
-RELEASED = Path(__file__).resolve().parents[2] / "released"
+ROOT = Path(__file__).resolve().parents[2]
+RELEASED = ROOT / "released"
 EXCEPTIONS = RELEASED / "exceptions.toml"
 APPLICATION = Path(__file__).with_name("application")
 
@@ -67,6 +71,15 @@ def _record(root: Path, release: Path) -> None:
     _write(release / "surface.json", surface.surface(root))
     (release / "stored").mkdir()
     _write(release / "running.json", asyncio.run(_run(release / "stored")))
+    _record_with_harness(release / "stored")
+
+
+def _record_with_harness(kept: Path) -> None:
+    """Make the recordings that need the servers of the integration tests."""
+    paths = [os.environ.get("PYTHONPATH"), ROOT / "integration-tests", ROOT / "tools"]
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, filter(None, paths)))}
+    command = [sys.executable, "-m", "harness.recorded", str(kept)]
+    subprocess.run(command, check=True, env=environment)
 
 
 async def _run(kept: Path) -> dict[str, list[str]]:

@@ -23,7 +23,7 @@ from conveyor_sidecar.dead_letters import DeadLetter, read_dead_letters
 BACKUP = "cluster.backup"
 FACTS = "facts.json"
 LETTERS = Path("sidecar", "dead-letters", f"default~{PIPELINE}")
-OF_PROCESSES = shutil.ignore_patterns("LOCK", "lock", "*.tmp", "spill")
+OF_PROCESSES = ("LOCK", "lock", "*.tmp", "spill", "RESERVE")
 """What a process needs only while it lives."""
 
 Facts = dict[str, Any]
@@ -91,8 +91,9 @@ async def keep(shop: Shop, stored: Path) -> None:
     address = next(word for word in router if word.startswith("--raft-addr=")).partition("=")[2]
     await asyncio.to_thread(run_raft, "backup", "--endpoint", address, str(stored / BACKUP))
     shop.cluster.close()
+    ignore = shutil.ignore_patterns(*OF_PROCESSES)
     for name in DIRECTORIES:
-        shutil.copytree(shop.cluster.directory / name, stored / name, ignore=OF_PROCESSES)
+        shutil.copytree(shop.cluster.directory / name, stored / name, ignore=ignore)
 
 
 def run_raft(*words: str) -> str:
