@@ -181,6 +181,11 @@ spec:
                           pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
                     abandonDatabase:
                       x-kubernetes-preserve-unknown-fields: true
+                    renamedFrom:
+                      type: string
+                      description: The stage's previous `id`. Its state, positions, deduplication records and dead letters
+                        are carried over. You can remove the key once the change is applied.
+                      pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                   required:
                   - id
               edges:
@@ -270,6 +275,12 @@ spec:
                 type: string
                 description: 'Short form: the sink that the stages end with.'
                 pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
+              renamedFrom:
+                type: object
+                description: 'Short form: the previous name of each renamed source, step or sink, by its new name.'
+                additionalProperties:
+                  type: string
+                  pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
           status:
             type: object
             properties:

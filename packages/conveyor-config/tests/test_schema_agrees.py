@@ -55,7 +55,7 @@ STAGES = [
         "cache": "60s",
         "miss": "pass",
     },
-    {"id": "c", "transform": "c"},
+    {"id": "c", "transform": "c", "renamedFrom": "d"},
 ]
 EDGES = [
     {

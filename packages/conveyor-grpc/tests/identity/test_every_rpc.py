@@ -80,6 +80,7 @@ control.v1.RouterAdmin/List roAR roAR
 control.v1.RouterAdmin/PipelineStatus roAR roAR
 control.v1.RouterAdmin/ReportCheckpoints oA oA
 control.v1.RouterAdmin/Seek oA oA
+control.v1.RouterAdmin/ResetState oA oA
 control.v1.RouterAdmin/WatchEvents roA roA
 control.v1.Settings/ChangeSettings A oA
 control.v1.Settings/ListSettings A roA
@@ -117,6 +118,7 @@ service.v1.Sink/Write - -
 service.v1.Sink/WriteStream - -
 service.v1.Source/Read - -
 service.v1.StageState/MarkState oA oA
+service.v1.StageState/PurgeState oA oA
 service.v1.StageState/ReadState oA oA
 service.v1.StageState/WriteState oA oA
 service.v1.Transform/Process - -

@@ -113,6 +113,9 @@ EXAMPLES = (
     C.DeleteJoinToken(token_id="0f", reason="it has expired"),
     C.RevokeIdentity(identity="/ns/default/sidecar/pod-a", until_ms=9, reason="stolen"),
     C.SetStageDatabases(pipeline_id="p", databases={"count": "db-0f"}),
+    C.SetStageStorage(
+        pipeline_id="p", expected_version=2, storage_ids={"b": "a", "a": "a.9"}, renames={"a": "b"}
+    ),
 )
 
 

@@ -18,6 +18,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import zip_longest
+from typing import TypeVar
 
 from conveyor_raft.errors import CommandRejected
 from conveyor_raft.router import (
@@ -37,6 +38,9 @@ from conveyor_registry.core.observations import Observations
 from conveyor_registry.model import DocumentRefused, Pipeline
 from conveyor_registry.model.service_kind import ServiceKind
 from conveyor_registry.replanner import Replanner
+
+K = TypeVar("K")
+V = TypeVar("V")
 
 ROUNDS_MAX = 32
 """Plans in a row; a pipeline that is replaced needs four."""
@@ -111,6 +115,21 @@ class _Seen:
     partitions: Mapping[tuple[str, str], PartitionOwner] = field(default_factory=dict)
     stable: frozenset[str] = frozenset()
     """Stages whose services number their records for ever."""
+    renames: Mapping[str, str] = field(default_factory=dict)
+    """New stage IDs by those in `record`; the other attributes use the new ones."""
+
+    def renamed(self, renames: Mapping[str, str]) -> _Seen:
+        """Return the same under new stage IDs, so that a stage is compared with its successor."""
+
+        def moved(rows: Mapping[tuple[str, K], V]) -> dict[tuple[str, K], V]:
+            return {
+                (renames.get(stage, stage), name): row
+                for (stage, name), row in rows.items()
+                if stage in renames or stage not in renames.values()
+            }
+
+        stable = frozenset(renames.get(stage, stage) for stage in self.stable)
+        return _Seen(self.record, moved(self.instances), moved(self.partitions), stable, renames)
 
 
 class Forecast:
@@ -151,6 +170,8 @@ class Forecast:
         self._worked_off.clear()
         for command in commands:
             self._apply(command)
+            if isinstance(command, RouterCommand.SetStageStorage):
+                before[command.pipeline_id] = before[command.pipeline_id].renamed(command.renames)
         self._settle()
         touched = state.touched_since(revision)
         concerned = (
@@ -265,6 +286,7 @@ def _compared(
         for document in (after, before)
         if document is not None
         for stage in document.stages
+        if document is after or stage.id not in old.renames
     ]
     return PipelineForecast(
         pipeline_id=pipeline_id,
@@ -290,6 +312,8 @@ def _repeated(
         return ""  # it drains first, or there is nothing under way
     if not old.instances:
         return ""
+    if old.renames:
+        return "a rename restarts its stages"
     if not keeps_ways(before, after):
         return "its stages or edges are others"
     both = {stage for stage, _ in old.instances} & {stage for stage, _ in new.instances}

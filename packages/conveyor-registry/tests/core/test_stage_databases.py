@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from conveyor_raft.router import PartitionSeek, PipelinePhase, RouterCommand, RouterState
-from conveyor_registry.core.stage_databases import databases_given_up
+from conveyor_registry.core.stage_databases import databases_given_up, required_databases
 
 C = RouterCommand
 P = "default/p"
@@ -185,7 +185,7 @@ def test_a_pipeline_that_promises_less_takes_any(lost) -> None:
     start(lost, "a", "db-a")
     start(lost, "n", "db-new@1")
     assert runners(lost) == ["a", "m", "n"]
-    assert not lost.state.pipelines[P].databases
+    assert not required_databases(lost.state.pipelines[P])
     lost.pipeline(update=True, **spec())
     lost.settle()
     assert runners(lost) == ["m", "n"]

@@ -72,7 +72,7 @@ def context_of(
     """Return the context of a call."""
     return Context(
         pipeline=call.pipeline,
-        stage=call.stage,
+        stage=call.manifest_stage or call.stage,
         attempt=call.attempt or 1,
         config=dict(call.config),
         sidecar=call.sidecar,

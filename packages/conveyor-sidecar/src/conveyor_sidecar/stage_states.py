@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
@@ -22,6 +22,10 @@ if TYPE_CHECKING:
 SERVICE = "conveyor.service.v1.StageState"
 READ_S, WRITE_S = 35.0, 600.0
 _HAS_NONE = frozenset({grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.NOT_FOUND})
+
+Request = (
+    wire.ReadStateRequest | wire.WriteStateRequest | wire.MarkStateRequest | wire.PurgeStateRequest
+)
 
 
 class StageStates(StageStateServicer):
@@ -57,9 +61,16 @@ class StageStates(StageStateServicer):
         async with self._asked(request) as service:
             return await service.MarkState(request, timeout=READ_S)
 
+    async def PurgeState(  # noqa: N802
+        self, request: wire.PurgeStateRequest, context: Context
+    ) -> wire.PurgeStateResponse:
+        """List or delete what a transform or sink stores for a pipeline."""
+        async with self._asked(request, ("transform", "sink")) as service:
+            return await service.PurgeState(request, timeout=WRITE_S)
+
     @asynccontextmanager
     async def _asked(
-        self, request: wire.ReadStateRequest | wire.WriteStateRequest | wire.MarkStateRequest
+        self, request: Request, kinds: Sequence[str] = ("transform",)
     ) -> AsyncIterator[StageStateAsyncStub]:
         """Call the transform that a request names.
 
@@ -70,17 +81,17 @@ class StageStates(StageStateServicer):
         name = request.service
         for process in self._processes():
             if request.endpoint in {"", process.endpoint} and any(
-                (one.kind, one.name) == ("transform", name) for one in process.services
+                one.kind in kinds and one.name == name for one in process.services
             ):
                 break
         else:
-            raise NotReadyError(f"no transform {name!r} runs beside this sidecar")
+            raise NotReadyError(f"no {' or '.join(kinds)} {name!r} runs beside this sidecar")
         channel = open_channel(process.endpoint)
         try:
             yield StageStateStub(with_token(channel, lambda: self._token))
         except grpc.aio.AioRpcError as error:
             if error.code() in _HAS_NONE:
-                raise NotFoundError(f"transform {name!r} has no state") from error
+                raise NotFoundError(f"{' or '.join(kinds)} {name!r} has no state") from error
             raise from_rpc_error(error, process.endpoint) from error
         finally:
             await channel.close()

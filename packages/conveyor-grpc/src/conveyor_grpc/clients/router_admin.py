@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 
 from conveyor_grpc.channel import TIMEOUT_S, LeaderChannel
@@ -31,6 +31,8 @@ class RouterAdminClient:
         expected_revision: int = 0,
         forecast: bool = False,
         nothing_under_way: bool = False,
+        allow_reset: Sequence[str] = (),
+        renames: Mapping[str, str] | None = None,
     ) -> wire.ApplyResponse:
         """Apply documents, all or none.
 
@@ -41,6 +43,9 @@ class RouterAdminClient:
             forecast: with `dry_run`, also tell what would become of what runs.
             nothing_under_way: stages and edges of an exactly-once pipeline may change in any case:
                 with `dry_run`, or if it is stopped and stays so, and the caller sets it back.
+            allow_reset: stages whose state or positions may be discarded, each as
+                `namespace/pipeline/stage`; `*` allows all.
+            renames: when restoring a checkpoint, the current ID of a stage by the document's ID.
 
         Returns:
             One entry per document. Refused documents are entries with problems, not exceptions.
@@ -57,6 +62,8 @@ class RouterAdminClient:
                 expected_revision=expected_revision,
                 forecast=forecast,
                 nothing_under_way=nothing_under_way,
+                allow_reset=allow_reset,
+                renames=renames,
             ),
             timeout_s=self._timeout_s,
             repeatable=expected_revision == 0,
@@ -216,6 +223,7 @@ class RouterAdminClient:
         offset: int | None = None,
         position: bytes | None = None,
         dry_run: bool = False,
+        reset_state: bool = False,
     ) -> wire.SeekResponse:
         """Have partitions of a source read on from elsewhere: by default from the beginning.
 
@@ -227,6 +235,8 @@ class RouterAdminClient:
             offset: of one partition: the next one to read, where offsets are stable.
             position: of one partition, as its source has given it.
             dry_run: tell where they stand, change nothing.
+            reset_state: also give the transforms downstream an empty state. Routers before 0.3.0
+                ignore it: check `reset_state` in the response to a dry run first.
 
         Returns:
             Where they stood before.
@@ -238,6 +248,7 @@ class RouterAdminClient:
         request = wire.SeekRequest(
             namespace=namespace, name=name, stage=stage, partitions=partitions, dry_run=dry_run
         )
+        request.reset_state = reset_state
         if offset is not None:
             request.offset = offset
         elif position is not None:
@@ -245,6 +256,22 @@ class RouterAdminClient:
         return await self._channel.call(
             lambda channel: RouterAdminStub(channel).Seek,
             request,
+            timeout_s=self._timeout_s,
+            repeatable=dry_run,
+        )
+
+    async def reset_state(
+        self, name: str, stages: Sequence[str], *, namespace: str = "", dry_run: bool = False
+    ) -> wire.ResetStateResponse:
+        """Give transforms of a pipeline an empty state; source positions stay.
+
+        Raises:
+            NotFoundError: there is no such pipeline or transform.
+            RefusedError: a router or sidecar runs a release that does not support it.
+        """
+        return await self._channel.call(
+            lambda channel: RouterAdminStub(channel).ResetState,
+            wire.ResetStateRequest(namespace=namespace, name=name, stages=stages, dry_run=dry_run),
             timeout_s=self._timeout_s,
             repeatable=dry_run,
         )

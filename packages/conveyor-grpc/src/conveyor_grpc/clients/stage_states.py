@@ -50,3 +50,14 @@ class StageStatesClient:
         return await self._channel.call_any(
             lambda channel: StageStateStub(channel).MarkState, request, timeout_s=READ_S
         )
+
+    async def purge(self, request: wire.PurgeStateRequest) -> wire.PurgeStateResponse:
+        """List or delete what a transform or sink stores for a pipeline.
+
+        Raises:
+            NotFoundError: the service or the sidecar does not support it.
+            ControlError: it cannot be done now.
+        """
+        return await self._channel.call_any(
+            lambda channel: StageStateStub(channel).PurgeState, request, timeout_s=WRITE_S
+        )

@@ -8,6 +8,8 @@ from conveyor_grpc.convert.services import MESSAGE_OF_HEALTH, description_messag
 from conveyor_grpc.wire import table_pb2 as wire
 from conveyor_raft.router import PipelineRecord, QuarantinedRecord
 from conveyor_registry import TableDocument, TableInstance, TablePartition
+from conveyor_registry.core.stage_databases import required_databases
+from conveyor_registry.core.stage_storage import manifest_for_sidecars, storage_ids_in_use
 from conveyor_sdk.wire.info_pb2 import ServiceDescription
 
 
@@ -74,7 +76,7 @@ def head_message(
     return wire.TablePipeline(
         pipeline=record.pipeline_id,
         version=record.version,
-        manifest=record.manifest,
+        manifest=manifest_for_sidecars(record),
         phase=record.phase.value,
         documents=[
             wire.TableDocument(kind=one.kind, name=one.name, document=one.document)
@@ -87,6 +89,7 @@ def head_message(
             for one in quarantine
         ],
         incarnation=record.created_ms,
-        databases=record.databases,
+        databases=required_databases(record),
+        storage_ids=storage_ids_in_use(record),
         seeks=seeks,
     )

@@ -56,6 +56,7 @@ _CHANGES: Mapping[str, tuple[str, Callable[[Any], str]]] = {
     "Apply": ("apply", _documents),
     "Delete": ("delete", _named),
     "Seek": ("seek", _named),
+    "ResetState": ("reset state of", _named),
     "DrainSidecar": ("drain", lambda one: f"sidecar {one.sidecar_id}"),
     "ReleaseRecords": ("release records of", lambda one: f"{one.pipeline}"),
     "ChangeSettings": ("set", _settings),
@@ -65,6 +66,7 @@ _CHANGES: Mapping[str, tuple[str, Callable[[Any], str]]] = {
     "CreateToken": ("make a token for", lambda one: f"{one.uses or 1} {one.role}"),
     "DeleteToken": ("delete", lambda one: f"token {one.token_id}"),
     "WriteState": ("restore", lambda one: f"the state of {one.pipeline}/{one.stage}"),
+    "PurgeState": ("purge", lambda one: f"the data of {one.pipeline} in {one.service}"),
     "Revoke": ("revoke", lambda one: f"{one.role} {one.name}"),
 }
 """By method: what it is to do, and the words for what it is done to."""

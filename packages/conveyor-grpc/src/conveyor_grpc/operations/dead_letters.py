@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
@@ -19,6 +19,7 @@ from conveyor_grpc.clients import DeadLettersClient, RouterAdminClient
 from conveyor_grpc.errors import (
     ControlError,
     DeadlineError,
+    NotFoundError,
     NotReadyError,
     UnknownOutcomeError,
     UnreachableError,
@@ -26,6 +27,7 @@ from conveyor_grpc.errors import (
 from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_grpc.wire.dead_letters_pb2 import LetterSelection
 from conveyor_grpc.wire.sidecar_pb2 import Sidecar
+from conveyor_registry.model.storage_ids import identity
 
 T = TypeVar("T")
 
@@ -46,6 +48,8 @@ class Holder:
     letters: int
     successor: str = ""
     """The sidecar that has its address now; it is not asked for the letters of this one."""
+    renamed: Mapping[str, str] = field(default_factory=dict, compare=False)
+    """The current ID of each renamed stage, by the name that its letters are stored under."""
 
 
 @dataclass(slots=True)
@@ -77,7 +81,9 @@ class Wanted:
         for letter in self.letters:
             letter_name(letter)
 
-    def on(self, sidecar_id: str) -> LetterSelection | None:
+    def on(
+        self, sidecar_id: str, renamed: Mapping[str, str] | None = None
+    ) -> LetterSelection | None:
         """The part of them that one sidecar may have; None: it has none."""
         named = [letter_name(letter) for letter in self.letters]
         numbers = [number for number, holder in named if holder == sidecar_id]
@@ -92,6 +98,7 @@ class Wanted:
             filter=self.filter,
             numbers=numbers,
             below=None if self.below is None else self.below[sidecar_id],
+            renamed=renamed,
         )
 
 
@@ -111,13 +118,23 @@ async def possible_holders(client: RouterAdminClient, pipeline: str) -> list[Hol
     """All sidecars that the routers know."""
     sidecars = [resource.sidecar for resource in (await client.list("Sidecar")).resources]
     latest = {one.endpoint: one.sidecar_id for one in sorted(sidecars, key=_heard_ms)}
+    renamed = await _renamed_stages(client, pipeline)
     found = []
     for one in sidecars:
         held = [count.records for count in one.dead_letters if count.pipeline == pipeline]
         there = latest[one.endpoint]
         successor = "" if there == one.sidecar_id else there
-        found.append(Holder(one.sidecar_id, one.endpoint, sum(held), successor))
+        found.append(Holder(one.sidecar_id, one.endpoint, sum(held), successor, renamed))
     return found
+
+
+async def _renamed_stages(client: RouterAdminClient, pipeline: str) -> dict[str, str]:
+    """Return `Holder.renamed`; letters outlive their pipeline, so it may be gone."""
+    namespace, _, name = pipeline.partition("/")
+    with suppress(NotFoundError):
+        ids = (await client.get("Pipeline", name, namespace=namespace)).pipeline.storage_ids
+        return {identity(ids, stage): stage for stage in ids}
+    return {}
 
 
 def _heard_ms(sidecar: Sidecar) -> int:
@@ -151,7 +168,7 @@ async def ask(
             except _AWAY:
                 answers.away.append(holder)
 
-    selections = [(holder, wanted.on(holder.sidecar_id)) for holder in asked]
+    selections = [(holder, wanted.on(holder.sidecar_id, holder.renamed)) for holder in asked]
     outcomes = await asyncio.gather(
         *(one(holder, selection) for holder, selection in selections if selection is not None),
         return_exceptions=True,
@@ -204,7 +221,7 @@ async def redrive(
     """
     state, done = Redrive(), wire.RedriveProgress()
     for holder in await possible_holders(client, wanted.pipeline):
-        selection = wanted.on(holder.sidecar_id)
+        selection = wanted.on(holder.sidecar_id, holder.renamed)
         if selection is None:
             continue
         if holder.successor:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import RefusedError
 from conveyor_grpc.wire import admin_pb2 as wire
@@ -15,6 +17,8 @@ async def apply_one(
     expected_revision: int = 0,
     nothing_under_way: bool = False,
     dry_run: bool = False,
+    allow_reset: Sequence[str] = (),
+    renames: Mapping[str, str] | None = None,
 ) -> wire.AppliedDocument:
     """Apply a document; see `RouterAdminClient.apply`.
 
@@ -25,6 +29,8 @@ async def apply_one(
         expected_revision: Refuse if anything was applied since; 0 takes any.
         nothing_under_way: The pipeline is stopped, and the caller sets its sources back.
         dry_run: Only ask whether they would take it.
+        allow_reset: Stages whose state or positions may be discarded.
+        renames: For a restored document, the current ID of a stage by the document's ID.
 
     Raises:
         ConflictError: The revision is another one.
@@ -36,6 +42,8 @@ async def apply_one(
         expected_revision=expected_revision,
         nothing_under_way=nothing_under_way,
         dry_run=dry_run,
+        allow_reset=allow_reset,
+        renames=renames,
     )
     (answer,) = response.documents
     if answer.outcome == wire.APPLY_OUTCOME_REFUSED:

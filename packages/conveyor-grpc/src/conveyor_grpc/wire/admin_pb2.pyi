@@ -99,11 +99,33 @@ Global___EventType: _TypeAlias = EventType  # noqa: Y015
 class ApplyRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class RenamesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     DOCUMENTS_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     EXPECTED_REVISION_FIELD_NUMBER: _builtins.int
     FORECAST_FIELD_NUMBER: _builtins.int
     NOTHING_UNDER_WAY_FIELD_NUMBER: _builtins.int
+    ALLOW_RESET_FIELD_NUMBER: _builtins.int
+    RENAMES_FIELD_NUMBER: _builtins.int
     dry_run: _builtins.bool
     expected_revision: _builtins.int
     """0: any; else refused if anything was applied by somebody else since"""
@@ -117,6 +139,14 @@ class ApplyRequest(_message.Message):
     def documents(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """canonical JSON, one document each"""
 
+    @_builtins.property
+    def allow_reset(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """stages whose state or positions may be discarded: "namespace/pipeline/stage", or "*" for all"""
+
+    @_builtins.property
+    def renames(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """For restoring a checkpoint (nothing_under_way, pipeline disabled), in place of `renamedFrom`: the current ID by the document's ID."""
+
     def __init__(
         self,
         *,
@@ -125,10 +155,12 @@ class ApplyRequest(_message.Message):
         expected_revision: _builtins.int = ...,
         forecast: _builtins.bool = ...,
         nothing_under_way: _builtins.bool = ...,
+        allow_reset: _abc.Iterable[_builtins.str] | None = ...,
+        renames: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["documents", b"documents", "dry_run", b"dry_run", "expected_revision", b"expected_revision", "forecast", b"forecast", "nothing_under_way", b"nothing_under_way"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_reset", b"allow_reset", "documents", b"documents", "dry_run", b"dry_run", "expected_revision", b"expected_revision", "forecast", b"forecast", "nothing_under_way", b"nothing_under_way", "renames", b"renames"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -182,6 +214,7 @@ class AppliedDocument(_message.Message):
     PHASE_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     BEFORE_FIELD_NUMBER: _builtins.int
+    EFFECTS_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
     namespace: _builtins.str
     name: _builtins.str
@@ -196,6 +229,10 @@ class AppliedDocument(_message.Message):
     """of one that is updated: the document so far; empty if it is too much"""
     @_builtins.property
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[_errors_pb2.Problem]: ...
+    @_builtins.property
+    def effects(self) -> _containers.RepeatedCompositeFieldContainer[Global___DataEffect]:
+        """pipelines: what the change does to state, positions and deduplication"""
+
     def __init__(
         self,
         *,
@@ -208,14 +245,52 @@ class AppliedDocument(_message.Message):
         phase: _builtins.str = ...,
         reason: _builtins.str = ...,
         before: _builtins.bytes = ...,
+        effects: _abc.Iterable[Global___DataEffect] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "kind", b"kind", "name", b"name", "namespace", b"namespace", "outcome", b"outcome", "phase", b"phase", "problems", b"problems", "reason", b"reason", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "effects", b"effects", "kind", b"kind", "name", b"name", "namespace", b"namespace", "outcome", b"outcome", "phase", b"phase", "problems", b"problems", "reason", b"reason", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AppliedDocument: _TypeAlias = AppliedDocument  # noqa: Y015
+
+@_typing.final
+class DataEffect(_message.Message):
+    """What a change or a seek does to the data of one stage."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STAGE_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    NEEDS_CONFIRMATION_FIELD_NUMBER: _builtins.int
+    OTHER_FIELD_NUMBER: _builtins.int
+    stage: _builtins.str
+    """empty: the whole pipeline"""
+    kind: _builtins.str
+    """renamed, state-lost, reread, duplicates, dead-letters, duplicate-pipeline; of a seek: counted-twice, written-again, skipped, state-reset"""
+    message: _builtins.str
+    needs_confirmation: _builtins.bool
+    """the document is rejected unless allow_reset names the stage"""
+    other: _builtins.str
+    """renamed: the previous ID; duplicate-pipeline: the existing pipeline"""
+    def __init__(
+        self,
+        *,
+        stage: _builtins.str = ...,
+        kind: _builtins.str = ...,
+        message: _builtins.str = ...,
+        needs_confirmation: _builtins.bool = ...,
+        other: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "message", b"message", "needs_confirmation", b"needs_confirmation", "other", b"other", "stage", b"stage"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DataEffect: _TypeAlias = DataEffect  # noqa: Y015
 
 @_typing.final
 class DeleteRequest(_message.Message):
@@ -651,12 +726,33 @@ class PipelineSummary(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class StorageIdsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ENABLED_FIELD_NUMBER: _builtins.int
     PHASE_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     CHANGED_AT_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     PAUSED_FOR_FIELD_NUMBER: _builtins.int
+    STORAGE_IDS_FIELD_NUMBER: _builtins.int
     enabled: _builtins.bool
     phase: _builtins.str
     reason: _builtins.str
@@ -668,6 +764,10 @@ class PipelineSummary(_message.Message):
     def changed_at(self) -> _timestamp_pb2.Timestamp:
         """of the phase"""
 
+    @_builtins.property
+    def storage_ids(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """as in TablePipeline"""
+
     def __init__(
         self,
         *,
@@ -677,10 +777,11 @@ class PipelineSummary(_message.Message):
         changed_at: _timestamp_pb2.Timestamp | None = ...,
         incarnation: _builtins.int = ...,
         paused_for: _builtins.str = ...,
+        storage_ids: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["changed_at", b"changed_at"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_at", b"changed_at", "enabled", b"enabled", "incarnation", b"incarnation", "paused_for", b"paused_for", "phase", b"phase", "reason", b"reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_at", b"changed_at", "enabled", b"enabled", "incarnation", b"incarnation", "paused_for", b"paused_for", "phase", b"phase", "reason", b"reason", "storage_ids", b"storage_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1347,6 +1448,7 @@ class SeekRequest(_message.Message):
     POSITION_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     POSITIONS_FIELD_NUMBER: _builtins.int
+    RESET_STATE_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """empty: default"""
     name: _builtins.str
@@ -1357,6 +1459,10 @@ class SeekRequest(_message.Message):
     position: _builtins.bytes
     """as the source has given it"""
     dry_run: _builtins.bool
+    reset_state: _builtins.bool
+    """and `to` mean nothing, and transforms are taken to have the states of that moment
+    in the same step, give the transforms downstream of the source an empty state
+    """
     @_builtins.property
     def partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """empty: all that are known"""
@@ -1376,10 +1482,11 @@ class SeekRequest(_message.Message):
         position: _builtins.bytes = ...,
         dry_run: _builtins.bool = ...,
         positions: _abc.Iterable[_checkpoint_pb2.Position] | None = ...,
+        reset_state: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset", "position", b"position", "to", b"to"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "name", b"name", "namespace", b"namespace", "offset", b"offset", "partitions", b"partitions", "position", b"position", "positions", b"positions", "stage", b"stage", "to", b"to"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "name", b"name", "namespace", b"namespace", "offset", b"offset", "partitions", b"partitions", "position", b"position", "positions", b"positions", "reset_state", b"reset_state", "stage", b"stage", "to", b"to"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_to: _TypeAlias = _typing.Literal["offset", "position"]  # noqa: Y015
     _WhichOneofArgType_to: _TypeAlias = _typing.Literal["to", b"to"]  # noqa: Y015
@@ -1393,24 +1500,87 @@ class SeekResponse(_message.Message):
 
     BEFORE_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    EFFECTS_FIELD_NUMBER: _builtins.int
+    RESET_STATE_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
+    reset_state: _builtins.bool
+    """echoes the request; routers before 0.3.0 ignore it and leave this false"""
     @_builtins.property
     def before(self) -> _containers.RepeatedCompositeFieldContainer[_checkpoint_pb2.Position]:
         """where they stood; without position: at the beginning"""
 
+    @_builtins.property
+    def effects(self) -> _containers.RepeatedCompositeFieldContainer[Global___DataEffect]: ...
     def __init__(
         self,
         *,
         before: _abc.Iterable[_checkpoint_pb2.Position] | None = ...,
         revision: _builtins.int = ...,
+        effects: _abc.Iterable[Global___DataEffect] | None = ...,
+        reset_state: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "effects", b"effects", "reset_state", b"reset_state", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SeekResponse: _TypeAlias = SeekResponse  # noqa: Y015
+
+@_typing.final
+class ResetStateRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    STAGES_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """empty: default"""
+    name: _builtins.str
+    dry_run: _builtins.bool
+    @_builtins.property
+    def stages(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """transforms; at least one"""
+
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        name: _builtins.str = ...,
+        stages: _abc.Iterable[_builtins.str] | None = ...,
+        dry_run: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "name", b"name", "namespace", b"namespace", "stages", b"stages"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ResetStateRequest: _TypeAlias = ResetStateRequest  # noqa: Y015
+
+@_typing.final
+class ResetStateResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EFFECTS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    @_builtins.property
+    def effects(self) -> _containers.RepeatedCompositeFieldContainer[Global___DataEffect]: ...
+    def __init__(
+        self,
+        *,
+        effects: _abc.Iterable[Global___DataEffect] | None = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["effects", b"effects", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ResetStateResponse: _TypeAlias = ResetStateResponse  # noqa: Y015
 
 @_typing.final
 class WatchEventsRequest(_message.Message):

@@ -74,6 +74,11 @@ class RouterAdminStub(object):
                 request_serializer=conveyor__grpc_dot_wire_dot_admin__pb2.SeekRequest.SerializeToString,
                 response_deserializer=conveyor__grpc_dot_wire_dot_admin__pb2.SeekResponse.FromString,
                 _registered_method=True)
+        self.ResetState = channel.unary_unary(
+                '/conveyor.control.v1.RouterAdmin/ResetState',
+                request_serializer=conveyor__grpc_dot_wire_dot_admin__pb2.ResetStateRequest.SerializeToString,
+                response_deserializer=conveyor__grpc_dot_wire_dot_admin__pb2.ResetStateResponse.FromString,
+                _registered_method=True)
         self.ReportCheckpoints = channel.unary_unary(
                 '/conveyor.control.v1.RouterAdmin/ReportCheckpoints',
                 request_serializer=conveyor__grpc_dot_wire_dot_admin__pb2.ReportCheckpointsRequest.SerializeToString,
@@ -142,6 +147,13 @@ class RouterAdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ResetState(self, request, context):
+        """Give transforms an empty state. Source positions stay.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ReportCheckpoints(self, request, context):
         """How the checkpoints of a pipeline fare. The leader remembers it for PipelineStatus; it does not enter the log.
         """
@@ -198,6 +210,11 @@ def add_RouterAdminServicer_to_server(servicer, server):
                     servicer.Seek,
                     request_deserializer=conveyor__grpc_dot_wire_dot_admin__pb2.SeekRequest.FromString,
                     response_serializer=conveyor__grpc_dot_wire_dot_admin__pb2.SeekResponse.SerializeToString,
+            ),
+            'ResetState': grpc.unary_unary_rpc_method_handler(
+                    servicer.ResetState,
+                    request_deserializer=conveyor__grpc_dot_wire_dot_admin__pb2.ResetStateRequest.FromString,
+                    response_serializer=conveyor__grpc_dot_wire_dot_admin__pb2.ResetStateResponse.SerializeToString,
             ),
             'ReportCheckpoints': grpc.unary_unary_rpc_method_handler(
                     servicer.ReportCheckpoints,
@@ -426,6 +443,33 @@ class RouterAdmin(object):
             '/conveyor.control.v1.RouterAdmin/Seek',
             conveyor__grpc_dot_wire_dot_admin__pb2.SeekRequest.SerializeToString,
             conveyor__grpc_dot_wire_dot_admin__pb2.SeekResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ResetState(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/conveyor.control.v1.RouterAdmin/ResetState',
+            conveyor__grpc_dot_wire_dot_admin__pb2.ResetStateRequest.SerializeToString,
+            conveyor__grpc_dot_wire_dot_admin__pb2.ResetStateResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -44,6 +44,8 @@ class RouterAdminStub:
     """What the ledger has found on a pipeline's edges since this leader began to listen."""
     Seek: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SeekRequest, _admin_pb2.SeekResponse]
     """Have source partitions read on from elsewhere; a pipeline that had completed runs again."""
+    ResetState: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ResetStateRequest, _admin_pb2.ResetStateResponse]
+    """Give transforms an empty state. Source positions stay."""
     ReportCheckpoints: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ReportCheckpointsRequest, _admin_pb2.ReportCheckpointsResponse]
     """How the checkpoints of a pipeline fare. The leader remembers it for PipelineStatus; it does not enter the log."""
     WatchEvents: _grpc.UnaryStreamMultiCallable[_admin_pb2.WatchEventsRequest, _admin_pb2.Event]
@@ -65,6 +67,8 @@ class RouterAdminAsyncStub(RouterAdminStub):
     """What the ledger has found on a pipeline's edges since this leader began to listen."""
     Seek: _aio.UnaryUnaryMultiCallable[_admin_pb2.SeekRequest, _admin_pb2.SeekResponse]  # type: ignore[assignment]
     """Have source partitions read on from elsewhere; a pipeline that had completed runs again."""
+    ResetState: _aio.UnaryUnaryMultiCallable[_admin_pb2.ResetStateRequest, _admin_pb2.ResetStateResponse]  # type: ignore[assignment]
+    """Give transforms an empty state. Source positions stay."""
     ReportCheckpoints: _aio.UnaryUnaryMultiCallable[_admin_pb2.ReportCheckpointsRequest, _admin_pb2.ReportCheckpointsResponse]  # type: ignore[assignment]
     """How the checkpoints of a pipeline fare. The leader remembers it for PipelineStatus; it does not enter the log."""
     WatchEvents: _aio.UnaryStreamMultiCallable[_admin_pb2.WatchEventsRequest, _admin_pb2.Event]  # type: ignore[assignment]
@@ -131,6 +135,14 @@ class RouterAdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.SeekResponse, _abc.Awaitable[_admin_pb2.SeekResponse]]:
         """Have source partitions read on from elsewhere; a pipeline that had completed runs again."""
+
+    @_abc_1.abstractmethod
+    def ResetState(
+        self,
+        request: _admin_pb2.ResetStateRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ResetStateResponse, _abc.Awaitable[_admin_pb2.ResetStateResponse]]:
+        """Give transforms an empty state. Source positions stay."""
 
     @_abc_1.abstractmethod
     def ReportCheckpoints(

@@ -26,39 +26,43 @@ from conveyor_grpc.wire import table_pb2 as conveyor__grpc_dot_wire_dot_table__p
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%conveyor_grpc/wire/dead_letters.proto\x12\x13\x63onveyor.control.v1\x1a\x1e\x63onveyor_grpc/wire/table.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x80\x01\n\x0fLetterSelection\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x04 \x01(\t\x12\x0f\n\x07numbers\x18\x05 \x03(\x04\x12\x12\n\x05\x62\x65low\x18\x06 \x01(\x04H\x00\x88\x01\x01\x42\x08\n\x06_below\"L\n\x11ListGroupsRequest\x12\x37\n\tselection\x18\x01 \x01(\x0b\x32$.conveyor.control.v1.LetterSelection\"o\n\x12ListGroupsResponse\x12\x30\n\x06groups\x18\x01 \x03(\x0b\x32 .conveyor.control.v1.LetterGroup\x12\x12\n\nunreadable\x18\x02 \x01(\r\x12\x13\n\x0bnext_number\x18\x03 \x01(\x04\"\xd8\x01\n\x0bLetterGroup\x12\r\n\x05group\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x0f\n\x07letters\x18\x05 \x01(\x04\x12\x0c\n\x04sent\x18\x06 \x01(\x04\x12,\n\x08\x66irst_at\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12+\n\x07last_at\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x13\n\x0blast_number\x18\t \x01(\x04\"w\n\x12ReadLettersRequest\x12\x37\n\tselection\x18\x01 \x01(\x0b\x32$.conveyor.control.v1.LetterSelection\x12\x13\n\x0b\x66rom_number\x18\x02 \x01(\x04\x12\x13\n\x0bletters_max\x18\x03 \x01(\r\"m\n\x13ReadLettersResponse\x12,\n\x07letters\x18\x01 \x03(\x0b\x32\x1b.conveyor.control.v1.Letter\x12\x18\n\x0bnext_number\x18\x02 \x01(\x04H\x00\x88\x01\x01\x42\x0e\n\x0c_next_number\"\xdf\x02\n\x06Letter\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x10\n\x08pipeline\x18\x02 \x01(\t\x12\r\n\x05stage\x18\x03 \x01(\t\x12\x0c\n\x04kind\x18\x04 \x01(\t\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x06 \x01(\t\x12\r\n\x05group\x18\x07 \x01(\t\x12\x10\n\x08\x61ttempts\x18\x08 \x01(\r\x12&\n\x02\x61t\x18\t \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07service\x18\n \x01(\t\x12\x14\n\x0csource_stage\x18\x0b \x01(\t\x12\x11\n\tpartition\x18\x0c \x01(\t\x12\x0f\n\x07ordinal\x18\r \x01(\x04\x12\x0f\n\x07lineage\x18\x0e \x01(\t\x12\x13\n\x0btraceparent\x18\x0f \x01(\t\x12\x0e\n\x06record\x18\x10 \x01(\x0c\x12\x0c\n\x04size\x18\x11 \x01(\x04\x12\x0e\n\x06sha256\x18\x12 \x01(\t\x12\x0e\n\x06replay\x18\x13 \x01(\t\"M\n\x12\x44ropLettersRequest\x12\x37\n\tselection\x18\x01 \x01(\x0b\x32$.conveyor.control.v1.LetterSelection\"&\n\x13\x44ropLettersResponse\x12\x0f\n\x07\x64ropped\x18\x01 \x01(\x04\"\xd1\x01\n\x0eRedriveRequest\x12\x37\n\tselection\x18\x01 \x01(\x0b\x32$.conveyor.control.v1.LetterSelection\x12\x0e\n\x06replay\x18\x02 \x01(\t\x12\x10\n\x08to_stage\x18\x03 \x01(\t\x12\x0c\n\x04rate\x18\x04 \x01(\x01\x12\x35\n\tinstances\x18\x05 \x03(\x0b\x32\".conveyor.control.v1.StageInstance\x12\x0e\n\x06stages\x18\x06 \x03(\t\x12\x0f\n\x07\x64ry_run\x18\x07 \x01(\x08\"\x8c\x01\n\x0fRedriveProgress\x12\x0c\n\x04sent\x18\x01 \x01(\x04\x12\x10\n\x08repeated\x18\x02 \x01(\x04\x12\r\n\x05\x65nded\x18\x03 \x01(\x04\x12\x0e\n\x06\x66\x61iled\x18\x04 \x01(\x04\x12\r\n\x05unfit\x18\x05 \x01(\x04\x12\x0e\n\x06reason\x18\x06 \x01(\t\x12\x0c\n\x04\x64one\x18\x07 \x01(\x08\x12\r\n\x05stray\x18\x08 \x01(\x04\"\x9d\x01\n\x10RedeliverRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x0e\n\x06replay\x18\x03 \x01(\t\x12\x0e\n\x06holder\x18\x04 \x01(\t\x12\x0e\n\x06number\x18\x05 \x01(\x04\x12\x13\n\x0b\x65nded_below\x18\x06 \x01(\x04\x12\x0e\n\x06record\x18\x07 \x01(\x0c\x12\x13\n\x0btraceparent\x18\x08 \x01(\t\"\x13\n\x11RedeliverResponse2\xd6\x03\n\x0b\x44\x65\x61\x64Letters\x12]\n\nListGroups\x12&.conveyor.control.v1.ListGroupsRequest\x1a\'.conveyor.control.v1.ListGroupsResponse\x12Y\n\x04Read\x12\'.conveyor.control.v1.ReadLettersRequest\x1a(.conveyor.control.v1.ReadLettersResponse\x12Y\n\x04\x44rop\x12\'.conveyor.control.v1.DropLettersRequest\x1a(.conveyor.control.v1.DropLettersResponse\x12V\n\x07Redrive\x12#.conveyor.control.v1.RedriveRequest\x1a$.conveyor.control.v1.RedriveProgress0\x01\x12Z\n\tRedeliver\x12%.conveyor.control.v1.RedeliverRequest\x1a&.conveyor.control.v1.RedeliverResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%conveyor_grpc/wire/dead_letters.proto\x12\x13\x63onveyor.control.v1\x1a\x1e\x63onveyor_grpc/wire/table.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf4\x01\n\x0fLetterSelection\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x04 \x01(\t\x12\x0f\n\x07numbers\x18\x05 \x03(\x04\x12\x12\n\x05\x62\x65low\x18\x06 \x01(\x04H\x00\x88\x01\x01\x12\x42\n\x07renamed\x18\x07 \x03(\x0b\x32\x31.conveyor.control.v1.LetterSelection.RenamedEntry\x1a.\n\x0cRenamedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x08\n\x06_below\"L\n\x11ListGroupsRequest\x12\x37\n\tselection\x18\x01 \x01(\x0b\x32$.conveyor.control.v1.LetterSelection\"o\n\x12ListGroupsResponse\x12\x30\n\x06groups\x18\x01 \x03(\x0b\x32 .conveyor.control.v1.LetterGroup\x12\x12\n\nunreadable\x18\x02 \x01(\r\x12\x13\n\x0bnext_number\x18\x03 \x01(\x04\"\xd8\x01\n\x0bLetterGroup\x12\r\n\x05group\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x0f\n\x07letters\x18\x05 \x01(\x04\x12\x0c\n\x04sent\x18\x06 \x01(\x04\x12,\n\x08\x66irst_at\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12+\n\x07last_at\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x13\n\x0blast_number\x18\t \x01(\x04\"w\n\x12ReadLettersRequest\x12\x37\n\tselection\x18\x01 \x01(\x0b\x32$.conveyor.control.v1.LetterSelection\x12\x13\n\x0b\x66rom_number\x18\x02 \x01(\x04\x12\x13\n\x0bletters_max\x18\x03 \x01(\r\"m\n\x13ReadLettersResponse\x12,\n\x07letters\x18\x01 \x03(\x0b\x32\x1b.conveyor.control.v1.Letter\x12\x18\n\x0bnext_number\x18\x02 \x01(\x04H\x00\x88\x01\x01\x42\x0e\n\x0c_next_number\"\xdf\x02\n\x06Letter\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x10\n\x08pipeline\x18\x02 \x01(\t\x12\r\n\x05stage\x18\x03 \x01(\t\x12\x0c\n\x04kind\x18\x04 \x01(\t\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x06 \x01(\t\x12\r\n\x05group\x18\x07 \x01(\t\x12\x10\n\x08\x61ttempts\x18\x08 \x01(\r\x12&\n\x02\x61t\x18\t \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07service\x18\n \x01(\t\x12\x14\n\x0csource_stage\x18\x0b \x01(\t\x12\x11\n\tpartition\x18\x0c \x01(\t\x12\x0f\n\x07ordinal\x18\r \x01(\x04\x12\x0f\n\x07lineage\x18\x0e \x01(\t\x12\x13\n\x0btraceparent\x18\x0f \x01(\t\x12\x0e\n\x06record\x18\x10 \x01(\x0c\x12\x0c\n\x04size\x18\x11 \x01(\x04\x12\x0e\n\x06sha256\x18\x12 \x01(\t\x12\x0e\n\x06replay\x18\x13 \x01(\t\"M\n\x12\x44ropLettersRequest\x12\x37\n\tselection\x18\x01 \x01(\x0b\x32$.conveyor.control.v1.LetterSelection\"&\n\x13\x44ropLettersResponse\x12\x0f\n\x07\x64ropped\x18\x01 \x01(\x04\"\xd1\x01\n\x0eRedriveRequest\x12\x37\n\tselection\x18\x01 \x01(\x0b\x32$.conveyor.control.v1.LetterSelection\x12\x0e\n\x06replay\x18\x02 \x01(\t\x12\x10\n\x08to_stage\x18\x03 \x01(\t\x12\x0c\n\x04rate\x18\x04 \x01(\x01\x12\x35\n\tinstances\x18\x05 \x03(\x0b\x32\".conveyor.control.v1.StageInstance\x12\x0e\n\x06stages\x18\x06 \x03(\t\x12\x0f\n\x07\x64ry_run\x18\x07 \x01(\x08\"\x8c\x01\n\x0fRedriveProgress\x12\x0c\n\x04sent\x18\x01 \x01(\x04\x12\x10\n\x08repeated\x18\x02 \x01(\x04\x12\r\n\x05\x65nded\x18\x03 \x01(\x04\x12\x0e\n\x06\x66\x61iled\x18\x04 \x01(\x04\x12\r\n\x05unfit\x18\x05 \x01(\x04\x12\x0e\n\x06reason\x18\x06 \x01(\t\x12\x0c\n\x04\x64one\x18\x07 \x01(\x08\x12\r\n\x05stray\x18\x08 \x01(\x04\"\x9d\x01\n\x10RedeliverRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x0e\n\x06replay\x18\x03 \x01(\t\x12\x0e\n\x06holder\x18\x04 \x01(\t\x12\x0e\n\x06number\x18\x05 \x01(\x04\x12\x13\n\x0b\x65nded_below\x18\x06 \x01(\x04\x12\x0e\n\x06record\x18\x07 \x01(\x0c\x12\x13\n\x0btraceparent\x18\x08 \x01(\t\"\x13\n\x11RedeliverResponse2\xd6\x03\n\x0b\x44\x65\x61\x64Letters\x12]\n\nListGroups\x12&.conveyor.control.v1.ListGroupsRequest\x1a\'.conveyor.control.v1.ListGroupsResponse\x12Y\n\x04Read\x12\'.conveyor.control.v1.ReadLettersRequest\x1a(.conveyor.control.v1.ReadLettersResponse\x12Y\n\x04\x44rop\x12\'.conveyor.control.v1.DropLettersRequest\x1a(.conveyor.control.v1.DropLettersResponse\x12V\n\x07Redrive\x12#.conveyor.control.v1.RedriveRequest\x1a$.conveyor.control.v1.RedriveProgress0\x01\x12Z\n\tRedeliver\x12%.conveyor.control.v1.RedeliverRequest\x1a&.conveyor.control.v1.RedeliverResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'conveyor_grpc.wire.dead_letters_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_LETTERSELECTION_RENAMEDENTRY']._loaded_options = None
+  _globals['_LETTERSELECTION_RENAMEDENTRY']._serialized_options = b'8\001'
   _globals['_LETTERSELECTION']._serialized_start=128
-  _globals['_LETTERSELECTION']._serialized_end=256
-  _globals['_LISTGROUPSREQUEST']._serialized_start=258
-  _globals['_LISTGROUPSREQUEST']._serialized_end=334
-  _globals['_LISTGROUPSRESPONSE']._serialized_start=336
-  _globals['_LISTGROUPSRESPONSE']._serialized_end=447
-  _globals['_LETTERGROUP']._serialized_start=450
-  _globals['_LETTERGROUP']._serialized_end=666
-  _globals['_READLETTERSREQUEST']._serialized_start=668
-  _globals['_READLETTERSREQUEST']._serialized_end=787
-  _globals['_READLETTERSRESPONSE']._serialized_start=789
-  _globals['_READLETTERSRESPONSE']._serialized_end=898
-  _globals['_LETTER']._serialized_start=901
-  _globals['_LETTER']._serialized_end=1252
-  _globals['_DROPLETTERSREQUEST']._serialized_start=1254
-  _globals['_DROPLETTERSREQUEST']._serialized_end=1331
-  _globals['_DROPLETTERSRESPONSE']._serialized_start=1333
-  _globals['_DROPLETTERSRESPONSE']._serialized_end=1371
-  _globals['_REDRIVEREQUEST']._serialized_start=1374
-  _globals['_REDRIVEREQUEST']._serialized_end=1583
-  _globals['_REDRIVEPROGRESS']._serialized_start=1586
-  _globals['_REDRIVEPROGRESS']._serialized_end=1726
-  _globals['_REDELIVERREQUEST']._serialized_start=1729
-  _globals['_REDELIVERREQUEST']._serialized_end=1886
-  _globals['_REDELIVERRESPONSE']._serialized_start=1888
-  _globals['_REDELIVERRESPONSE']._serialized_end=1907
-  _globals['_DEADLETTERS']._serialized_start=1910
-  _globals['_DEADLETTERS']._serialized_end=2380
+  _globals['_LETTERSELECTION']._serialized_end=372
+  _globals['_LETTERSELECTION_RENAMEDENTRY']._serialized_start=316
+  _globals['_LETTERSELECTION_RENAMEDENTRY']._serialized_end=362
+  _globals['_LISTGROUPSREQUEST']._serialized_start=374
+  _globals['_LISTGROUPSREQUEST']._serialized_end=450
+  _globals['_LISTGROUPSRESPONSE']._serialized_start=452
+  _globals['_LISTGROUPSRESPONSE']._serialized_end=563
+  _globals['_LETTERGROUP']._serialized_start=566
+  _globals['_LETTERGROUP']._serialized_end=782
+  _globals['_READLETTERSREQUEST']._serialized_start=784
+  _globals['_READLETTERSREQUEST']._serialized_end=903
+  _globals['_READLETTERSRESPONSE']._serialized_start=905
+  _globals['_READLETTERSRESPONSE']._serialized_end=1014
+  _globals['_LETTER']._serialized_start=1017
+  _globals['_LETTER']._serialized_end=1368
+  _globals['_DROPLETTERSREQUEST']._serialized_start=1370
+  _globals['_DROPLETTERSREQUEST']._serialized_end=1447
+  _globals['_DROPLETTERSRESPONSE']._serialized_start=1449
+  _globals['_DROPLETTERSRESPONSE']._serialized_end=1487
+  _globals['_REDRIVEREQUEST']._serialized_start=1490
+  _globals['_REDRIVEREQUEST']._serialized_end=1699
+  _globals['_REDRIVEPROGRESS']._serialized_start=1702
+  _globals['_REDRIVEPROGRESS']._serialized_end=1842
+  _globals['_REDELIVERREQUEST']._serialized_start=1845
+  _globals['_REDELIVERREQUEST']._serialized_end=2002
+  _globals['_REDELIVERRESPONSE']._serialized_start=2004
+  _globals['_REDELIVERRESPONSE']._serialized_end=2023
+  _globals['_DEADLETTERS']._serialized_start=2026
+  _globals['_DEADLETTERS']._serialized_end=2496
 # @@protoc_insertion_point(module_scope)

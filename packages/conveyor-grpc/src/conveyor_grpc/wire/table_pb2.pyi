@@ -96,6 +96,26 @@ class TablePipeline(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class StorageIdsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     PIPELINE_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     MANIFEST_FIELD_NUMBER: _builtins.int
@@ -107,6 +127,7 @@ class TablePipeline(_message.Message):
     INCARNATION_FIELD_NUMBER: _builtins.int
     DATABASES_FIELD_NUMBER: _builtins.int
     SEEKS_FIELD_NUMBER: _builtins.int
+    STORAGE_IDS_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     """its id: "namespace/name" """
     version: _builtins.int
@@ -140,6 +161,10 @@ class TablePipeline(_message.Message):
     def seeks(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """by stage: the sum of its partitions' replay terms, unless that is 0"""
 
+    @_builtins.property
+    def storage_ids(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """By stage, where it differs from the stage's ID: the name that calls carry. The part before a `+` goes into record IDs."""
+
     def __init__(
         self,
         *,
@@ -154,10 +179,11 @@ class TablePipeline(_message.Message):
         incarnation: _builtins.int = ...,
         databases: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         seeks: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        storage_ids: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "documents", b"documents", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "seeks", b"seeks", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "documents", b"documents", "incarnation", b"incarnation", "instances", b"instances", "manifest", b"manifest", "partitions", b"partitions", "phase", b"phase", "pipeline", b"pipeline", "quarantine", b"quarantine", "seeks", b"seeks", "storage_ids", b"storage_ids", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -21,6 +21,7 @@ from conveyor_raft.router import (
     quarantine,
     services,
     sidecars,
+    stage_storage,
 )
 from conveyor_raft.router import commands as c
 from conveyor_raft.router.batch_parts import take_part
@@ -100,6 +101,7 @@ RULES: Mapping[type[RouterCommand], Rule] = {
     c.DisablePipeline: pipelines.disable_pipeline,
     c.SetPipelinePhase: pipelines.set_pipeline_phase,
     c.SetStageDatabases: pipelines.set_stage_databases,
+    c.SetStageStorage: stage_storage.set_stage_storage,
     c.AssignPipeline: pipelines.assign_pipeline,
     c.RevokePipeline: pipelines.revoke_pipeline,
     c.AssignSourcePartitions: pipelines.assign_source_partitions,

@@ -92,6 +92,7 @@ class RouterCommand(Part):
         DisablePipeline: ClassVar[type[DisablePipeline]]
         SetPipelinePhase: ClassVar[type[SetPipelinePhase]]
         SetStageDatabases: ClassVar[type[SetStageDatabases]]
+        SetStageStorage: ClassVar[type[SetStageStorage]]
         AssignPipelineToSidecar: ClassVar[type[AssignPipeline]]
         RevokePipelineFromSidecar: ClassVar[type[RevokePipeline]]
         AssignPipeline: ClassVar[type[AssignPipeline]]
@@ -333,6 +334,19 @@ class SetStageDatabases(OfPipeline, RouterCommand):
     databases: Annotated[dict[Name, Text], Field(max_length=BATCH_MAX)]
 
 
+class SetStageStorage(OfPipeline, RouterCommand):
+    """Change the storage IDs of some stages, and move what is recorded of renamed ones.
+
+    All instances of the pipeline are removed, so that none keeps running under a previous name.
+    """
+
+    kind: Literal["set_stage_storage"] = "set_stage_storage"
+    expected_version: Count
+    storage_ids: Annotated[dict[Name, Text], Field(max_length=BATCH_MAX)]
+    renames: Annotated[dict[Name, Name], Field(max_length=BATCH_MAX)] = Field(default_factory=dict)
+    """The new ID of each renamed stage, by its previous ID."""
+
+
 class AssignPipeline(OfPipeline, RouterCommand):
     """Give stage instances of a pipeline to a sidecar; changed owners get the next term."""
 
@@ -526,6 +540,7 @@ SingleCommand = Annotated[
     | DisablePipeline
     | SetPipelinePhase
     | SetStageDatabases
+    | SetStageStorage
     | AssignPipeline
     | RevokePipeline
     | AssignSourcePartitions

@@ -66,6 +66,7 @@ COMMANDS: Mapping[str, int] = {
     "delete_join_token": 2,
     "revoke_identity": 2,
     "set_stage_databases": 2,
+    "set_stage_storage": 3,
 }
 """By the command's `kind`."""
 
@@ -96,6 +97,9 @@ SERVICE_KEYS: Mapping[str, int] = {
 """Keys in the `spec` of a service's document that came later, or in its `declares`. A router that
 cannot read the document would give its stages to whatever else has the service's name."""
 
+STAGE_KEYS: Mapping[str, int] = {"renamedFrom": 3}
+"""Later keys of a pipeline's stages. A router that cannot read the document does not run it."""
+
 TABLES: Mapping[str, int] = {"waiting_parts": 2, "join_tokens": 2, "revoked": 2}
 """Tables of the state that the first release does not have."""
 
@@ -105,6 +109,7 @@ RECORD_FIELDS: Mapping[str, int] = {
     "services.prepared_timeout_ms": 2,
     "services.database": 2,
     "pipelines.databases": 2,
+    "pipelines.storage_ids": 3,
 }
 """Fields that came after their record, by table: ``sidecars.labels``."""
 
@@ -113,6 +118,7 @@ NEWEST = max(
     *COMMANDS.values(),
     *COMMAND_FIELDS.values(),
     *SERVICE_KEYS.values(),
+    *STAGE_KEYS.values(),
     *TABLES.values(),
     *RECORD_FIELDS.values(),
 )

@@ -27,6 +27,8 @@ def level_of(command: RouterCommand, state: RouterState) -> int:
     level = max(levels.COMMANDS[command.kind], levels.level_of_fields(command, later))
     if isinstance(command, c.PutManifest):
         return max(level, _of_document(command.document))
+    if isinstance(command, c.CreatePipeline | c.UpdatePipeline):
+        return max(level, _of_pipeline(command.manifest))
     count = _PARTITIONS.get(type(command))
     if count is not None and count(command, state) > levels.FIRST_PARTITIONS_MAX:
         return max(level, levels.MANY_PARTITIONS)
@@ -35,6 +37,11 @@ def level_of(command: RouterCommand, state: RouterState) -> int:
 
 def level_in_use(state: RouterState) -> int:
     """Return a level that every member has had to know to follow the log until here, at least."""
+    if any(
+        one.storage_ids or _of_pipeline(one.manifest) > levels.FIRST
+        for one in state.pipelines.values()
+    ):
+        return levels.COMMANDS["set_stage_storage"]
     named = any(one.databases for one in state.pipelines.values()) or any(
         one.database for one in state.services.values()
     )
@@ -47,6 +54,16 @@ def _of_document(document: bytes) -> int:
         keys = {*spec, *(f"declares.{key}" for key in spec.get("declares") or ())}
         return max(level for key, level in levels.SERVICE_KEYS.items() if key in keys)
     except (ValueError, LookupError, TypeError, AttributeError):  # it has none of these keys
+        return levels.FIRST
+
+
+def _of_pipeline(manifest: bytes) -> int:
+    if not any(key.encode() in manifest for key in levels.STAGE_KEYS):  # avoids parsing most
+        return levels.FIRST
+    try:
+        keys = {key for stage in json.loads(manifest)["spec"]["stages"] for key in stage}
+        return max(level for key, level in levels.STAGE_KEYS.items() if key in keys)
+    except (ValueError, LookupError, TypeError):  # it has none of these keys
         return levels.FIRST
 
 

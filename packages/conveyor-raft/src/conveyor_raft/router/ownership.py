@@ -8,6 +8,7 @@ hold for stage instances and source partitions alike:
 * the owner (sidecar, boot, service) changes: plus one;
 * a partition is revoked: its owner and its term stay until it is given to somebody;
 * a partition is read from elsewhere: plus one, with the same owner;
+* the stage of a partition is renamed: the first term above the floor;
 * loses its owner: the term stays, so that the last commits of the last owner still count;
 * removed: the floor rises to its term;
 * the whole state was replaced by a backup: the next terms are above the log's index, and so above
@@ -72,6 +73,11 @@ def begin_replay(state: RouterState, old: PartitionOwner, moment: Moment) -> int
     term = old.term + 1
     state.put(replace(old, term=term, replay_term=term, revoked_ms=None, revision=moment.index))
     return term
+
+
+def move_partition(state: RouterState, old: PartitionOwner, stage: str, moment: Moment) -> None:
+    """Record an unowned partition, already dropped, under the new ID of its stage."""
+    state.put(replace(old, stage=stage, term=state.term_floor + 1, revision=moment.index))
 
 
 def release_partition(state: RouterState, old: PartitionOwner, moment: Moment) -> None:

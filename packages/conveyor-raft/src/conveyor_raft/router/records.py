@@ -181,6 +181,8 @@ class PipelineRecord:
     phase_since_ms: int = 0
     databases: Mapping[str, str] = field(default_factory=dict)
     """By stage: the one that its instances have to have."""
+    storage_ids: Mapping[str, str] = field(default_factory=dict)
+    """By stage ID, current or previous: the name its data is stored under, if not that ID."""
     created_ms: int = 0
     updated_ms: int = 0
     revision: int = 0

@@ -2,10 +2,13 @@
 
 A record is recognised by the way that it came. Where stages or edges change, those that were under
 way come again as others, and a sink that has written them writes them once more. A pipeline that
-promises `exactly-once` therefore changes them only while nothing is under way.
+promises `exactly-once` therefore changes them only while nothing is under way. A stage
+with `renamedFrom` keeps its identity in record IDs, so a rename alone is possible at any time.
 """
 
 from __future__ import annotations
+
+from collections.abc import Mapping
 
 from conveyor_raft.router import PipelinePhase, PipelineRecord, RouterState
 from conveyor_registry.core.matching import parsed_pipeline
@@ -18,16 +21,29 @@ _CALLED_ALIKE = {ServiceKind.LOOKUP: ServiceKind.TRANSFORM}
 """To a sidecar, a lookup is a transform with one output for each record."""
 
 
-def reason_against(state: RouterState, record: PipelineRecord, document: Pipeline) -> str:
-    """Return why a document cannot replace the recorded one now; empty: it can."""
+def reason_against(
+    state: RouterState,
+    record: PipelineRecord,
+    document: Pipeline,
+    renames: Mapping[str, str] | None = None,
+) -> str:
+    """Return why a document cannot replace the recorded one now; empty: it can.
+
+    `renames` has the previous ID of each renamed stage, by its new ID.
+    """
     before = parsed_pipeline(record.manifest)
     if Delivery.EXACTLY_ONCE not in (before.delivery, document.delivery):
         return ""
-    if _ways(before) == _ways(document) or _at_rest(state, record, before):
+    renames = renames or {}
+    # Retained outputs name stages in their routes: a reused ID would send them to another stage.
+    reuses_id = any(stage.id in renames.values() for stage in document.stages)
+    is_same = not reuses_id and _ways(before, {}) == _ways(document, renames)
+    if is_same or is_drained(state, record, before):
         return ""
     return (
         "with exactly-once, stages and edges change only while no record is under way: apply it "
         "with enabled: false and the stages as they were, wait until it is Stopped, then apply this"
+        ". A stage that only gets a new id needs no pause if it has renamedFrom"
     )
 
 
@@ -50,14 +66,17 @@ def keeps_ways(before: Pipeline, after: Pipeline) -> bool:
     return kept(before) == kept(after)
 
 
-def _ways(pipeline: Pipeline) -> tuple[object, object]:
+def _ways(pipeline: Pipeline, renames: Mapping[str, str]) -> tuple[object, object]:
+    def old(stage: str) -> str:
+        return renames.get(stage, stage)
+
     return (
-        {(stage.id, stage.kind) for stage in pipeline.stages},
-        {(edge.from_stage, edge.to_stage) for edge in pipeline.edges},
+        {(old(stage.id), stage.kind) for stage in pipeline.stages},
+        {(old(edge.from_stage), old(edge.to_stage)) for edge in pipeline.edges},
     )
 
 
-def _at_rest(state: RouterState, record: PipelineRecord, pipeline: Pipeline) -> bool:
+def is_drained(state: RouterState, record: PipelineRecord, pipeline: Pipeline) -> bool:
     """Whether all that was read has ended."""
     if record.phase is PipelinePhase.STOPPED:
         return NOT_DRAINED not in record.reason

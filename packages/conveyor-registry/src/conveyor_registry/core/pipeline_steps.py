@@ -35,7 +35,7 @@ from conveyor_registry.core.observations import Observations
 from conveyor_registry.core.placement import place
 from conveyor_registry.core.reasons import pointed_out, why_missing, why_short
 from conveyor_registry.core.sources import SourcePartitions
-from conveyor_registry.core.stage_databases import databases_of, recording
+from conveyor_registry.core.stage_databases import databases_of, databases_seen, recording
 from conveyor_registry.model import DocumentRefused, Pipeline, Severity, Stage, document_of
 from conveyor_registry.model.policies import Delivery
 from conveyor_registry.model.service_kind import ServiceKind
@@ -153,6 +153,7 @@ class PipelineSteps:
             return
         if ready:  # until then no record comes, and any database will do
             names = {stage: one.name for stage, one in databases.items()}
+            names |= databases_seen(self._record, pipeline, placement)
             self._commands += recording(self._record, names)
         self._assign_stages(placement)
         for stage, parts in sources.items():

@@ -12,12 +12,18 @@ where the stage has to begin again among several copies, it waits until one is l
 A service that names no database is never left out. One that has not reached its database yet is
 used only where nobody else can be, and once the stage's is recorded: calls name it, so the service
 itself refuses them in another one.
+
+Other pipelines require no database. For their transforms the planner records which one it has seen,
+so that a later change can be checked for lost state even when the service is gone. These entries
+share `PipelineRecord.databases`, under keys that are no stage IDs: routers of the previous release
+can read that field, so running a stateful pipeline does not rule out a downgrade.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from hashlib import blake2b
 
 from conveyor_raft.router import (
     PartitionSeek,
@@ -35,6 +41,8 @@ NOT_REACHED = "?"
 """What a service says of a database that has not answered yet."""
 _NAMED_MAX = 3
 """Instances that a reason names."""
+_SEEN = "seen."
+_KEY_LENGTH_MAX = 63
 
 
 def name_of(said: str) -> str:
@@ -154,6 +162,40 @@ def databases_of(
         for stage in pipeline.stages
         if stage.id in record.databases or any(one.service.database for one in candidates[stage.id])
     }
+
+
+def seen_key(stage: str) -> str:
+    """Return the key in `PipelineRecord.databases` for the database a transform was seen with."""
+    key = _SEEN + stage
+    if len(key) <= _KEY_LENGTH_MAX:
+        return key
+    return _SEEN + blake2b(stage.encode(), digest_size=16).hexdigest()
+
+
+def database_used(record: PipelineRecord, stage: str) -> str:
+    """Return the database that a stage has run with; empty: none is known."""
+    return record.databases.get(stage) or record.databases.get(seen_key(stage), "")
+
+
+def required_databases(record: PipelineRecord) -> dict[str, str]:
+    """Return, by stage, the database that its instances must have."""
+    return {key: one for key, one in record.databases.items() if not key.startswith(_SEEN)}
+
+
+def databases_seen(
+    record: PipelineRecord, pipeline: Pipeline, placement: Mapping[str, Mapping[int, Candidate]]
+) -> dict[str, str]:
+    """Return the entries to record for the transforms of a pipeline that requires no databases."""
+    if pipeline.delivery is Delivery.EXACTLY_ONCE:
+        return {}
+    seen = {}
+    for stage in pipeline.stages:
+        if stage.kind is ServiceKind.TRANSFORM:
+            said = {one.service.database for one in placement[stage.id].values()}
+            names, known = set(map(name_of, said)) - {""}, database_used(record, stage.id)
+            if said != {""}:  # otherwise its service keeps no state
+                seen[seen_key(stage.id)] = known if known in names or not names else min(names)
+    return seen
 
 
 def recording(record: PipelineRecord, names: Mapping[str, str]) -> Iterator[SingleCommand]:

@@ -130,6 +130,9 @@ class Stage(ManifestPart):
     abandon_database: DatabaseName | None = None
     """With `exactly-once`: the database that the stage waits for, by the name in the pipeline's
     status. The stage goes on with another one, without what it remembered and had noted there."""
+    renamed_from: Name | None = None
+    """The stage's previous `id`. Its state, positions, deduplication records and dead letters are
+    carried over. You can remove the key once the change is applied."""
 
     @model_validator(mode="after")
     def _check_kind(self) -> Self:
@@ -235,12 +238,21 @@ def _both_forms(schema: dict[str, Any]) -> None:
             "description": "Short form: transforms between source and sink, in their order.",
         },
         "sink": NAME_SCHEMA | {"description": "Short form: the sink that the stages end with."},
+        "renamedFrom": {
+            "type": ["object", "null"],
+            "additionalProperties": NAME_SCHEMA,
+            "description": "Short form: the previous name of each renamed source, step or sink, by "
+            "its new name.",
+        },
     }
     schema["properties"]["stages"] |= {"minItems": 1, "maxItems": STAGES_MAX}
     schema["properties"]["edges"] |= {"type": ["array", "null"], "maxItems": EDGES_MAX}
     del schema["required"]
     schema["oneOf"] = [
-        {"required": ["stages"], "not": {"anyOf": [{"required": [key]} for key in SHORT_KEYS]}},
+        {
+            "required": ["stages"],
+            "not": {"anyOf": [{"required": [key]} for key in (*SHORT_KEYS, "renamedFrom")]},
+        },
         {
             "required": ["source", "sink"],
             "not": {"anyOf": [{"required": ["stages"]}, {"required": ["edges"]}]},
@@ -348,6 +360,8 @@ def expand(spec: Any) -> Any:
     spec = dict(spec)
     if is_short(spec):
         _write_out(spec)
+    elif "renamedFrom" in spec:
+        raise PydanticCustomError("short_form", "with stages, write renamedFrom in the stage")
     stages = spec.get("stages")
     if spec.get("edges") is None:
         spec["edges"] = []
@@ -383,6 +397,26 @@ def _write_out(spec: dict[str, Any]) -> None:
         *({"id": step, "transform": step} for step in steps),
         {"id": sink, "sink": sink},
     ]
+    _write_out_renames(spec["stages"], spec.pop("renamedFrom", None))
+
+
+def _write_out_renames(stages: list[dict[str, Any]], renames: Any) -> None:
+    if renames is None:
+        return
+    if not isinstance(renames, dict):
+        raise PydanticCustomError(
+            "short_form", "in the short form, renamedFrom is a mapping: {new-name: old-name}"
+        )
+    for new, old in renames.items():
+        stage = next((one for one in stages if one["id"] == new), None)
+        if stage is None:
+            raise PydanticCustomError(
+                "short_form",
+                "renamedFrom has the key {key}, which is not the source, a step or the sink; write "
+                "new-name: old-name",
+                {"key": repr(new)},
+            )
+        stage["renamedFrom"] = old
 
 
 def _misspelt(missing: list[str], spec: dict[str, Any]) -> str:

@@ -54,6 +54,7 @@ def check_meaning(pipeline: Pipeline) -> list[Problem]:
     if not problems:
         graph = Graph.of(pipeline)
         problems = [
+            *_check_renames(pipeline),
             *_check_edges(pipeline),
             *_check_losses(pipeline),
             *_check_idle_keys(pipeline),
@@ -158,6 +159,17 @@ def _check_ids(pipeline: Pipeline) -> Iterable[Problem]:
             message = f"the id {stage.id!r} is already that of stages[{seen[stage.id]}]"
             yield Problem.error(("spec", "stages", index, "id"), message)
         seen.setdefault(stage.id, index)
+
+
+def _check_renames(pipeline: Pipeline) -> Iterable[Problem]:
+    seen: dict[str, str] = {}
+    for index, stage in enumerate(pipeline.stages):
+        old, path = stage.renamed_from, ("spec", "stages", index, "renamedFrom")
+        if old == stage.id:
+            yield Problem.error(path, "this is the stage's own id; give its previous id")
+        elif old is not None and seen.setdefault(old, stage.id) != stage.id:
+            message = f"stage {seen[old]!r} is already renamed from {old!r}; only one stage can be"
+            yield Problem.error(path, message)
 
 
 def _check_edges(pipeline: Pipeline) -> Iterable[Problem]:

@@ -20,9 +20,11 @@ import logging
 import uuid
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Any, cast
 from unicodedata import category
 
+from conveyor_grpc.convert.data_effects import effect_messages
 from conveyor_grpc.convert.problems import problem_message
 from conveyor_grpc.errors import ConflictError, InvalidRequestError, RefusedError
 from conveyor_grpc.wire import admin_pb2 as wire
@@ -40,8 +42,11 @@ from conveyor_raft.router import (
 from conveyor_raft.router.commands import Batch
 from conveyor_registry import Matcher, model
 from conveyor_registry.core import changed_ways
+from conveyor_registry.core.pipeline_change import DuplicatePipelines, PipelineChange
 from conveyor_registry.core.quotas import Quotas
+from conveyor_registry.core.stage_storage import outdated_sidecars
 from conveyor_registry.model.addresses import check_address
+from conveyor_registry.model.validate import check_meaning
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.identity.reach import sees
 from conveyor_router.operators.forecast import Forecaster
@@ -58,7 +63,8 @@ class _Candidate:
     answer: wire.AppliedDocument
     document: model.AnyDocument | None = None
     problems: list[model.Problem] = field(default_factory=list)
-    command: SingleCommand | None = None
+    preceding: Sequence[SingleCommand] = ()
+    """Renames and resets, which are recorded just before the document."""
 
     @property
     def refused(self) -> bool:
@@ -99,12 +105,13 @@ class Applier:
         self._plane.require_leading()
         candidates = await _parse(request.documents)
         async with self._lock:
-            await _judge(candidates, await self._plane.leader_state(), request)
+            await _judge(candidates, await self._plane.leader_state())
             state = await self._plane.leader_state()
             if state.waiting_parts:  # of an apply whose router died: it has not happened
                 await self._plane.propose(clearing_part(uuid.uuid4().hex))
                 state = await self._plane.leader_state()
             _check_revision(state, request.expected_revision)
+            _judge_changes(candidates, state, request, self._plane.counters.dead_letters_kept())
             _hold_to_quotas(candidates, state)
             commands = _decide(candidates, state)
             _tell_before(candidates, state)
@@ -247,9 +254,7 @@ def _unseen_in_labels(labels: Mapping[str, str]) -> Iterator[model.Problem]:
             )
 
 
-async def _judge(
-    candidates: Sequence[_Candidate], state: RouterState, request: wire.ApplyRequest
-) -> None:
+async def _judge(candidates: Sequence[_Candidate], state: RouterState) -> None:
     """Validate each pipeline beside the other documents of the request and what is recorded."""
     matcher = Matcher(state)
     given = [c.document for c in candidates if isinstance(c.document, model.ServiceDocument)]
@@ -276,12 +281,64 @@ async def _judge(
                     (), f"pipeline {document.id} is being deleted; apply it again when it is gone"
                 )
             )
-        elif (
-            recorded is not None
-            and not _is_set_back(request, recorded, document)
-            and (why := changed_ways.reason_against(state, recorded, document))
-        ):
+
+
+def _judge_changes(
+    candidates: Sequence[_Candidate],
+    state: RouterState,
+    request: wire.ApplyRequest,
+    dead_letters: Mapping[str, int],
+) -> None:
+    """Name what each pipeline would lose, and reject losses that the caller has not allowed."""
+    matcher, duplicates = cache(lambda: Matcher(state)), DuplicatePipelines(state)
+    for candidate in candidates:
+        document = candidate.document
+        if not isinstance(document, model.Pipeline):
+            continue
+        if candidate.refused and model.errors_of(check_meaning(document)):
+            continue  # its stages cannot be matched with the recorded ones
+        recorded = state.pipelines.get(document.id)
+        needs_upgrade = _has_renames(document)
+        if recorded is None:
+            candidate.answer.effects.extend(effect_messages(duplicates.effects(document)))
+        elif recorded.digest == document.digest or recorded.deleting:
+            continue
+        else:
+            is_restore = _is_set_back(request, recorded, document) and not document.enabled
+            change = PipelineChange(
+                state,
+                matcher(),
+                recorded,
+                document,
+                restored=request.renames if is_restore else None,
+                dead_letters=dead_letters.get(document.id, 0),
+            )
+            candidate.answer.effects.extend(effect_messages(change.effects))
+            candidate.problems.extend(change.problems())
+            candidate.problems.extend(_unconfirmed(change, document, request.allow_reset))
+            if not _is_set_back(request, recorded, document) and (
+                why := changed_ways.reason_against(state, recorded, document, change.renames)
+            ):
+                candidate.problems.append(model.Problem.error(("spec",), why))
+            candidate.preceding = change.commands()
+            needs_upgrade = bool(change.renames) or (
+                needs_upgrade and not _has_renames(change.before)
+            )
+        if needs_upgrade and (why := outdated_sidecars(state, document.namespace)):
             candidate.problems.append(model.Problem.error(("spec",), why))
+
+
+def _has_renames(document: model.Pipeline) -> bool:
+    return any(stage.renamed_from for stage in document.stages)
+
+
+def _unconfirmed(
+    change: PipelineChange, document: model.Pipeline, allowed: Sequence[str]
+) -> Iterator[model.Problem]:
+    for effect in change.effects:
+        if effect.remedy and "*" not in allowed and f"{document.id}/{effect.stage}" not in allowed:
+            text = f"{effect.message}. {effect.remedy}; otherwise confirm the reset"
+            yield model.Problem.error(change.path_of(effect), text)
 
 
 def _is_set_back(
@@ -333,7 +390,7 @@ def _decide(candidates: Sequence[_Candidate], state: RouterState) -> list[Single
             else _decide_other(document, state)
         )
         if command is not None:
-            commands.append(command)
+            commands += (*candidate.preceding, command)
             if refused:
                 answer.outcome = wire.APPLY_OUTCOME_SKIPPED
     return [] if refused else commands

@@ -22,6 +22,7 @@ from conveyor_raft.router import (
 )
 from conveyor_registry import model, parsed_pipeline
 from conveyor_registry.core.quotas import Use, uses_of
+from conveyor_registry.core.stage_storage import storage_ids_in_use
 from conveyor_registry.model.short_pause import holder_of
 from conveyor_router.control_plane import ControlPlane
 
@@ -41,6 +42,7 @@ def summary_message(record: PipelineRecord) -> wire.PipelineSummary:
         changed_at=timestamp(record.phase_since_ms),
         incarnation=record.created_ms,
         paused_for=_paused_for(record),
+        storage_ids=storage_ids_in_use(record),
     )
 
 

@@ -12,6 +12,7 @@ from conveyor_router.control_plane import ControlPlane
 from conveyor_router.operators import resources, status
 from conveyor_router.operators.apply import Applier
 from conveyor_router.operators.pipeline_status import PipelineStatuses, page_of_statuses
+from conveyor_router.operators.reset_state import reset_state
 from conveyor_router.operators.seek import seek
 
 BOOKMARK_INTERVAL_S = 5.0
@@ -71,6 +72,12 @@ class RouterAdminServicer(_Servicer):
     async def Seek(self, request: wire.SeekRequest, context: Context) -> wire.SeekResponse:  # noqa: N802
         """Have source partitions read on from elsewhere."""
         return await seek(self._plane, request)
+
+    async def ResetState(  # noqa: N802
+        self, request: wire.ResetStateRequest, context: Context
+    ) -> wire.ResetStateResponse:
+        """Give transforms an empty state."""
+        return await reset_state(self._plane, request)
 
     async def ReportCheckpoints(  # noqa: N802
         self, request: wire.ReportCheckpointsRequest, context: Context

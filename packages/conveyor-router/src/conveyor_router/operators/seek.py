@@ -4,13 +4,14 @@ What for: a source has forgotten the records at the committed position, a file i
 more, a stretch that nobody wants is skipped. What was committed is replaced under the next terms,
 so neither an owner that still reads nor a late commit can undo it. In the same step the end of
 input is taken back from the stages behind the source, and those that need nothing of a database
-that is gone take another one.
+that is gone take another one. With `reset_state`, that step also empties downstream state.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
+from conveyor_grpc.convert.data_effects import effect_messages
 from conveyor_grpc.convert.positions import position_message
 from conveyor_grpc.errors import InvalidRequestError, NotFoundError
 from conveyor_grpc.wire import admin_pb2 as wire
@@ -24,8 +25,10 @@ from conveyor_raft.router import (
 )
 from conveyor_registry import instances_of, model
 from conveyor_registry.core.ends_of_input import ends_taken_back
+from conveyor_registry.core.seek_effects import SeekEffects
 from conveyor_registry.core.stage_databases import databases_given_up
 from conveyor_router.control_plane import ControlPlane
+from conveyor_router.operators.reset_state import reset_commands
 from conveyor_router.operators.status import pipeline_record
 
 _OFFSET_BYTES = 8
@@ -37,6 +40,7 @@ async def seek(plane: ControlPlane, request: wire.SeekRequest) -> wire.SeekRespo
     Raises:
         InvalidRequestError: the request does not say which partition or position it means.
         NotFoundError: there is no such pipeline, source or partition.
+        RefusedError: state is to be reset, and a router or sidecar runs an earlier release.
     """
     state = await plane.leader_state()
     record = pipeline_record(state, request.namespace, request.name)
@@ -58,6 +62,9 @@ async def seek(plane: ControlPlane, request: wire.SeekRequest) -> wire.SeekRespo
             f"stage {stage!r} has {len(chosen)} partitions, and a position is one partition's own;"
             f" say which: {', '.join(one.partition for one in chosen[:10])}"
         )
+    outcome = SeekEffects(state, record, stage, seeks)
+    effects = effect_messages(outcome.effects(reset_state=request.reset_state))
+    resets = reset_commands(state, record, outcome.stateful) if request.reset_state else ()
     if not request.dry_run:
         read_on = RouterCommand.SeekPartitions(
             pipeline_id=pipeline_id, stage=stage, partitions=tuple(seeks)
@@ -66,10 +73,13 @@ async def seek(plane: ControlPlane, request: wire.SeekRequest) -> wire.SeekRespo
         also = (
             *ends_taken_back(state, pipeline_id, pipeline, stage),
             *databases_given_up(state, record, stage, seeks, restored=bool(request.positions)),
+            *resets,
         )
         await plane.propose(RouterCommand.Batch(commands=(*also, read_on)) if also else read_on)
         state = await plane.leader_state()
-    return wire.SeekResponse(before=before, revision=state.revision)
+    return wire.SeekResponse(
+        before=before, revision=state.revision, effects=effects, reset_state=request.reset_state
+    )
 
 
 def _source(record: PipelineRecord, asked: str) -> str:

@@ -151,10 +151,12 @@ class Call(_message.Message):
     INCARNATION_FIELD_NUMBER: _builtins.int
     DATABASE_FIELD_NUMBER: _builtins.int
     SEEKS_FIELD_NUMBER: _builtins.int
+    MANIFEST_STAGE_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     """which of the process's services is meant; UNIMPLEMENTED if it has none of that name"""
     pipeline: _builtins.str
     stage: _builtins.str
+    """the key for the stage's state: its ID at first; unchanged by a rename, changed by a state reset"""
     assignment_term: _builtins.int
     attempt: _builtins.int
     """1 for the first delivery of these records to this stage"""
@@ -166,6 +168,8 @@ class Call(_message.Message):
     """the stage's, as in ServiceDescription up to the `@`: in another one records fail as BUSY; empty: any"""
     seeks: _builtins.int
     """another number after each seek of a source that leads to the stage: event time may begin anew; 0: none, or not known"""
+    manifest_stage: _builtins.str
+    """the stage's ID in the manifest, if that differs from `stage`"""
     @_builtins.property
     def config(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """from the manifest: the document's, overridden by the stage's"""
@@ -193,10 +197,11 @@ class Call(_message.Message):
         incarnation: _builtins.int = ...,
         database: _builtins.str = ...,
         seeks: _builtins.int = ...,
+        manifest_stage: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "attempt", b"attempt", "config", b"config", "database", b"database", "incarnation", b"incarnation", "pipeline", b"pipeline", "seeks", b"seeks", "service", b"service", "sidecar", b"sidecar", "stage", b"stage", "timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "attempt", b"attempt", "config", b"config", "database", b"database", "incarnation", b"incarnation", "manifest_stage", b"manifest_stage", "pipeline", b"pipeline", "seeks", b"seeks", "service", b"service", "sidecar", b"sidecar", "stage", b"stage", "timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -262,6 +262,107 @@ class MarkStateResponse(_message.Message):
 Global___MarkStateResponse: _TypeAlias = MarkStateResponse  # noqa: Y015
 
 @_typing.final
+class PurgeStateRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PIPELINE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    ENDPOINT_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    STAGES_FIELD_NUMBER: _builtins.int
+    pipeline: _builtins.str
+    """namespace/name"""
+    service: _builtins.str
+    endpoint: _builtins.str
+    """as in ReadStateRequest"""
+    dry_run: _builtins.bool
+    """list all stages of the pipeline, of any incarnation; delete nothing"""
+    @_builtins.property
+    def stages(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredStage]:
+        """to delete; their counts are ignored"""
+
+    def __init__(
+        self,
+        *,
+        pipeline: _builtins.str = ...,
+        service: _builtins.str = ...,
+        endpoint: _builtins.str = ...,
+        dry_run: _builtins.bool = ...,
+        stages: _abc.Iterable[Global___StoredStage] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "endpoint", b"endpoint", "pipeline", b"pipeline", "service", b"service", "stages", b"stages"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PurgeStateRequest: _TypeAlias = PurgeStateRequest  # noqa: Y015
+
+@_typing.final
+class PurgeStateResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STAGES_FIELD_NUMBER: _builtins.int
+    DATABASE_FIELD_NUMBER: _builtins.int
+    UNSUPPORTED_FIELD_NUMBER: _builtins.int
+    database: _builtins.str
+    """as in ReadStateResponse; empty: it has no name"""
+    unsupported: _builtins.str
+    """why this database cannot be purged; empty: it can"""
+    @_builtins.property
+    def stages(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredStage]:
+        """listed or deleted"""
+
+    def __init__(
+        self,
+        *,
+        stages: _abc.Iterable[Global___StoredStage] | None = ...,
+        database: _builtins.str = ...,
+        unsupported: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "stages", b"stages", "unsupported", b"unsupported"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PurgeStateResponse: _TypeAlias = PurgeStateResponse  # noqa: Y015
+
+@_typing.final
+class StoredStage(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    STAGE_FIELD_NUMBER: _builtins.int
+    STATE_ENTRIES_FIELD_NUMBER: _builtins.int
+    DEDUPLICATION_RECORDS_FIELD_NUMBER: _builtins.int
+    RETAINED_OUTPUTS_FIELD_NUMBER: _builtins.int
+    incarnation: _builtins.int
+    """as in Call"""
+    stage: _builtins.str
+    """as in Call"""
+    state_entries: _builtins.int
+    deduplication_records: _builtins.int
+    retained_outputs: _builtins.int
+    """rows, each with the outputs of one or more records"""
+    def __init__(
+        self,
+        *,
+        incarnation: _builtins.int = ...,
+        stage: _builtins.str = ...,
+        state_entries: _builtins.int = ...,
+        deduplication_records: _builtins.int = ...,
+        retained_outputs: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deduplication_records", b"deduplication_records", "incarnation", b"incarnation", "retained_outputs", b"retained_outputs", "stage", b"stage", "state_entries", b"state_entries"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoredStage: _TypeAlias = StoredStage  # noqa: Y015
+
+@_typing.final
 class StateEntry(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

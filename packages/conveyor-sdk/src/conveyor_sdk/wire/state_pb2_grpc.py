@@ -49,6 +49,11 @@ class StageStateStub(object):
                 request_serializer=conveyor__sdk_dot_wire_dot_state__pb2.MarkStateRequest.SerializeToString,
                 response_deserializer=conveyor__sdk_dot_wire_dot_state__pb2.MarkStateResponse.FromString,
                 _registered_method=True)
+        self.PurgeState = channel.unary_unary(
+                '/conveyor.service.v1.StageState/PurgeState',
+                request_serializer=conveyor__sdk_dot_wire_dot_state__pb2.PurgeStateRequest.SerializeToString,
+                response_deserializer=conveyor__sdk_dot_wire_dot_state__pb2.PurgeStateResponse.FromString,
+                _registered_method=True)
 
 
 class StageStateServicer(object):
@@ -73,6 +78,13 @@ class StageStateServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def PurgeState(self, request, context):
+        """List or delete what a transform or sink stores for the stages of a pipeline. Optional; `conveyor purge` calls it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_StageStateServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -90,6 +102,11 @@ def add_StageStateServicer_to_server(servicer, server):
                     servicer.MarkState,
                     request_deserializer=conveyor__sdk_dot_wire_dot_state__pb2.MarkStateRequest.FromString,
                     response_serializer=conveyor__sdk_dot_wire_dot_state__pb2.MarkStateResponse.SerializeToString,
+            ),
+            'PurgeState': grpc.unary_unary_rpc_method_handler(
+                    servicer.PurgeState,
+                    request_deserializer=conveyor__sdk_dot_wire_dot_state__pb2.PurgeStateRequest.FromString,
+                    response_serializer=conveyor__sdk_dot_wire_dot_state__pb2.PurgeStateResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -173,6 +190,33 @@ class StageState(object):
             '/conveyor.service.v1.StageState/MarkState',
             conveyor__sdk_dot_wire_dot_state__pb2.MarkStateRequest.SerializeToString,
             conveyor__sdk_dot_wire_dot_state__pb2.MarkStateResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PurgeState(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/conveyor.service.v1.StageState/PurgeState',
+            conveyor__sdk_dot_wire_dot_state__pb2.PurgeStateRequest.SerializeToString,
+            conveyor__sdk_dot_wire_dot_state__pb2.PurgeStateResponse.FromString,
             options,
             channel_credentials,
             insecure,

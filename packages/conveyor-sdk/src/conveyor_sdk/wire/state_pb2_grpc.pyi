@@ -37,6 +37,8 @@ class StageStateStub:
     WriteState: _grpc.UnaryUnaryMultiCallable[_state_pb2.WriteStateRequest, _state_pb2.WriteStateResponse]
     MarkState: _grpc.UnaryUnaryMultiCallable[_state_pb2.MarkStateRequest, _state_pb2.MarkStateResponse]
     """Name a moment, to ask for the changes since then later. Earlier releases do not offer it: there a state is read whole."""
+    PurgeState: _grpc.UnaryUnaryMultiCallable[_state_pb2.PurgeStateRequest, _state_pb2.PurgeStateResponse]
+    """List or delete what a transform or sink stores for the stages of a pipeline. Optional; `conveyor purge` calls it."""
 
 @_typing.type_check_only
 class StageStateAsyncStub(StageStateStub):
@@ -45,6 +47,8 @@ class StageStateAsyncStub(StageStateStub):
     WriteState: _aio.UnaryUnaryMultiCallable[_state_pb2.WriteStateRequest, _state_pb2.WriteStateResponse]  # type: ignore[assignment]
     MarkState: _aio.UnaryUnaryMultiCallable[_state_pb2.MarkStateRequest, _state_pb2.MarkStateResponse]  # type: ignore[assignment]
     """Name a moment, to ask for the changes since then later. Earlier releases do not offer it: there a state is read whole."""
+    PurgeState: _aio.UnaryUnaryMultiCallable[_state_pb2.PurgeStateRequest, _state_pb2.PurgeStateResponse]  # type: ignore[assignment]
+    """List or delete what a transform or sink stores for the stages of a pipeline. Optional; `conveyor purge` calls it."""
 
 class StageStateServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -68,5 +72,13 @@ class StageStateServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_state_pb2.MarkStateResponse, _abc.Awaitable[_state_pb2.MarkStateResponse]]:
         """Name a moment, to ask for the changes since then later. Earlier releases do not offer it: there a state is read whole."""
+
+    @_abc_1.abstractmethod
+    def PurgeState(
+        self,
+        request: _state_pb2.PurgeStateRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_state_pb2.PurgeStateResponse, _abc.Awaitable[_state_pb2.PurgeStateResponse]]:
+        """List or delete what a transform or sink stores for the stages of a pipeline. Optional; `conveyor purge` calls it."""
 
 def add_StageStateServicer_to_server(servicer: StageStateServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -105,6 +105,7 @@ class Stage:
         quarantine: Records that kill its service and must not reach it.
         watermark: Sources: what is expected of their records' event times.
         has_windows: Transforms: it gives out what it makes of earlier records, and says how far.
+        identity: Its name in record IDs, which a rename does not change; empty: `name`.
     """
 
     name: str
@@ -118,6 +119,7 @@ class Stage:
     quarantine: Quarantine = field(default_factory=Quarantine)
     watermark: WatermarkPolicy = WatermarkPolicy()
     has_windows: bool = False
+    identity: str = ""
 
 
 class Order(Enum):
@@ -216,6 +218,7 @@ class SourcePartition:
         finished: The partition is finished and its end is committed.
         draining: Stop reading, end what was read, commit, give it back.
         pushed: Applications hand its records over and repeat them: there is no position to commit.
+        identity: As in `Stage`.
     """
 
     stage: str
@@ -229,6 +232,7 @@ class SourcePartition:
     finished: bool = False
     draining: bool = False
     pushed: bool = False
+    identity: str = ""
 
 
 def pushed_partition(instance: Instance, draining: bool = False) -> SourcePartition:

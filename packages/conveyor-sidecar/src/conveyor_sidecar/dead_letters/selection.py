@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from dataclasses import replace
 
 from google.protobuf.message import DecodeError
 
@@ -27,6 +28,7 @@ class Selection:
             raise InvalidRequestError("name a pipeline: namespace/name")
         self.pipeline = asked.pipeline
         self._stage = asked.stage
+        self._renamed = dict(asked.renamed)
         self._group = asked.group
         self._numbers = frozenset(asked.numbers)
         self._below = asked.below if asked.HasField("below") else None
@@ -53,7 +55,13 @@ class Selection:
         while place is not None and (self._below is None or place < self._below):
             page, place = await store.read(self.pipeline, first=place)
             damaged = sum(isinstance(item, Damage) for item in page)
-            yield [item for item in page if isinstance(item, KeptLetter) and item in self], damaged
+            letters = [self._current(item) for item in page if isinstance(item, KeptLetter)]
+            yield [item for item in letters if item in self], damaged
+
+    def _current(self, kept: KeptLetter) -> KeptLetter:
+        """Return a letter with the current ID of its stage."""
+        stage = self._renamed.get(kept.letter.stage)
+        return kept if stage is None else replace(kept, letter=replace(kept.letter, stage=stage))
 
     def _holds(self, letter: DeadLetter) -> bool:
         if self._predicate is None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from conveyor_sdk.carrier import LINEAGE_BYTES
 from conveyor_sdk.wire import closed_pb2
@@ -65,6 +66,9 @@ class DeadLetterWriter:
         pipeline = effect.instance.pipeline
         limits = self._table.routes.dead_letters.get(pipeline)
         letters = letters_of(effect, time.time_ns() // 1_000_000)
+        facts = self._table.routes.stages.get((pipeline, effect.instance.stage))
+        if facts is not None and facts.identity:  # `Selection` maps it to the stage's current ID
+            letters = [replace(letter, stage=facts.identity) for letter in letters]
         try:
             await self._store.append(pipeline, letters, limits=limits)
         except DeadLetterError as error:

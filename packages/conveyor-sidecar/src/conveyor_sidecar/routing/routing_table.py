@@ -19,6 +19,7 @@ from dataclasses import dataclass, field, replace
 
 from conveyor_grpc.wire import table_pb2
 from conveyor_registry import model
+from conveyor_registry.model.storage_ids import identity
 from conveyor_sidecar.core import table as routes
 from conveyor_sidecar.core.stage.quarantine import Quarantine
 from conveyor_sidecar.dead_letters import DeadLetterLimits
@@ -73,6 +74,12 @@ class StageFacts:
     """In which its service has to handle records; empty: any."""
     seeks: int = 0
     """Rises with each seek of a source that leads to it."""
+    storage_id: str = ""
+    """The name that its calls carry; empty: its ID."""
+    identity: str = ""
+    """The name that its dead letters are stored under; empty: its ID."""
+    renamed: Mapping[str, str] = field(default_factory=dict)
+    """Current IDs by previous ones, for the routes in outputs retained from before a rename."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +93,11 @@ class Routes:
     records: OpenedRecords = field(default_factory=OpenedRecords)
     parts: Mapping[str, Part] = field(default_factory=dict, repr=False)
     """What each running pipeline gave to this, for the next table."""
+
+    def call_names(self, pipeline: str, stage: str) -> tuple[str, str]:
+        """Return `stage` and `manifest_stage` for the calls of a stage."""
+        facts = self.stages.get((pipeline, stage))
+        return (facts.storage_id, stage) if facts and facts.storage_id else (stage, "")
 
     @property
     def peer_endpoints(self) -> frozenset[str]:
@@ -192,12 +204,19 @@ def _part(
     spills, seeks = graph.ancestors(spilling), _seeks(entry, pipeline, graph)
     stages: dict[str, routes.Stage] = {}
     facts: dict[tuple[str, str], StageFacts] = {}
+    ids = {stage.id for stage in pipeline.stages}
+    renamed = {
+        stage.renamed_from: stage.id
+        for stage in pipeline.stages
+        if stage.renamed_from and stage.renamed_from not in ids
+    }
     for stage in pipeline.stages:
         document = documents.get((stage.kind.value, stage.service))
         stages[stage.id] = built = replace(
             _stage(stage, document, offers.get(stage.id)),
             spills=stage.id in spills,
             quarantine=_quarantine(entry, stage.id),
+            identity=_identity(entry, stage.id),
         )
         facts[entry.pipeline, stage.id] = StageFacts(
             kind=stage.kind,
@@ -209,6 +228,9 @@ def _part(
             incarnation=entry.incarnation,
             database=entry.databases.get(stage.id, ""),
             seeks=seeks[stage.id],
+            storage_id=entry.storage_ids.get(stage.id, ""),
+            identity=built.identity,
+            renamed=renamed,
         )
     services: dict[str, LocalService] = {}
     for item in entry.instances:
@@ -243,6 +265,11 @@ def _seeks(
         if stage.kind is model.ServiceKind.SOURCE and stage.id in entry.seeks:
             seeks.update(dict.fromkeys(graph.descendants([stage.id]), entry.seeks[stage.id]))
     return seeks
+
+
+def _identity(entry: table_pb2.TablePipeline, stage: str) -> str:
+    """The name of a stage in record IDs; empty if it was never renamed or reset."""
+    return identity(entry.storage_ids, stage) if stage in entry.storage_ids else ""
 
 
 def _quarantine(entry: table_pb2.TablePipeline, stage_id: str) -> Quarantine:
@@ -334,7 +361,10 @@ def _partitions(
         for item in entry.instances
         if item.sidecar_id == sidecar_id and item.capabilities.push
     ]
-    return (*map(_partition, entry.partitions), *pushed)
+    found = (*map(_partition, entry.partitions), *pushed)
+    if not entry.storage_ids:
+        return found
+    return tuple(replace(one, identity=_identity(entry, one.stage)) for one in found)
 
 
 def _partition(item: table_pb2.SourcePartition) -> routes.SourcePartition:

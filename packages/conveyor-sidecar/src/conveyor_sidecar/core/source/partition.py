@@ -170,7 +170,7 @@ class Partition:
         self.stable_offsets = stable_offsets
         self.origin = Origin(
             key.pipeline,
-            key.stage,
+            assigned.identity or key.stage,
             key.partition,
             term=assigned.replay_term if stable_offsets else assigned.term,
         )

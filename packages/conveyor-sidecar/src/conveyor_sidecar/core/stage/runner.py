@@ -323,9 +323,8 @@ class Runner:
             or self.stage.kind is not StageKind.TRANSFORM
         ):
             return None
-        return derive_one(
-            inputs, outputs.body, self.stage.name, outputs.traceparent or inputs.traceparent
-        )
+        identity = self.stage.identity or self.stage.name
+        return derive_one(inputs, outputs.body, identity, outputs.traceparent or inputs.traceparent)
 
     def call_at_once(self, frame: Frame) -> CallService | None:
         """The call that a record gets alone if it is received now; None: in doubt."""
@@ -379,7 +378,8 @@ class Runner:
         """Put a transform's outputs on the out-edges; say what is wrong with them, if anything."""
         inputs = tracked.frame
         try:
-            frame = derive(inputs, outputs.body, outputs.lengths, outputs.parents, self.stage.name)
+            identity = self.stage.identity or self.stage.name
+            frame = derive(inputs, outputs.body, outputs.lengths, outputs.parents, identity)
         except MalformedFrame as error:
             return str(error)
         parents = outputs.parents

@@ -356,12 +356,15 @@ class ServiceCalls:
             ProtocolError: It breaks the contract.
         """
         failures = transform_answer(answer, effect.frame.count)
-        instance = effect.instance
+        instance, routes = effect.instance, answer.routes
+        facts = self._table.routes.stages.get((instance.pipeline, instance.stage))
+        if routes and facts is not None and facts.renamed:
+            routes = [facts.renamed.get(route, route) for route in routes]
         outputs = Outputs(
             body=answer.body,
             lengths=answer.lengths,
             parents=answer.parents,
-            routes=answer.routes,
+            routes=routes,
             key_hashes=self.key_hashes(instance.pipeline, instance.stage, answer.body),
             traceparent=traceparent,
         )
@@ -461,10 +464,12 @@ class ServiceCalls:
     def _call_message(self, effect: CallService, service: LocalService) -> record_pb2.Call:
         instance = effect.instance
         facts = self._table.routes.stages.get((instance.pipeline, instance.stage))
+        stage, manifest_stage = self._table.routes.call_names(instance.pipeline, instance.stage)
         call = record_pb2.Call(
             service=service.name,
             pipeline=instance.pipeline,
-            stage=instance.stage,
+            stage=stage,
+            manifest_stage=manifest_stage,
             assignment_term=effect.term,
             attempt=effect.attempt,
             config=service_config(effect.config),

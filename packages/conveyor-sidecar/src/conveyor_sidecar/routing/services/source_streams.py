@@ -248,10 +248,13 @@ class _Stream:
 
     def _header(self, service: LocalService) -> record_pb2.Call:
         effect = self.effect
+        routes = self._owner._table.routes
+        stage, manifest_stage = routes.call_names(effect.source.pipeline, effect.source.stage)
         return record_pb2.Call(
             service=service.name,
             pipeline=effect.source.pipeline,
-            stage=effect.source.stage,
+            stage=stage,
+            manifest_stage=manifest_stage,
             assignment_term=effect.term,
             attempt=1,
             config=service_config(effect.config),

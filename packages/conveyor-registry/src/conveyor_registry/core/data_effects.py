@@ -1,0 +1,73 @@
+"""What an operation does to the data of a stage, and what the routers know about that data."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from conveyor_raft.router import PipelinePhase, PipelineRecord, RouterState
+from conveyor_registry.core.matching import Matcher
+from conveyor_registry.core.stage_databases import database_used
+from conveyor_registry.model import ServiceKind, Stage
+
+
+class EffectKind(StrEnum):
+    """The values of `DataEffect.kind` in the API and in JSON output."""
+
+    RENAMED = "renamed"
+    STATE_LOST = "state-lost"
+    REREAD = "reread"
+    DUPLICATES = "duplicates"
+    DEAD_LETTERS = "dead-letters"
+    DUPLICATE_PIPELINE = "duplicate-pipeline"
+    COUNTED_TWICE = "counted-twice"
+    WRITTEN_AGAIN = "written-again"
+    SKIPPED = "skipped"
+    STATE_RESET = "state-reset"
+
+
+@dataclass(frozen=True, slots=True)
+class DataEffect:
+    """One consequence of an apply, a seek or a reset.
+
+    Attributes:
+        stage: The stage whose data is affected; empty: the whole pipeline.
+        kind: What happens.
+        message: The same for the user.
+        remedy: How to avoid it. An effect that has a remedy needs the user's confirmation.
+        other: The previous ID of a renamed stage, or the pipeline that is duplicated.
+    """
+
+    stage: str
+    kind: EffectKind
+    message: str
+    remedy: str = ""
+    other: str = ""
+
+
+def keeps_state(matcher: Matcher, record: PipelineRecord, stage: Stage) -> bool | None:
+    """Whether a stage keeps state; None: unknown, because its service is not registered."""
+    if stage.kind is not ServiceKind.TRANSFORM:
+        return False
+    return bool(database_used(record, stage.id)) or is_transactional(matcher, record, stage)
+
+
+def is_transactional(matcher: Matcher, record: PipelineRecord, stage: Stage) -> bool | None:
+    """Whether a stage's service has a database; None: it is not registered."""
+    candidates = matcher.candidates(record.pipeline_id.partition("/")[0], stage)
+    return any(one.service.transactional for one in candidates) if candidates else None
+
+
+def has_run(state: RouterState, record: PipelineRecord) -> bool:
+    """Whether records may have entered a pipeline.
+
+    Partitions and databases are recorded only once every stage has a service.
+    """
+    return bool(record.databases or state.partitions_of(record.pipeline_id)) or (
+        record.phase is not PipelinePhase.PENDING and bool(state.instances_of(record.pipeline_id))
+    )
+
+
+def counted(number: int, noun: str) -> str:
+    """Return a number with its noun, such as `1 partition` or `1,200 records`."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
