@@ -1,12 +1,24 @@
-"""What holds for every test: a busy machine is no failure, so examples have no deadline; and the
-channels that tests make themselves ask no proxy for the web.
-"""
+"""Settings for all tests: no Hypothesis deadlines, no proxy for loopback, and virtual time."""
 
+import asyncio
 import os
+from collections.abc import Callable
 
+import pytest
 from hypothesis import settings
 
 os.environ["no_grpc_proxy"] = "localhost,127.0.0.1"  # noqa: SIM112 - gRPC has it so
 settings.register_profile("patient", deadline=None)
 settings.register_profile("quick", deadline=None, max_examples=15)
 settings.load_profile("patient")
+
+
+def pytest_asyncio_loop_factories(
+    item: pytest.Item,
+) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
+    """Run tests marked `virtual_time` on an event loop whose clock skips to the next timer."""
+    if item.get_closest_marker("virtual_time") is None:
+        return {"real": asyncio.new_event_loop}
+    from conveyor_control.testing.simulated_time import SimulatedLoop  # noqa: PLC0415
+
+    return {"virtual": SimulatedLoop}

@@ -12,6 +12,7 @@ wheels and tests those. What a session is given after `--` goes to the tool it r
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import json
 import os
@@ -19,6 +20,7 @@ import platform
 import re
 import shutil
 import sys
+import tempfile
 import time
 import tomllib
 from collections.abc import Callable, Iterable, Iterator
@@ -32,7 +34,7 @@ ROOT = Path(__file__).resolve().parent
 PACKAGES = sorted(path.parent.name for path in ROOT.glob("packages/*/pyproject.toml"))
 PYTHONS = ["3.11", "3.12", "3.13"]
 SOURCES = [f"packages/{package}/src" for package in PACKAGES]
-TYPED = [*SOURCES, "tools/compat.py", "tools/compatibility"]
+TYPED = [*SOURCES, "tools/compat.py", "tools/compatibility", "tools/reruns.py"]
 DIST = ROOT / "dist"
 # The tests of the simulators run seeds themselves: they belong to the budget of the simulation.
 SIMULATIONS = sorted(
@@ -200,20 +202,25 @@ def run_static(session: nox.Session) -> None:
         run_proto(session, "--check")
 
 
-def run_tests(session: nox.Session, *arguments: str) -> None:
-    """Run tests; let those that fail prove themselves once more, alone and one after the other.
+RERUN: list[str] = []
+"""The tests that any session of this run of nox has rerun."""
 
-    Real processes share few processors here, so a test may miss its time because of its neighbours.
-    Which ones did is printed last, for whoever wants to know why; so are the ten slowest.
-    """
-    command = ("pytest", "-q", "-rs", "--durations=10", *arguments)
-    try:
-        session.run(*command)
-    except CommandFailed:
-        session.warn("some tests failed; they run once more, alone")
-        alone = ("-n", "0", "--maxfail", "3", "--last-failed", "--last-failed-no-failures", "none")
-        session.run(*command, *alone, "-v")
-        session.warn("the tests above passed alone, after they had failed beside others")
+
+def run_tests(session: nox.Session, *arguments: str) -> None:
+    """Run tests. Only those marked `processes` may be rerun, once: see `tools/reruns.py`."""
+    with tempfile.NamedTemporaryFile("r") as log:
+        options = (f"--rerun-log={log.name}", "-q", "-rsfE", "--durations=10")
+        try:
+            session.run("python", "tools/reruns.py", *options, *arguments)
+        finally:
+            RERUN.extend(log.read().splitlines())
+
+
+@atexit.register
+def list_reruns() -> None:
+    """End the output of nox with the tests that were rerun, whether or not the run passed."""
+    if RERUN:
+        print("These tests with real processes failed and were rerun:", *RERUN, sep="\n  ")
 
 
 def run_unit(session: nox.Session, *arguments: str) -> None:

@@ -1,8 +1,21 @@
-"""Options of the integration tests."""
+"""Options and markers of the integration tests."""
 
 from __future__ import annotations
 
 import pytest
+
+WITHOUT_PROCESSES = {
+    "test_crash_account.py",
+    "test_large_restore.py",
+    "test_planning_grows_in_step.py",
+}
+"""Files that are not marked `processes` as a whole."""
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the tests of this directory as using real processes."""
+    if item.path.name not in WITHOUT_PROCESSES:
+        item.add_marker(pytest.mark.processes)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -175,6 +175,7 @@ def test_the_quick_matrix_has_every_step_and_every_harm() -> None:
         ("keep-after-power-table", "careless-transform", "the state has miscounted"),
     ],
 )
+@pytest.mark.processes
 async def test_a_service_that_breaks_the_promise_is_caught(
     name: str, flaw: str, verdict: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
