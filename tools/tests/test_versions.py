@@ -55,3 +55,12 @@ def test_the_chart_and_the_image_tags_have_the_version():
     }
     assert ("deploy/chart/Chart.yaml", VERSION) in found
     assert {(path, version) for path, version in found if version != VERSION} == set()
+
+
+@pytest.mark.parametrize("package", PROJECTS)
+def test_a_changelog_begins_with_the_version_and_has_each_recorded_release(package):
+    text = (ROOT / "packages" / package / "CHANGELOG.md").read_text()
+    sections = dict(re.findall(r"^## (\S+) \((\w+)\)$", text, re.MULTILINE))
+    assert next(iter(sections)) == VERSION
+    recorded = {path.parent.name for path in ROOT.glob("released/*/surface.json")}
+    assert recorded <= set(sections.values())
