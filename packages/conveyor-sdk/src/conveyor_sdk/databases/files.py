@@ -14,11 +14,12 @@ written nothing; each step is on the disk before the next; one process writes at
 from __future__ import annotations
 
 import csv
+import gzip
 import json
 import os
 import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 from typing import Any
@@ -26,7 +27,8 @@ from uuid import uuid4
 
 from conveyor_sdk.databases.database import Database, SqlTransaction, Transaction
 from conveyor_sdk.databases.durable_files import sync_folder, write_through
-from conveyor_sdk.databases.row_lines import Row, csv_line, line_of
+from conveyor_sdk.databases.row_formats import GZIP_MAGIC, RowFormat, format_of
+from conveyor_sdk.databases.row_lines import Row, cells_of, csv_line, fields_of, joined, line_of
 from conveyor_sdk.databases.sqlite import SqliteDatabase
 from conveyor_sdk.databases.written_runs import Changes
 from conveyor_sdk.errors import Busy
@@ -59,36 +61,43 @@ class Files:
         self._before: dict[str, tuple[int, Sequence[str]]] = {}
         """Lines and columns that files had when the part under way began to add to them."""
 
-    def write(self, row: Row, name: str) -> None:
+    def write(self, row: Row | Any, name: str) -> None:
         """Add a row to a file.
 
         Args:
-            row: A dictionary: in a file whose name ends in `.csv` its values, under the columns of
-                the first row; else a line of JSON. Text and bytes are a line as they are.
-            name: Of the file. It is made if it does not exist, with the folders in its name.
+            row: A dictionary, a dataclass or a pydantic model. If the name ends in `.csv` or
+                `.tsv`, its values go under the columns of the first row; otherwise it is a line of
+                JSON. Text and bytes are a line as they are.
+            name: Of the file, which is created with its directories if it does not exist. A final
+                `.gz` compresses it.
 
         Raises:
-            ValueError: The name leads out of the folder, or the file lacks columns of the row.
+            ValueError: The name leads out of the directory or promises a format that is not
+                supported, or the file lacks columns of the row.
         """
         name = str(PurePosixPath(name))
         addition = self._additions.get(name) or self._open(name)
         self._before.setdefault(name, (len(addition.lines), addition.columns))
-        if isinstance(row, Mapping) and name.endswith(".csv"):
-            addition.lines += _csv_lines(row, addition)
+        row_format = format_of(name)
+        if row_format.delimiter and (fields := fields_of(row)) is not None:
+            addition.lines += _csv_lines(cells_of(fields), addition, row_format.delimiter)
         else:
-            addition.lines.append(line_of(row))
+            addition.lines.append(line_of(row, name, row_format))
 
     def _open(self, name: str) -> _Addition:
         parts = PurePosixPath(name).parts
         if name.startswith("/") or any(part.startswith(".") for part in parts or "."):
             raise ValueError(f"{name!r} is no name for a file in {self._folder}")
+        row_format = format_of(name)
+        if row_format.parquet:
+            raise ValueError(
+                f"cannot write {name!r}: a FileDatabase appends rows, which Parquet does not allow."
+                " Use an ObjectDatabase or a DeltaDatabase"
+            )
         addition = _Addition(0)
         with _found(self._folder / name) as file:
-            if file is not None:
-                addition.length = file.seek(0, os.SEEK_END)
-            if file is not None and name.endswith(".csv"):
-                file.seek(0)
-                addition.columns = next(csv.reader([file.readline().decode("utf-8-sig")]), ())
+            if file is not None and (length := file.seek(0, os.SEEK_END)):
+                addition = _Addition(length, _columns_in(file, name, row_format))
         self._additions[name] = addition
         return addition
 
@@ -122,7 +131,9 @@ class Files:
         for name, one in added.items():
             path = self._folder / name
             path.parent.mkdir(parents=True, exist_ok=True)
-            write_through(path, "ab", _gap(path) + b"\n".join([*one.lines, b""]))
+            row_format = format_of(name)
+            gap = b"" if row_format.gzip else _gap(path)
+            write_through(path, "ab", gap + joined(one.lines, row_format))
         new = [self._folder / name for name, one in added.items() if not one.length]
         for folder in {path.parent for path in new}:
             sync_folder(folder)
@@ -244,18 +255,37 @@ class FileTransaction(SqlTransaction):
         return self._notes.note_changes()
 
 
-def _csv_lines(row: Mapping[str, object], addition: _Addition) -> list[bytes]:
+def _columns_in(file: Any, name: str, row_format: RowFormat) -> Sequence[str]:
+    """Return the header of a CSV file that is not empty.
+
+    Raises:
+        ValueError: The name ends in `.gz`, but the file is not compressed.
+    """
+    file.seek(0)
+    if row_format.gzip and file.read(len(GZIP_MAGIC)) != GZIP_MAGIC:
+        raise ValueError(
+            f"cannot append to {name!r}: the file is not gzip. Compress it, or move it away"
+        )
+    if not row_format.delimiter:
+        return ()
+    file.seek(0)
+    with gzip.open(file) if row_format.gzip else nullcontext(file) as lines:
+        texts = (line.decode("utf-8-sig") for line in lines)
+        return next(csv.reader(texts, delimiter=row_format.delimiter), ())
+
+
+def _csv_lines(row: Mapping[str, str], addition: _Addition, delimiter: str) -> list[bytes]:
     """Return the line of a row, behind that of the columns if there is none yet."""
     lines = []
     if not addition.columns:
         addition.columns = tuple(row)
-        lines.append(csv_line(addition.columns))
+        lines.append(csv_line(addition.columns, delimiter))
     if strangers := row.keys() - set(addition.columns):
         raise ValueError(
             f"the file has the columns {', '.join(addition.columns)}, and the row has"
             f" {', '.join(sorted(strangers))}, too"
         )
-    return [*lines, csv_line([row.get(column) for column in addition.columns])]
+    return [*lines, csv_line([row.get(column) for column in addition.columns], delimiter)]
 
 
 @contextmanager

@@ -10,9 +10,9 @@ import json
 import re
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
-from pathlib import PurePosixPath
 from typing import NamedTuple
 
+from conveyor_sdk.databases.row_formats import split_suffix
 from conveyor_sdk.databases.written_runs import Run
 
 OWN = "_conveyor"
@@ -46,8 +46,8 @@ class Manifest(NamedTuple):
         """Return for each object where it is staged, and where readers find it."""
         commit = f"{self.number:012}-{self.tag}"
         return [
-            (f"{OWN}/{commit}-{place}.staged", str(path.with_stem(f"{path.stem}-{commit}")))
-            for place, path in enumerate(map(PurePosixPath, self.names))
+            (f"{OWN}/{commit}-{place}.staged", f"{stem}-{commit}{suffix}")
+            for place, (stem, suffix) in enumerate(map(split_suffix, self.names))
         ]
 
     def outdates(self, key: str) -> bool:

@@ -25,6 +25,7 @@ from pathlib import Path
 
 from conveyor_sdk.databases.database import Database, Transaction
 from conveyor_sdk.databases.database_name import NAME_STAGE
+from conveyor_sdk.databases.object_columns import Columns, StoredColumns
 from conveyor_sdk.databases.object_folder import ObjectFolder
 from conveyor_sdk.databases.object_manifest import MANIFEST, NO_COMMIT, OWN, Manifest
 from conveyor_sdk.databases.object_rows import Objects
@@ -39,7 +40,7 @@ TIDY_EVERY = 100
 
 
 class ObjectDatabase(Database):
-    """Objects of CSV, JSON lines or text. Sinks get `Objects`; their calls take turns.
+    """Objects of CSV, Parquet, JSON lines or text. Sinks get `Objects`; their calls take turns.
 
     Args:
         location: A folder, which is made if it does not exist; or `s3://BUCKET/PREFIX`, with
@@ -54,6 +55,7 @@ class ObjectDatabase(Database):
 
     def __init__(self, location: str | Path) -> None:
         self._store = _store_at(location)
+        self._columns = StoredColumns(self._store)
         self._location = str(location)
         self._turn = threading.Lock()
         self._own: str | None = None
@@ -69,12 +71,14 @@ class ObjectDatabase(Database):
                 manifest, version = self._manifest()
                 if manifest.tag != self._own:
                     self._publish(manifest, tidy=True)
-            transaction = ObjectTransaction(manifest)
+            self._columns.refresh(others_wrote=manifest.tag != self._own)
+            transaction = ObjectTransaction(manifest, Objects(self._stored_columns))
             yield transaction
             objects = transaction.connection.whole()
             # Without rows no note is needed, since none can come twice; but the name is kept.
             if objects or NAME_STAGE in transaction.written:
                 with self._faults():
+                    self._store_columns(transaction.connection.columns())
                     self._commit(objects, manifest, version, transaction.written)
         finally:
             self._turn.release()
@@ -114,6 +118,15 @@ class ObjectDatabase(Database):
                 f"{MANIFEST} cannot be read: {error}. Put it back, or remove it: then records"
                 " that were under way can be written twice"
             ) from error
+
+    def _stored_columns(self, name: str) -> Columns:
+        with self._faults():
+            return self._columns.of(name)
+
+    def _store_columns(self, columns: Mapping[str, Columns]) -> None:
+        for name, one in columns.items():
+            if not self._columns.extend(name, one):
+                raise Busy(f"{self._location}: another process has written meanwhile", after=0.1)
 
     def _commit(
         self,
@@ -158,8 +171,8 @@ class ObjectTransaction(Transaction):
 
     connection: Objects
 
-    def __init__(self, manifest: Manifest) -> None:
-        self.connection = Objects()
+    def __init__(self, manifest: Manifest, objects: Objects) -> None:
+        self.connection = objects
         self.written: dict[str, Sequence[Run]] = {}
         self._manifest = manifest
 
