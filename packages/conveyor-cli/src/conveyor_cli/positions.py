@@ -11,6 +11,7 @@ the source writes                 shown as                 bytes
 ================================  =======================  ========================================
 offsets (``stable_offsets``)      ``200``                  the next offset, 8 bytes big-endian
 JSON values, with conveyor-sdk    ``b.csv``, ``17``        ``j["b.csv"]``, ``j[17]``
+a datetime, with conveyor-sdk     ``2026-01-31T12:00:00``  ``t[{"datetime":"2026-…"}]``
 text, without the SDK             ``cursor-9``             its UTF-8
 anything else                     ``base64:AP8=``          as they are
 ================================  =======================  ========================================
@@ -25,7 +26,7 @@ from __future__ import annotations
 import base64
 import binascii
 import json
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from conveyor_grpc.wire.checkpoint_pb2 import Position
 from conveyor_sdk.errors import CodecError
@@ -58,6 +59,12 @@ class _Value(NamedTuple):
     value: object
 
 
+class _Typed(NamedTuple):
+    """A value that conveyor-sdk stored with its types, such as a datetime."""
+
+    value: object
+
+
 class _Text(NamedTuple):
     """Text that a source without conveyor-sdk wrote."""
 
@@ -85,6 +92,8 @@ def position_text(position: Position) -> str:
         case _Value(value):
             text = _json(value)
             return f"{_SDK_JSON}{text}]" if _is_beyond_offsets(text) else text
+        case _Typed(value):
+            return _typed_text(value)
         case _Text(text):
             return text
         case _Opaque(data):
@@ -118,7 +127,9 @@ def sought(text: str, committed: Position | None) -> int | bytes:
     if data is not None:
         if isinstance(known, _Offset) and len(data) == _OFFSET_BYTES:
             return int.from_bytes(data, "big")
-        if isinstance(known, _Offset) or (isinstance(known, _Value) and _sdk_value(data) is None):
+        if isinstance(known, _Offset) or (
+            isinstance(known, _Value | _Typed) and _sdk_value(data) is None
+        ):
             raise PositionError(_unlike(text, example))
         return data
     match known:
@@ -134,19 +145,21 @@ def sought(text: str, committed: Position | None) -> int | bytes:
             return int(text)
         case _Value(value):
             return _sdk_positions().encode(_like(value, text, example))
+        case _Typed(value):
+            return _sdk_positions().encode(_typed_like(value, text, example))
         case _Text():
             return text.encode()
         case _:
             raise PositionError(_unlike(text, example))
 
 
-def _reading(position: Position) -> _Offset | _Value | _Text | _Opaque:
+def _reading(position: Position) -> _Offset | _Value | _Typed | _Text | _Opaque:
     """What committed bytes say. The ordinal of stable offsets is the offset itself."""
     data = position.position
     if len(data) == _OFFSET_BYTES and int.from_bytes(data, "big") == position.ordinal:
         return _Offset(position.ordinal)
     value = _sdk_value(data)
-    if isinstance(value, _Value):
+    if isinstance(value, _Value | _Typed):
         return value
     try:
         text = data.decode()
@@ -163,13 +176,55 @@ def _sdk_positions() -> OpaquePositions:
     return OpaquePositions()
 
 
-def _sdk_value(data: bytes) -> _Value | _Opaque | None:
+def _sdk_value(data: bytes) -> _Value | _Typed | _Opaque | None:
     """What conveyor-sdk would read from the bytes; None: it did not write them."""
     try:
         value = _sdk_positions().decode(data)
     except CodecError:
         return None
-    return _Opaque(data) if isinstance(value, bytes) else _Value(value)
+    if isinstance(value, bytes):
+        return _Opaque(data)
+    return _Value(value) if data.startswith(_SDK_JSON.encode()) else _Typed(value)
+
+
+def _typed_text(value: object) -> str:
+    from conveyor_sdk import json_text  # noqa: PLC0415 - see `_sdk_positions`
+
+    form = json_text.loads(json_text.dumps(value))
+    return form if isinstance(form, str) and _is_plain(form) else _json(form)
+
+
+def _typed_like(committed: object, text: str, example: str) -> object:
+    """The value that is typed, with the types of the committed one."""
+    try:
+        is_json = text.startswith(("[", "{", '"'))
+        return _converted(
+            committed, json.loads(text, parse_constant=_refuse_constant) if is_json else text
+        )
+    except (ValueError, TypeError, ArithmeticError, RecursionError):
+        raise PositionError(_unlike(text, example)) from None
+
+
+def _converted(committed: Any, value: Any) -> Any:
+    from conveyor_sdk.typed_scalars import conversion_for  # noqa: PLC0415 - see `_sdk_positions`
+
+    if committed is None or value is None:
+        return value
+    if isinstance(committed, list | tuple) and isinstance(value, list):
+        return type(committed)(_converted(*pair) for pair in zip(committed, value, strict=True))
+    if isinstance(committed, dict) and isinstance(value, dict):
+        by_key = dict(zip(json.loads(_typed_text(committed)), committed, strict=True))
+        if by_key.keys() != value.keys():
+            raise ValueError("other keys")
+        return {key: _converted(committed[key], value[text]) for text, key in by_key.items()}
+    convert = conversion_for(type(committed))
+    if convert is None:
+        raise ValueError("another shape")
+    made = convert(value)
+    zone = getattr(committed, "tzinfo", None)
+    if (zone is None) != (getattr(made, "tzinfo", None) is None):
+        raise ValueError("the source could not compare times with and without a zone")
+    return made.astimezone(zone) if hasattr(zone, "key") else made
 
 
 def _marked(text: str) -> bytes | None:

@@ -99,6 +99,14 @@ def form_of(value: object) -> object:
     raise TypeError(f"{kind_name(value)} is not a JSON value")
 
 
+def is_null(value: object) -> bool:
+    """Whether a value is None, or a missing value of NumPy or pandas such as `NaT`."""
+    kind: type = type(value)
+    if kind.__name__ in ("datetime64", "timedelta64"):
+        return str(value) == "NaT"
+    return value is None or kind.__name__ in ("NaTType", "NAType", "MaskedConstant")
+
+
 def with_text_keys(value: object) -> object:
     """Return a value in which keys such as dates, UUIDs and NumPy integers have their JSON form.
 

@@ -23,6 +23,7 @@ from conveyor_sdk.codec import decode_bytes, decode_json, decode_text, encode
 from conveyor_sdk.definition import Input, Options, Shape, parameters
 from conveyor_sdk.errors import CodecError
 from conveyor_sdk.failures import failures, handler_errors, unreadable
+from conveyor_sdk.json_forms import is_null
 from conveyor_sdk.metadata import checked_headers
 from conveyor_sdk.wire import info_pb2, lookup_pb2
 
@@ -113,7 +114,7 @@ def _headers(value: object) -> Mapping[str, str] | None:
     if not isinstance(value, Mapping):
         raise TypeError(f"a lookup returns a mapping or None, not a {type(value).__name__}")
     return checked_headers(
-        {str(name): _text(one) for name, one in value.items() if one is not None}
+        {str(name): _text(one) for name, one in value.items() if not is_null(one)}
     )
 
 

@@ -2,15 +2,18 @@
 
 With stable offsets the handler yields each record's own offset, an integer from 0 that grows; the
 position that travels is the next offset to read, 8 bytes big-endian, so that positions sort as
-bytes. Without, a position is what the handler finds handy (text, a number, bytes, a small JSON
-value) and means "resume after this record"; it comes back exactly as it was given.
+bytes. Without, a position is what the handler finds handy (text, a number, bytes, a datetime, a
+small JSON value) and means "resume after this record". A position that plain JSON can hold comes
+back as that JSON value; any other is stored with its types (`typed_positions.py`).
 """
 
 from __future__ import annotations
 
 import json
+from numbers import Integral
 from typing import Protocol
 
+from conveyor_sdk import typed_positions
 from conveyor_sdk.carrier import OFFSET_MAX
 from conveyor_sdk.codec import decode_json
 from conveyor_sdk.errors import CodecError
@@ -22,6 +25,7 @@ _encode_plain = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allo
 
 _BYTES = b"b"
 _JSON = b"j"
+_TYPED = b"t"
 
 
 class Positions(Protocol):
@@ -41,14 +45,14 @@ class OpaquePositions:
         """Return the bytes of `position`.
 
         Raises:
-            CodecError: It is neither bytes nor a JSON value, or it is too long.
+            CodecError: It has no stored form, or it is too long.
         """
         if isinstance(position, bytes):
             data = _BYTES + position
         elif position is None:
             raise CodecError("None is no position: it would mean the start")
         else:
-            data = _JSON + _plain_json(position)
+            data = _stored(position)
         if len(data) > POSITION_BYTES_MAX:
             raise CodecError(f"a position has {len(data)} bytes; at most {POSITION_BYTES_MAX}")
         return data
@@ -61,10 +65,13 @@ class OpaquePositions:
         """
         if data[:1] == _BYTES:
             return data[1:]
-        value = decode_json(data[1:]) if data[:1] == _JSON else None
+        value = decode_json(data[1:]) if data[:1] in (_JSON, _TYPED) else None
         if not isinstance(value, list) or len(value) != 1:
             raise CodecError(f"the position {data[:32]!r} was not written by this SDK")
-        return value[0]
+        try:
+            return value[0] if data[:1] == _JSON else typed_positions.restored(value[0])
+        except (ValueError, TypeError, LookupError, ArithmeticError, ImportError) as error:
+            raise CodecError(f"the position {data[:32]!r} cannot be read: {error}") from error
 
 
 class StableOffsets:
@@ -92,14 +99,19 @@ class StableOffsets:
         return int.from_bytes(data, "big")
 
 
-def _plain_json(position: object) -> bytes:
-    """Return the JSON of a position: plain, or another value would come back than was given."""
+def _stored(position: object) -> bytes:
+    """Return plain JSON where possible, which earlier releases can read as well."""
     try:
-        return _encode_plain([position]).encode()
+        try:
+            return _JSON + _encode_plain([position]).encode()
+        except TypeError:
+            tagged = typed_positions.tagged(position)
+            prefix = _TYPED if isinstance(tagged, dict | list) else _JSON
+            return prefix + _encode_plain([tagged]).encode()
     except (TypeError, ValueError, RecursionError) as error:
         raise CodecError(
-            f"the position {depicted(position)} has no JSON form ({error}); use text, a number or "
-            "bytes, for instance moment.isoformat()"
+            f"the position {depicted(position)} has no JSON form ({error}); use text, a number,"
+            " bytes, a datetime, or a tuple of these"
         ) from error
 
 
@@ -109,6 +121,12 @@ def checked_offset(position: object) -> int:
     Raises:
         CodecError: It is not.
     """
+    if (
+        type(position) is not int
+        and not isinstance(position, bool)
+        and isinstance(position, Integral)
+    ):
+        position = int(position)  # a NumPy integer
     if type(position) is not int or not 0 <= position <= OFFSET_MAX:
         raise CodecError(
             "with stable_offsets the second of the pair is an integer from 0 on, at most "

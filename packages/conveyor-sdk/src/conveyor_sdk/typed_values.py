@@ -342,7 +342,7 @@ class _Field(NamedTuple):
     name: str
     ready: frozenset[type]
     make: Maker
-    container: type | None
+    container: Any
     """`list` or `dict` if the field needs no conversion when all items are of `ready_items`."""
     ready_items: frozenset[type]
 
@@ -434,10 +434,9 @@ def _fast_path(kind: type, fields: Sequence[_Field], by_name: Maker) -> Maker:
                 return by_name(value)
             for place, ready in places:
                 if type(items[place]) not in ready:
-                    item: Any = items[place]
-                    field = fields[place]
-                    if field.container is not type(item) or not field.ready_items.issuperset(
-                        map(type, item.values() if field.container is dict else item)
+                    item, field = items[place], fields[place]
+                    if type(item) is not field.container or not field.ready_items.issuperset(
+                        map(type, _items(item))
                     ):
                         items[place] = _made(field.make, item, field.name)
         try:
@@ -446,6 +445,10 @@ def _fast_path(kind: type, fields: Sequence[_Field], by_name: Maker) -> Maker:
             raise Misfit(" ".join(str(error).split())) from error
 
     return make
+
+
+def _items(container: Any) -> Any:
+    return container.values() if type(container) is dict else container
 
 
 def _pydantic_dataclass(kind: type, rules: _Rules) -> Maker:
