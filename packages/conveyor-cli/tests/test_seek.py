@@ -11,9 +11,11 @@ def test_a_dry_run_changes_nothing(run, data, deployed: Path) -> None:
     """It says from where to where; done, the position is the source's own bytes."""
     words = ("seek", "flights", "--partition", "2", "--to", "0x00ff")
     said = "default/flights flights 2: from the beginning to 0x00ff"
-    assert run(*words, "--dry-run").stdout == f"{said} (dry run)\n"
+    moved, warning = run(*words, "--dry-run").stdout.splitlines()
+    assert moved == f"{said} (dry run)"
+    assert "sink 'warehouse' writes the reread records again" in warning
     assert data("get", "positions", "flights")["items"] == []
-    assert run(*words).stdout == f"{said}\n"
+    assert run(*words).stdout.splitlines() == [said, warning]
     (found,) = data("get", "positions", "flights")["items"]
     assert (found["partition"], found["position"]) == ("2", "base64:AP8=")
     refused = run("seek", "flights", "--partition", "1", "--to", "b.csv", code=1).stderr

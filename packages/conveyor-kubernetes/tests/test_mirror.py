@@ -15,15 +15,17 @@ from harness.kubernetes_api import KubernetesApi
 from lightkube import AsyncClient, KubeConfig
 
 from conveyor_grpc.channel import LeaderChannel
-from conveyor_grpc.clients import RouterAdminClient
+from conveyor_grpc.clients import RouterAdminClient, SidecarClient
 from conveyor_grpc.errors import InternalError
 from conveyor_grpc.operations.enabled_pipelines import enable
+from conveyor_grpc.wire.sidecar_pb2 import LocalService, RegisterSidecarRequest
 from conveyor_kubernetes.mirror import Mirror
 from conveyor_kubernetes.pipeline_objects import ALL, FINALIZER, PipelineObjects
 from conveyor_kubernetes.resource_definition import API_VERSION
-from conveyor_kubernetes.translation import MARK
+from conveyor_kubernetes.translation import ALLOW_RESET, MARK
 from conveyor_registry.model.short_pause import label_text
 from conveyor_router.testing import InProcessRouter, router_cluster
+from conveyor_sdk.wire import info_pb2
 
 Object = dict[str, Any]
 SPEC = {"source": "numbers", "steps": ["double"], "sink": "print"}
@@ -173,11 +175,11 @@ async def test_those_that_always_fail_hold_up_no_other(
     """One at the routers, after longer than a round, and one in Kubernetes; they follow later."""
     apply, hold = RouterAdminClient.apply, PipelineObjects.hold
 
-    async def failing(self: RouterAdminClient, documents: list[bytes]) -> Any:
+    async def failing(self: RouterAdminClient, documents: list[bytes], **options: Any) -> Any:
         if b"a-slow" in documents[0]:
             await asyncio.sleep(0.15)
             raise InternalError("a mistake of the router")
-        return await apply(self, documents)
+        return await apply(self, documents, **options)
 
     async def forbidden(self: PipelineObjects, written: Object, *, held: bool) -> None:
         if written["metadata"]["name"] == "a-denied":
@@ -323,3 +325,32 @@ async def test_nothing_is_written_while_nothing_happens(world: World) -> None:
     before = len([one for one in world.api.requests if one[0] != "GET"])
     await asyncio.sleep(1)
     assert len([one for one in world.api.requests if one[0] != "GET"]) == before
+
+
+@pytest.mark.asyncio
+async def test_an_annotation_confirms_the_reset_of_the_stages_it_names(world: World) -> None:
+    kinds = {"numbers": "KIND_SOURCE", "double": "KIND_TRANSFORM", "print": "KIND_SINK"}
+    services = [
+        LocalService(
+            service_id=name,
+            endpoint="127.0.0.1:50051",
+            description=info_pb2.ServiceDescription(name=name, kind=kind, transactional=True),
+        )
+        for name, kind in kinds.items()
+    ]
+    async with LeaderChannel([world.router.address]) as channel:
+        await SidecarClient(channel).register_sidecar(
+            RegisterSidecarRequest(sidecar_id="a", boot_id="1", endpoint="a:1", services=services)
+        )
+    written = pipeline()
+    written["metadata"]["annotations"] = {ALLOW_RESET: "earlier"}
+    world.api.create("pipelines", written)
+    await world.start()
+    await world.status(lambda one: one["phase"] == "Running")
+    world.change("flights", source="numbers", sink="print")
+    status = await world.status(lambda one: "state of stage 'double' is lost" in one["reason"])
+    assert f"{ALLOW_RESET}=double" in status["reason"]
+    written = world.api.get("pipelines", "flights", "default")
+    written["metadata"]["annotations"] = {ALLOW_RESET: "earlier, double"}
+    world.api.update("pipelines", written)
+    await world.status(lambda one: one["version"] == 2)

@@ -5,6 +5,7 @@ from typing import Any
 
 import click
 
+from conveyor_cli.data_effects import effect_data, effect_lines
 from conveyor_cli.errors import shown
 from conveyor_config import Manifest, Manifests
 from conveyor_grpc.wire import admin_pb2 as wire
@@ -75,6 +76,8 @@ def outcome_lines(
         yield f"{manifest.document.key} {word}{version}{_phase(answer)}{note}"
         if answer.outcome == wire.APPLY_OUTCOME_UPDATED:
             yield from change_lines(old, manifest.document)
+        if answer.outcome != wire.APPLY_OUTCOME_REFUSED:  # then its problems name the losses
+            yield from effect_lines(answer.effects)
 
 
 def change_lines(old: AnyDocument | None, new: AnyDocument) -> Iterator[str]:
@@ -102,6 +105,7 @@ def document_data(
         "phase": answer.phase,
         "reason": answer.reason,
         "changes": [change._asdict() for change in changes(old, document)] if updated else [],
+        "effects": effect_data(answer.effects),
         "problems": [
             {
                 "severity": "error" if problem.severity == SEVERITY_ERROR else "warning",

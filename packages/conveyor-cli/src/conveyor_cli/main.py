@@ -33,6 +33,8 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "delete": ("delete", "Delete a pipeline or a service's document."),
     "drain": ("drain", "Give the work of a sidecar to others, and wait until it has none."),
     "seek": ("seek", "Have a source read on from elsewhere: once more, or behind a gap."),
+    "reset": ("reset", "Give a transform an empty state; sources keep their positions."),
+    "purge": ("purge", "Remove the data that deleted pipelines and stages left in databases."),
     "status": (
         "status",
         "Show routers and their leader, pipelines with counters and rates, sidecars.",

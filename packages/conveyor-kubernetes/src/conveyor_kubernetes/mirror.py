@@ -31,8 +31,10 @@ from conveyor_kubernetes.pipeline_objects import FINALIZER, Key, PipelineObjects
 from conveyor_kubernetes.translation import (
     FOREIGN,
     Object,
+    allowed_resets,
     document_of,
     errors_in,
+    how_to_confirm,
     is_ours,
     rests_briefly,
     status_of,
@@ -58,7 +60,7 @@ class Mirror:
         self._objects = objects
         self._routers = routers
         self._refused: dict[Key, tuple[str, float, str]] = {}
-        """For each object: the digest that was refused, when, and why."""
+        """For each object: the digest and confirmations that were rejected, when, and why."""
         self._failed: dict[Key, float] = {}
         """For each object whose last turn has failed: when."""
         self._silent = False
@@ -177,11 +179,14 @@ class Mirror:
             return ""
         if there is not None and rests_briefly(there):
             return None
-        digest, since, reason = self._refused.get(key, ("", 0.0, ""))
-        if digest == document.digest and time.monotonic() - since < ASK_AGAIN_S:
+        allowed = allowed_resets(written)
+        offer = " ".join([document.digest, *allowed])
+        rejected, since, reason = self._refused.get(key, ("", 0.0, ""))
+        if rejected == offer and time.monotonic() - since < ASK_AGAIN_S:
             return reason
         try:
-            (answer,) = (await self._routers.apply([document.canonical()])).documents
+            response = await self._routers.apply([document.canonical()], allow_reset=allowed)
+            (answer,) = response.documents
         except (DeniedError, InvalidRequestError, RefusedError, TooLargeError) as error:
             reason = error.message
         else:
@@ -189,9 +194,11 @@ class Mirror:
                 self._refused.pop(key, None)
                 self._objects.changed.set()
                 _log.info("%s has version %d", "/".join(key), answer.version)
+                for effect in answer.effects:
+                    _log.warning("%s: %s", "/".join(key), effect.message)
                 return None
-            reason = told(errors_in(answer), written)
-        self._refused[key] = (document.digest, time.monotonic(), reason)
+            reason = how_to_confirm(answer, allowed) + told(errors_in(answer), written)
+        self._refused[key] = (offer, time.monotonic(), reason)
         _log.info("%s is refused: %s", "/".join(key), reason)
         return reason
 

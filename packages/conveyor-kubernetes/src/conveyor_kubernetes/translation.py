@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import json
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from conveyor_grpc.wire import admin_pb2, errors_pb2
@@ -23,6 +23,8 @@ FOREIGN = (
     "a pipeline of this name was applied by hand, and stays as it is; rename this object, or hand"
     f" the pipeline over: `conveyor apply` it with the label {MARK[0]}: {MARK[1]}"
 )
+ALLOW_RESET = "conveyor.dev/allow-reset"
+"""The annotation with the IDs of the stages, separated by commas, that may lose their data."""
 REASON_CHARACTERS_MAX = 2_000
 
 
@@ -44,6 +46,24 @@ def document_of(written: Object) -> Pipeline:
             "spec": _with_texts(written.get("spec")),
         }
     )
+
+
+def allowed_resets(written: Object) -> tuple[str, ...]:
+    """Return the stages whose reset an object confirms, as the routers take them.
+
+    The annotation names stages, so that one left in place does not allow other losses later.
+    """
+    meta = written["metadata"]
+    stages = (meta.get("annotations") or {}).get(ALLOW_RESET, "").replace(",", " ").split()
+    return tuple(f"{meta['namespace']}/{meta['name']}/{stage}" for stage in stages)
+
+
+def how_to_confirm(answer: admin_pb2.AppliedDocument, allowed: Collection[str]) -> str:
+    """Return what begins the reason of a rejection that needs a confirmation; else nothing."""
+    stages = dict.fromkeys(one.stage for one in answer.effects if one.needs_confirmation)
+    if all(f"{answer.namespace}/{answer.name}/{stage}" in allowed for stage in stages):
+        return ""
+    return f"to confirm a reset, annotate the object with {ALLOW_RESET}={','.join(stages)}; "
 
 
 def _with_texts(spec: Any) -> Any:

@@ -1,4 +1,4 @@
-"""`conveyor.service.v1.StageState`: checkpoints read and replace what transforms remember."""
+"""`conveyor.service.v1.StageState`: checkpoints read and replace state, and purges delete it."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from typing import Any, TypeVar
 
 import grpc
 
-from conveyor_sdk.database_service import noted_stage
+from conveyor_sdk.database_service import DatabaseService, noted_stage
 from conveyor_sdk.database_transforms import DatabaseTransform
-from conveyor_sdk.databases.database import SqlTransaction, has_handled
+from conveyor_sdk.databases.database import ANSWERS, TABLE, SqlTransaction, has_handled
+from conveyor_sdk.databases.state_table import STATE
+from conveyor_sdk.databases.stored_stages import PurgeUnsupportedError, StageKey, stored_stages
 from conveyor_sdk.definition import Service
 from conveyor_sdk.errors import Busy
 from conveyor_sdk.state import changes, saved_state
@@ -27,16 +29,20 @@ _fields = attrgetter(*SavedEntry._fields)
 
 
 def add_stage_states(services: Sequence[Service], server: grpc.aio.Server) -> None:
-    """Offer the states of transforms, if there are any that have one."""
+    """Offer what the transforms and sinks with a database store."""
     transforms = {one.name: one for one in services if isinstance(one, DatabaseTransform)}
-    if transforms:
-        state_pb2_grpc.add_StageStateServicer_to_server(StageStateServicer(transforms), server)
+    with_database = [one for one in services if isinstance(one, DatabaseService)]
+    servicer = StageStateServicer(transforms, with_database)
+    state_pb2_grpc.add_StageStateServicer_to_server(servicer, server)
 
 
 class StageStateServicer(state_pb2_grpc.StageStateServicer):
-    """Answers for all transforms of a process that have a state."""
+    """Answers for all transforms of a process that have a state, and purges for `services`."""
 
-    def __init__(self, transforms: Mapping[str, DatabaseTransform]) -> None:
+    def __init__(
+        self, transforms: Mapping[str, DatabaseTransform], services: Sequence[DatabaseService] = ()
+    ) -> None:
+        self._services = services
         self._transforms = transforms
         self._running: dict[bytes, asyncio.Future[Any]] = {}
         """Transactions that are under way, by their requests."""
@@ -111,6 +117,38 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
             return wire.MarkStateResponse(since=since or "", noted=since is not None, patches=True)
 
         return await self._done(request, context, mark)
+
+    async def PurgeState(  # noqa: N802 - the name of the RPC
+        self, request: wire.PurgeStateRequest, context: Context
+    ) -> wire.PurgeStateResponse:
+        """List what is stored for a pipeline, or delete that of some stages."""
+        # A transform and a sink may have the same name.
+        services = [one for one in self._services if one.name == request.service]
+        if not services:
+            await context.abort(
+                grpc.StatusCode.NOT_FOUND, f"no service {request.service!r} here has a database"
+            )
+        asked = {StageKey(one.incarnation, one.stage) for one in request.stages}
+        delete = set() if request.dry_run else asked
+        response = wire.PurgeStateResponse()
+        for database, service in {one.database: one for one in services}.items():
+            try:
+                found = await asyncio.to_thread(stored_stages, database, request.pipeline, delete)
+            except PurgeUnsupportedError as error:
+                response.unsupported = str(error)
+                continue
+            except Busy as busy:
+                await context.abort(grpc.StatusCode.UNAVAILABLE, busy.reason)
+            response.database += await service.database_name.said()
+            for key, rows in sorted(found.items()):
+                if request.dry_run or key in delete:
+                    response.stages.add(
+                        **key._asdict(),
+                        state_entries=rows[STATE],
+                        deduplication_records=rows[TABLE],
+                        retained_outputs=rows[ANSWERS],
+                    )
+        return response
 
     async def _done(
         self,

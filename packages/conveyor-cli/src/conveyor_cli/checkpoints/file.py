@@ -21,7 +21,14 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple, TypeVar
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    Field,
+    SerializerFunctionWrapHandler,
+    ValidationError,
+    model_serializer,
+)
 
 from conveyor_grpc.wire.checkpoint_pb2 import Position
 from conveyor_sdk import json_text
@@ -90,6 +97,15 @@ class Header(SavedPart):
     """The pipeline's, as it was."""
     positions: Sequence[SavedPosition] = Field(default=())
     stages: Sequence[SavedStage] = Field(default=())
+    incarnation: int = 0
+    """Of the pipeline; 0 in checkpoints from before stages could be renamed."""
+    storage_ids: Mapping[str, str] = Field(default_factory=dict)
+    """By stage, where it differs from the ID: it identifies a stage that is renamed later."""
+
+    @model_serializer(mode="wrap")
+    def _without_unused(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        later = {"incarnation", "storage_ids"}
+        return {key: one for key, one in serialize(self).items() if one or key not in later}
 
 
 H = TypeVar("H", bound=Header)

@@ -16,6 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from conveyor_grpc.wire.checkpoint_pb2 import Position
 from conveyor_registry.model import Pipeline
 from conveyor_registry.model.service_kind import ServiceKind
+from conveyor_registry.model.storage_ids import identity
 from conveyor_sdk.carrier import Origin, lineage, mix
 
 OUTPUTS_MAX = 4
@@ -27,16 +28,18 @@ _Ways = Mapping[str, Sequence[int]]
 """By source stage, the paths of records that come from there."""
 
 
-def reached(pipeline: Pipeline, positions: Iterable[Position]) -> dict[str, list[bytes]]:
+def reached(
+    pipeline: Pipeline, positions: Iterable[Position], storage_ids: Mapping[str, str] | None = None
+) -> dict[str, list[bytes]]:
     """Return, for each stage, the lineages that the next records of all partitions would have."""
     known: dict[str, _Ways] = {}
     found: dict[str, list[bytes]] = {}
-    places = list(positions)
+    places, ids = list(positions), storage_ids or {}
     for stage in pipeline.stages:
-        ways = _ways(pipeline, stage.id, known)
+        ways = _ways(pipeline, ids, stage.id, known)
         found[stage.id] = [
             lineage(
-                Origin(pipeline.id, one.stage, one.partition, term=one.replay_term),
+                Origin(pipeline.id, identity(ids, one.stage), one.partition, term=one.replay_term),
                 one.ordinal,
                 path,
             )
@@ -46,7 +49,7 @@ def reached(pipeline: Pipeline, positions: Iterable[Position]) -> dict[str, list
     return found
 
 
-def _ways(pipeline: Pipeline, stage: str, known: dict[str, _Ways]) -> _Ways:
+def _ways(pipeline: Pipeline, ids: Mapping[str, str], stage: str, known: dict[str, _Ways]) -> _Ways:
     """Return the ways to a stage, and remember them."""
     if stage not in known:
         ways: dict[str, list[int]] = {}
@@ -58,8 +61,9 @@ def _ways(pipeline: Pipeline, stage: str, known: dict[str, _Ways]) -> _Ways:
                 ways.setdefault(before.id, []).append(0)
                 continue
             outputs = OUTPUTS_MAX if before.kind is ServiceKind.TRANSFORM else 1
-            for source, paths in _ways(pipeline, before.id, known).items():
-                more = [mix(path, before.id, one) for one in range(outputs) for path in paths]
+            for source, paths in _ways(pipeline, ids, before.id, known).items():
+                name = identity(ids, before.id)
+                more = [mix(path, name, one) for one in range(outputs) for path in paths]
                 ways.setdefault(source, []).extend(more)
         known[stage] = {source: paths[:WAYS_MAX] for source, paths in ways.items()}
     return known[stage]

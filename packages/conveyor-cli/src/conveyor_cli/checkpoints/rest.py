@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import json
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from itertools import count
@@ -120,7 +120,7 @@ class Rest:
         """
         self._check(await document_now(self._client, self._place))
 
-    async def go_on_as(self, document: bytes) -> None:
+    async def go_on_as(self, document: bytes, allow_reset: Sequence[str] = ()) -> None:
         """Have it go on with another document, in one step.
 
         Raises:
@@ -137,7 +137,13 @@ class Rest:
             self._check(json.loads(found.resource.document))
             with contextlib.suppress(ConflictError):
                 refusal = f"pipeline {place.name} stays as it is"
-                await apply_one(client, document, refusal, expected_revision=found.revision)
+                await apply_one(
+                    client,
+                    document,
+                    refusal,
+                    expected_revision=found.revision,
+                    allow_reset=allow_reset,
+                )
                 self.goes_on, self._holder = False, ""
                 return
         raise CommandFailed(

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from conveyor_cli.checkpoints.file import SavedPosition
 from conveyor_cli.checkpoints.places import AnyCheckpoint, store_failures
 from conveyor_cli.checkpoints.progress import Progress, Say
+from conveyor_cli.checkpoints.renamed_stages import current_ids
 from conveyor_cli.checkpoints.rest import Place, resting
 from conveyor_cli.checkpoints.stage_states import Spot, StageState, instances_now, states_of
 from conveyor_cli.checkpoints.taking import positions_of
@@ -68,17 +70,24 @@ async def restore(
     try:
         async with resting(client, place, patience_s, drained=False) as rest:
             ran = rest.goes_on
+            now = current_ids(checkpoint.header, rest.status)
             if document is not None:
                 refusal = "the pipeline's document of that time is refused"
-                await apply_one(client, document, refusal, nothing_under_way=True, dry_run=True)
-                added = await _added_states(client, checkpoint, rest.status)
+                put_back = partial(
+                    apply_one, client, document, refusal, nothing_under_way=True, renames=now
+                )
+                await put_back(dry_run=True)
+                added = await _added_states(client, checkpoint, rest.status, now)
                 await rest.stay()
                 changing = True
-                await _rewind_added_sources(client, document, place, rest.status, say)
-                await apply_one(client, document, refusal, nothing_under_way=True)
-            states = {one.stage.stage: one for one in await states_of(client, place)}
+                stages = Pipeline.parse(document).stages
+                kept = {now.get(one.id) for one in stages if one.source is not None}
+                await _rewind_added_sources(client, kept, place, rest.status, say)
+                await put_back()
+                now = {one.id: one.id for one in stages}
+            states = _by_saved_id(await states_of(client, place), now)
             _check_stages(checkpoint, place, [*states, *without])
-            sources = await _sought(client, checkpoint, place, say)
+            sources = await _sought(client, checkpoint, place, now, say)
             differences = await _fetched(checkpoint, states, rest.status)
             say(f"pipeline {place.name} is paused until all is restored")
             await rest.stay()
@@ -88,7 +97,7 @@ async def restore(
             added = []
             for name, stage in states.items():
                 await rest.check()
-                await _restore_state(stage, checkpoint, differences[name], progress)
+                await _restore_state(stage, checkpoint, name, differences[name], progress)
             for source, positions in sources.items():
                 await rest.check()
                 await client.seek_back(
@@ -106,6 +115,12 @@ async def restore(
                 f"only a part of pipeline {place.name} is restored: repeat the command, then"
                 f" `conveyor resume {place.name}`"
             )
+
+
+def _by_saved_id(states: Iterable[StageState], now: Mapping[str, str]) -> dict[str, StageState]:
+    """Return states by their stage's ID in the checkpoint; the others by a name that it lacks."""
+    saved = {current: stage for stage, current in now.items()}
+    return {saved.get(one.stage.stage, f"{one.stage.stage} (new)"): one for one in states}
 
 
 async def _fetched(
@@ -127,13 +142,12 @@ async def _fetched(
 
 async def _rewind_added_sources(
     client: RouterAdminClient,
-    document: bytes,
+    kept: Collection[str | None],
     place: Place,
     status: admin_pb2.PipelineStatusResponse,
     say: Say,
 ) -> None:
-    """Have the sources that a document lacks begin anew: routers keep a position without them."""
-    kept = {one.id for one in Pipeline.parse(document).stages if one.source is not None}
+    """Rewind the sources that are not `kept`: routers keep the positions of removed ones."""
     for stage, partitions in (await positions_of(client, place, status)).items():
         if stage not in kept:
             starts = [checkpoint_pb2.Position(partition=one.partition) for one in partitions]
@@ -144,10 +158,13 @@ async def _rewind_added_sources(
 
 
 async def _added_states(
-    client: RouterAdminClient, checkpoint: AnyCheckpoint, status: admin_pb2.PipelineStatusResponse
+    client: RouterAdminClient,
+    checkpoint: AnyCheckpoint,
+    status: admin_pb2.PipelineStatusResponse,
+    now: Mapping[str, str],
 ) -> list[StageState]:
     """Return where transforms may remember something that the checkpoint's pipeline had not."""
-    known = {(one.stage, one.service) for one in checkpoint.header.stages}
+    known = {(now.get(one.stage), one.service) for one in checkpoint.header.stages}
     found = await instances_now(client, status)
     return [
         one
@@ -164,27 +181,34 @@ async def _clear(
 
     A state that is to be `restored` is left alone, though another service has it, too.
     """
-    kept = {(stage, name_of(one.database)) for stage, one in restored.items()}
+    kept = {(one.stored_as, name_of(one.database)) for one in restored.values()}
     for state in states:
         try:
-            if await state.look() and (state.stage.stage, name_of(state.database)) not in kept:
+            if await state.look() and (state.stored_as, name_of(state.database)) not in kept:
                 await state.replace((), progress)
         except (ControlError, CommandFailed) as error:
             progress.say(f"stage {state.stage.stage} keeps what it remembers: {error.message}")
 
 
 async def _restore_state(
-    state: StageState, checkpoint: AnyCheckpoint, differences: set[Spot] | None, progress: Progress
+    state: StageState,
+    checkpoint: AnyCheckpoint,
+    saved: str,
+    differences: set[Spot] | None,
+    progress: Progress,
 ) -> None:
-    """Have a stage remember what it did; `differences` as `StageState.differences` has them."""
+    """Have a stage remember what it did; it is `saved` under this ID in the checkpoint.
+
+    `differences` are as `StageState.differences` has them.
+    """
     name = state.stage.stage
-    mark = checkpoint.mark_of(name)
+    mark = checkpoint.mark_of(saved)
     if differences is None:
-        count = await state.replace(checkpoint.of_stage(name), progress, mark=mark)
+        count = await state.replace(checkpoint.of_stage(saved), progress, mark=mark)
         progress.say(f"{name} remembers {count} entries")
         return
     if differences:
-        entries = (one for one in checkpoint.of_stage(name) if one[1:4] in differences)
+        entries = (one for one in checkpoint.of_stage(saved) if one[1:4] in differences)
         await state.replace(entries, progress, since=mark)
     progress.say(f"{name} remembers what it did: {len(differences)} entries had changed since")
 
@@ -219,7 +243,11 @@ def _document(checkpoint: AnyCheckpoint, place: Place) -> bytes:
 
 
 async def _sought(
-    client: RouterAdminClient, checkpoint: AnyCheckpoint, place: Place, say: Say
+    client: RouterAdminClient,
+    checkpoint: AnyCheckpoint,
+    place: Place,
+    now: Mapping[str, str],
+    say: Say,
 ) -> dict[str, list[checkpoint_pb2.Position]]:
     """Return where each source reads on.
 
@@ -231,12 +259,13 @@ async def _sought(
         saved.setdefault(one.stage, {})[one.partition] = one
     status = await client.pipeline_status(place.name, namespace=place.namespace)
     known = await positions_of(client, place, status)
-    if strange := saved.keys() - known.keys():
+    if strange := {stage for stage in saved if now.get(stage) not in known}:
         raise CommandFailed(
             f"nobody knows the partitions of {', '.join(sorted(strange))} in pipeline {place.name}",
             ExitCode.REFUSED,
             "let the pipeline run for a moment, then repeat the command",
         )
+    saved = {now[stage]: positions for stage, positions in saved.items()}
     sought: dict[str, list[checkpoint_pb2.Position]] = {}
     for stage, partitions in known.items():
         wanted = saved.get(stage, {})

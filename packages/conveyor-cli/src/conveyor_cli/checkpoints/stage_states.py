@@ -20,6 +20,7 @@ from conveyor_grpc.errors import ControlError, DeadlineError, NotFoundError
 from conveyor_grpc.wire import admin_pb2, registry_pb2
 from conveyor_registry.core.stage_databases import name_of
 from conveyor_registry.model.policies import Delivery
+from conveyor_registry.model.storage_ids import storage_id
 from conveyor_sdk.wire import info_pb2
 from conveyor_sdk.wire import state_pb2 as wire
 
@@ -49,6 +50,7 @@ class StageState:
         place: The pipeline.
         stage: Of it.
         incarnation: Of the pipeline.
+        stored_as: The stage's storage ID; empty: its ID.
     """
 
     def __init__(
@@ -58,12 +60,15 @@ class StageState:
         place: Place,
         stage: str,
         incarnation: int,
+        *,
+        stored_as: str = "",
     ) -> None:
+        self.stored_as = stored_as or stage
         self._sidecar = sidecar
         service = instance.description.name
         self._of: dict[str, Any] = {
             "pipeline": str(place),
-            "stage": stage,
+            "stage": self.stored_as,
             "service": service,
             "incarnation": incarnation,
             "endpoint": instance.endpoint,
@@ -314,8 +319,11 @@ def instances_of(
     for stage in status.stages:
         if stage.kind != "Transform":
             continue
+        stored_as = storage_id(status.summary.storage_ids, stage.stage)
         instances = [
-            StageState(sidecars[one.sidecar_id], one, place, stage.stage, incarnation)
+            StageState(
+                sidecars[one.sidecar_id], one, place, stage.stage, incarnation, stored_as=stored_as
+            )
             for one in services
             if one.description.name == stage.service_name
             and one.description.kind == info_pb2.KIND_TRANSFORM

@@ -63,8 +63,10 @@ async def switch(
     reporter: Reporter,
     patience_s: float,
     progress: Progress,
+    *,
+    allow_reset: Sequence[str] = (),
 ) -> Switched:
-    """Have a pipeline go on with another document.
+    """Have a pipeline go on with another document; `allow_reset` is as for an apply.
 
     Raises:
         CommandFailed: The old version goes on.
@@ -76,7 +78,7 @@ async def switch(
     async def go_on(savepoint: SharedCheckpoint, rest: Rest) -> None:
         progress.say(f"the savepoint is stored; `{way_back(savepoint.name)}` goes back to it")
         statuses.append(rest.status)
-        await rest.go_on_as(document.canonical())
+        await rest.go_on_as(document.canonical(), allow_reset)
 
     running = await client.pipeline_status(place.name, namespace=place.namespace)
     _check_running(running)

@@ -306,13 +306,15 @@ async def _header(
     document = switched(await document_now(client, place), enabled=True)
     found = await positions_of(client, place, status)
     positions = [one for some in found.values() for one in some]
-    stages = reached(Pipeline.of(document), positions)
+    stages = reached(Pipeline.of(document), positions, status.summary.storage_ids)
     del document["spec"]["enabled"]
     header = Header(
         pipeline=str(place),
         taken_ms=time.time_ns() // 1_000_000,
         document=document,
         positions=[SavedPosition.of(one) for one in positions],
+        incarnation=status.summary.incarnation,
+        storage_ids=dict(status.summary.storage_ids),
     )
     return header, stages
 

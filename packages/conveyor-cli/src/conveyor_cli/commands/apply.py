@@ -12,10 +12,16 @@ from conveyor_cli.apply_outcomes import (
     problem_lines,
 )
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.data_effects import (
+    ALL_STAGES,
+    after_rejection,
+    allow_reset_option,
+    can_ask,
+    unconfirmed,
+)
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.output import print_data
 from conveyor_config import ConfigError, Manifests, ManifestsRefused, load_manifests
-from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import AnyDocument, too_much
@@ -44,13 +50,20 @@ files_option = click.option(
 )
 @files_option
 @click.option("--dry-run", is_flag=True, help="Ask the cluster what would happen; change nothing.")
+@allow_reset_option
 @connected_command
-def apply(context: CommandContext, *, paths: Sequence[str], dry_run: bool) -> None:
+def apply(
+    context: CommandContext, *, paths: Sequence[str], dry_run: bool, allow_reset: bool
+) -> None:
     """Make the cluster hold the documents in files: all of them, or none.
 
     Applying twice changes nothing the second time. What changes is shown key by key. A pipeline
     that names a service which is not there yet is taken, and waits. `${NAME}` in a value is filled
     in from your environment; `$$` is a dollar.
+
+    A stage's state and positions belong to its id. A change that would lose them is rejected,
+    unless the stage has `renamedFrom: OLD-ID`, or you confirm the reset at the prompt or with
+    --allow-reset.
     """
     manifests = read(paths)
     for warning in manifests.warnings:
@@ -61,10 +74,19 @@ def apply(context: CommandContext, *, paths: Sequence[str], dry_run: bool) -> No
     if refusal:
         raise CommandFailed(refusal)
 
-    async def work(client: RouterAdminClient) -> wire.ApplyResponse:
-        return await client.apply(sent, dry_run=dry_run)
+    def send(allowed: Sequence[str], *, dry_run: bool) -> wire.ApplyResponse:
+        return context.patient(len(sent) * SECONDS_EACH).run(
+            lambda client: client.apply(sent, dry_run=dry_run, allow_reset=allowed)
+        )
 
-    response = context.patient(len(sent) * SECONDS_EACH).run(work)
+    response = send(ALL_STAGES if allow_reset else (), dry_run=dry_run)
+    losses = unconfirmed(response)
+    # Ask only if confirming is all that the documents need.
+    if losses and not dry_run and can_ask() and not _rejected(send(losses, dry_run=True)):
+        for line in problem_lines(manifests, response):
+            click.echo(line, err=True)
+        click.confirm("Confirm the reset and apply?", abort=True, err=True)
+        response = send(losses, dry_run=False)
     before = [document_before(answer) for answer in response.documents]
     for line in problem_lines(manifests, response):
         click.echo(line, err=True)
@@ -73,12 +95,18 @@ def apply(context: CommandContext, *, paths: Sequence[str], dry_run: bool) -> No
             click.echo(line)
     else:
         print_data(_data(manifests, before, response, dry_run), context.output)
-    refused = sum(a.outcome == wire.APPLY_OUTCOME_REFUSED for a in response.documents)
+    refused = _rejected(response)
     if refused:
         noun = "document is" if refused == 1 else "documents are"
         raise CommandFailed(
-            f"{refused} {noun} refused; nothing was changed", ExitCode.REFUSED, "correct the files"
+            f"{refused} {noun} refused; nothing was changed",
+            ExitCode.REFUSED,
+            after_rejection(response, allow_reset=allow_reset),
         )
+
+
+def _rejected(response: wire.ApplyResponse) -> int:
+    return sum(one.outcome == wire.APPLY_OUTCOME_REFUSED for one in response.documents)
 
 
 @click.command(

@@ -9,6 +9,7 @@ import click
 
 from conveyor_cli.commands.apply import read
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.data_effects import effect_data, effect_lines
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.forecast_views import FORECAST_S, forecast_data, forecast_lines
 from conveyor_cli.kind_param import KindParam
@@ -68,6 +69,9 @@ def delete(
     A deleted pipeline drains first; then its positions are forgotten, and applied again it begins
     anew. To stop it and keep its place, apply it with `enabled: false`. A dry run shows what would
     stop, as `conveyor plan` does.
+
+    State and deduplication records stay in the databases of its transforms and sinks, unused. The
+    output names them, and `conveyor purge` removes them.
     """
     keys = _keys(kind, name, namespace, paths)
     if not (yes or dry_run) and sys.stdin.isatty():
@@ -88,7 +92,7 @@ def delete(
     answers, gone = patient.run(work)
     words = [_outcome(answer, done, dry_run) for answer, done in zip(answers, gone, strict=True)]
     if context.output != "table":
-        data = {"kind": "DeleteResult", "dry_run": dry_run, **_data(keys, words)}
+        data = {"kind": "DeleteResult", "dry_run": dry_run, **_data(keys, words, answers)}
         if dry_run:
             data["pipelines"] = [
                 one for answer in answers for one in forecast_data(answer.forecast)
@@ -101,6 +105,11 @@ def delete(
             click.echo(f"{key} {word}")
             for line in forecast_lines(answer.forecast, str(key)):
                 click.echo(line)
+            for line in effect_lines(answer.effects):
+                click.echo(line)
+            if answer.effects:
+                where = "" if key.namespace == DEFAULT_NAMESPACE else f" -n {key.namespace}"
+                click.echo(f"  `conveyor purge {key.name}{where}` removes them; your own rows stay")
     absent = sum(not answer.existed for answer in answers)
     if absent and not ignore_not_found:
         noun = "document does" if absent == 1 else "documents do"
@@ -142,9 +151,12 @@ def _keys(
     return [DocumentKey(kind, name if kind == "Namespace" else namespace, name)]
 
 
-def _data(keys: Sequence[DocumentKey], words: Sequence[str]) -> dict[str, object]:
+def _data(
+    keys: Sequence[DocumentKey], words: Sequence[str], answers: Sequence[wire.DeleteResponse]
+) -> dict[str, object]:
     return {
         "documents": [
-            {**key._asdict(), "outcome": word} for key, word in zip(keys, words, strict=True)
+            {**key._asdict(), "outcome": word, "effects": effect_data(answer.effects)}
+            for key, word, answer in zip(keys, words, answers, strict=True)
         ]
     }

@@ -10,6 +10,7 @@ import click
 from conveyor_cli.apply_outcomes import change_lines, document_before, document_data, problem_lines
 from conveyor_cli.commands.apply import SECONDS_EACH, files_option, read
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.data_effects import ALL_STAGES, after_rejection, allow_reset_option, effect_lines
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.forecast_views import FORECAST_S, forecast_data, forecast_lines, pipeline_lines
 from conveyor_cli.output import print_data
@@ -36,14 +37,16 @@ _WORDS = {
     ),
 )
 @files_option
+@allow_reset_option
 @connected_command
-def plan(context: CommandContext, *, paths: Sequence[str]) -> None:
+def plan(context: CommandContext, *, paths: Sequence[str], allow_reset: bool) -> None:
     """Show what an apply would change, start, stop and move, and change nothing.
 
     For each document: whether it is new or changed, and key by key how. For each pipeline: which
     stages start, stop or stay, what moves between sidecars, whether records come again, and what it
     would wait for. The routers' own planner decides it, on a copy of what the cluster has at the
-    moment; nothing that runs notices.
+    moment; nothing that runs notices. Lines that begin with ! name state that would be lost and
+    sources that would be read again.
 
     It ends with exit code 0 if an apply would change nothing, with 6 if it would change something,
     and with 1 if it would be refused.
@@ -57,7 +60,8 @@ def plan(context: CommandContext, *, paths: Sequence[str]) -> None:
         raise CommandFailed(refusal)
 
     async def work(client: RouterAdminClient) -> wire.ApplyResponse:
-        return await client.apply(sent, dry_run=True, forecast=True)
+        allowed = ALL_STAGES if allow_reset else ()
+        return await client.apply(sent, dry_run=True, forecast=True, allow_reset=allowed)
 
     response = context.patient(FORECAST_S + len(sent) * SECONDS_EACH).run(work)
     for line in problem_lines(manifests, response):
@@ -81,7 +85,7 @@ def plan(context: CommandContext, *, paths: Sequence[str]) -> None:
         raise CommandFailed(
             f"{refused} {noun} refused: an apply would change nothing",
             ExitCode.REFUSED,
-            "correct the files",
+            after_rejection(response, allow_reset=allow_reset),
         )
     if would_change:
         raise click.exceptions.Exit(int(ExitCode.WOULD_CHANGE))
@@ -98,6 +102,7 @@ def _lines(manifests: Manifests, response: wire.ApplyResponse) -> Iterator[str]:
         yield click.style(f"{sign} {key} is {word}", fg=colour)
         if answer.outcome == wire.APPLY_OUTCOME_UPDATED:
             yield from change_lines(document_before(answer), manifest.document)
+        yield from effect_lines(answer.effects)
         if answer.kind == "Pipeline" and (
             own := pipelines.pop(f"{key.namespace}/{key.name}", None)
         ):

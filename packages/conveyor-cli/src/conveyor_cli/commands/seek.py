@@ -1,6 +1,5 @@
 """``conveyor seek``: where a source reads on."""
 
-import sys
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
@@ -8,7 +7,8 @@ import click
 
 from conveyor_cli.assignment_views import position_data
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.errors import CommandFailed, shown
+from conveyor_cli.data_effects import can_ask, effect_data, effect_lines
+from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.output import print_data
 from conveyor_cli.positions import START, PositionError, check, position_text, sought
 from conveyor_grpc.clients import RouterAdminClient
@@ -38,6 +38,7 @@ class PositionParam(click.ParamType[str]):
 @click.command(
     epilog=examples(
         "conveyor seek flights --to start --dry-run",
+        "conveyor seek flights --to start --reset-state",
         "conveyor seek flights --partition p3 --to 64000",
         "conveyor seek files --to 2013-02.csv",
         "conveyor seek flights --stage archive --partition a.csv --partition b.csv --to start",
@@ -56,6 +57,11 @@ class PositionParam(click.ParamType[str]):
 @click.option("--stage", default="", help="The source. [default the only one]")
 @click.option("--partition", "partitions", multiple=True, help="Which; repeatable. [default all]")
 @click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
+@click.option(
+    "--reset-state",
+    is_flag=True,
+    help="Also empty the state of the transforms downstream, so that they count no record twice.",
+)
 @click.option("--dry-run", is_flag=True, help="Say what would happen; change nothing.")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask on a terminal.")
 @connected_command
@@ -67,6 +73,7 @@ def seek(
     stage: str,
     partitions: Sequence[str],
     namespace: str,
+    reset_state: bool,
     dry_run: bool,
     yes: bool,
 ) -> None:
@@ -75,12 +82,26 @@ def seek(
     Further back, records come again: as new ones, also to sinks that recognise repetitions. Further
     on, those between are skipped. A pipeline that had completed runs again. What is under way is
     not waited for: some of it may be written, some not.
+
+    The output names the transforms that would count records twice and the sinks that would write
+    them again.
     """
 
     async def work(client: RouterAdminClient, only_look: bool) -> wire.SeekResponse:
         ask = partial(
-            client.seek, pipeline, namespace=namespace, stage=stage, partitions=partitions
+            client.seek,
+            pipeline,
+            namespace=namespace,
+            stage=stage,
+            partitions=partitions,
+            reset_state=reset_state,
         )
+        if reset_state and not (await ask(dry_run=True)).reset_state:
+            raise CommandFailed(
+                "the leading router runs a release that cannot reset state; nothing was changed",
+                ExitCode.REFUSED,
+                "upgrade the routers",
+            )
         if target == START:
             return await ask(dry_run=only_look)
         chosen = (await ask(dry_run=True)).before
@@ -91,17 +112,25 @@ def seek(
             return await ask(offset=place, dry_run=only_look)
         return await ask(position=place, dry_run=only_look)
 
-    if not (yes or dry_run) and sys.stdin.isatty():
+    if not (yes or dry_run) and can_ask():
         found = _run(context, lambda client: work(client, True))
-        listed = "\n".join(f"  {_move(one, target)}" for one in found.before)
+        moves = [f"  {_move(one, target)}" for one in found.before]
+        listed = "\n".join([*moves, *effect_lines(found.effects)])
         click.confirm(f"Read on elsewhere?\n{listed}\n", abort=True, err=True)
     answer = _run(context, lambda client: work(client, dry_run))
     if context.output == "table":
         for one in answer.before:
             click.echo(f"{_move(one, target)}{' (dry run)' if dry_run else ''}")
+        for line in effect_lines(answer.effects):
+            click.echo(line)
         return
-    before = [position_data(one) for one in answer.before]
-    print_data({"kind": "SeekResult", "dry_run": dry_run, "before": before}, context.output)
+    data = {
+        "kind": "SeekResult",
+        "dry_run": dry_run,
+        "before": [position_data(one) for one in answer.before],
+        "effects": effect_data(answer.effects),
+    }
+    print_data(data, context.output)
 
 
 def _run(

@@ -17,6 +17,7 @@ from conveyor_cli.checkpoints.trial import Trial, watch
 from conveyor_cli.commands.apply import files_option, read
 from conveyor_cli.commands.checkpoint import end_in_order, wait_option
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.data_effects import ALL_STAGES, after_rejection, allow_reset_option, effect_lines
 from conveyor_cli.duration_param import DurationParam
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.output import print_data
@@ -62,6 +63,7 @@ from conveyor_registry.model import Pipeline
     show_default=True,
     help="Go back to the savepoint if it does not run.",
 )
+@allow_reset_option
 @wait_option
 @connected_command
 def switch(
@@ -72,26 +74,31 @@ def switch(
     watch_s: float,
     dead_letters: int,
     rollback: bool,
+    allow_reset: bool,
     patience_s: float,
 ) -> None:
     """Have a running pipeline become another version, and go back if that does not run.
 
     It rests for a savepoint, and goes on with the manifest, which may have other stages and edges.
-    Stages that keep their id and database keep what they remember. If it then cannot start, is
+    Stages keep their state if they keep their database, and their id or have `renamedFrom`.
+    If it then cannot start, is
     stuck or makes dead letters, it is restored from the savepoint, and the command exits with 1:
     what sinks have written since then comes again, and is for you to remove.
     """
     manifests = read(paths)
     document = _pipeline_of(manifests)
     place = Place(document.namespace, document.name)
-    if not _differs(context, manifests, document):
+    allowed = ALL_STAGES if allow_reset else ()
+    if not _differs(context, manifests, document, allowed):
         _tell(context, place, "unchanged", f"pipeline {place.name} has this version already")
         return
     end_in_order()
     reporter, progress = Reporter(place, target, _say), Progress(_say)
     try:
         savepoint, before, was_pushed = context.run(
-            lambda client: switching.switch(client, document, reporter, patience_s, progress)
+            lambda client: switching.switch(
+                client, document, reporter, patience_s, progress, allow_reset=allowed
+            )
         )
     except (OSError, CheckpointError) as error:
         raise CommandFailed(f"no savepoint is written: {error}", ExitCode.REFUSED) from error
@@ -170,7 +177,9 @@ def _pipeline_of(manifests: Manifests) -> Pipeline:
     return document
 
 
-def _differs(context: CommandContext, manifests: Manifests, document: Pipeline) -> bool:
+def _differs(
+    context: CommandContext, manifests: Manifests, document: Pipeline, allowed: Sequence[str]
+) -> bool:
     """Ask the routers what they would make of a document, if its pipeline rested.
 
     Raises:
@@ -179,14 +188,20 @@ def _differs(context: CommandContext, manifests: Manifests, document: Pipeline) 
     for warning in manifests.warnings:
         _say(str(warning))
     sent = [document.canonical()]
-    response = context.run(lambda client: client.apply(sent, dry_run=True, nothing_under_way=True))
+    response = context.run(
+        lambda client: client.apply(sent, dry_run=True, nothing_under_way=True, allow_reset=allowed)
+    )
     for line in problem_lines(manifests, response):
         click.echo(line, err=True)
     outcome = response.documents[0].outcome
     if outcome == wire.APPLY_OUTCOME_REFUSED:
         raise CommandFailed(
-            "the document is refused; nothing was changed", ExitCode.REFUSED, "correct the file"
+            "the document is refused; nothing was changed",
+            ExitCode.REFUSED,
+            after_rejection(response, allow_reset=bool(allowed)),
         )
+    for line in effect_lines(response.documents[0].effects):
+        click.echo(line, err=True)
     return outcome != wire.APPLY_OUTCOME_UNCHANGED
 
 

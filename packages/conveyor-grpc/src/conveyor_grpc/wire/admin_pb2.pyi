@@ -269,7 +269,9 @@ class DataEffect(_message.Message):
     stage: _builtins.str
     """empty: the whole pipeline"""
     kind: _builtins.str
-    """renamed, state-lost, reread, duplicates, dead-letters, duplicate-pipeline; of a seek: counted-twice, written-again, skipped, state-reset"""
+    """renamed, state-lost, reread, duplicates, dead-letters, duplicate-pipeline; of a seek: counted-twice, written-again, skipped, state-reset;
+    of a delete: left-behind
+    """
     message: _builtins.str
     needs_confirmation: _builtins.bool
     """the document is rejected unless allow_reset names the stage"""
@@ -335,6 +337,7 @@ class DeleteResponse(_message.Message):
     PROBLEMS_FIELD_NUMBER: _builtins.int
     DELETED_FIELD_NUMBER: _builtins.int
     FORECAST_FIELD_NUMBER: _builtins.int
+    EFFECTS_FIELD_NUMBER: _builtins.int
     existed: _builtins.bool
     revision: _builtins.int
     deleted: _builtins.bool
@@ -346,6 +349,10 @@ class DeleteResponse(_message.Message):
     def forecast(self) -> Global___Forecast:
         """if it was asked for and there is something to delete"""
 
+    @_builtins.property
+    def effects(self) -> _containers.RepeatedCompositeFieldContainer[Global___DataEffect]:
+        """of a pipeline: what stays in the databases of its stages"""
+
     def __init__(
         self,
         *,
@@ -354,10 +361,11 @@ class DeleteResponse(_message.Message):
         problems: _abc.Iterable[_errors_pb2.Problem] | None = ...,
         deleted: _builtins.bool = ...,
         forecast: Global___Forecast | None = ...,
+        effects: _abc.Iterable[Global___DataEffect] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["forecast", b"forecast"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "existed", b"existed", "forecast", b"forecast", "problems", b"problems", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "effects", b"effects", "existed", b"existed", "forecast", b"forecast", "problems", b"problems", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

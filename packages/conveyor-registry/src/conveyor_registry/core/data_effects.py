@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum
 
 from conveyor_raft.router import PipelinePhase, PipelineRecord, RouterState
-from conveyor_registry.core.matching import Matcher
+from conveyor_registry.core.matching import Matcher, parsed_pipeline
 from conveyor_registry.core.stage_databases import database_used
-from conveyor_registry.model import ServiceKind, Stage
+from conveyor_registry.model import DocumentRefused, ServiceKind, Stage
 
 
 class EffectKind(StrEnum):
@@ -24,11 +25,12 @@ class EffectKind(StrEnum):
     WRITTEN_AGAIN = "written-again"
     SKIPPED = "skipped"
     STATE_RESET = "state-reset"
+    LEFT_BEHIND = "left-behind"
 
 
 @dataclass(frozen=True, slots=True)
 class DataEffect:
-    """One consequence of an apply, a seek or a reset.
+    """One consequence of an apply, a seek, a reset or a delete.
 
     Attributes:
         stage: The stage whose data is affected; empty: the whole pipeline.
@@ -56,6 +58,28 @@ def is_transactional(matcher: Matcher, record: PipelineRecord, stage: Stage) -> 
     """Whether a stage's service has a database; None: it is not registered."""
     candidates = matcher.candidates(record.pipeline_id.partition("/")[0], stage)
     return any(one.service.transactional for one in candidates) if candidates else None
+
+
+def left_behind(state: RouterState, record: PipelineRecord) -> Iterator[DataEffect]:
+    """Return what stays in the databases of a pipeline's stages when it is deleted."""
+    try:
+        stages = parsed_pipeline(record.manifest).stages if has_run(state, record) else ()
+    except DocumentRefused:  # written by a later release; it can still be deleted
+        return
+    matcher = Matcher(state)
+    for stage in stages:
+        if stage.kind not in {ServiceKind.TRANSFORM, ServiceKind.SINK}:
+            continue
+        stores = bool(database_used(record, stage.id)) or is_transactional(matcher, record, stage)
+        if stores is False:
+            continue
+        what = "state, deduplication records and retained outputs"
+        if stage.kind is ServiceKind.SINK:
+            what = "deduplication records"
+        where = f"the database of {stage.kind.lower()} {stage.service!r}"
+        condition = "" if stores else ", if it has one"
+        message = f"the {what} of stage {stage.id!r} stay in {where}{condition}"
+        yield DataEffect(stage.id, EffectKind.LEFT_BEHIND, message)
 
 
 def has_run(state: RouterState, record: PipelineRecord) -> bool:

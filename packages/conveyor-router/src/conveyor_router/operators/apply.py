@@ -42,6 +42,7 @@ from conveyor_raft.router import (
 from conveyor_raft.router.commands import Batch
 from conveyor_registry import Matcher, model
 from conveyor_registry.core import changed_ways
+from conveyor_registry.core.data_effects import left_behind
 from conveyor_registry.core.pipeline_change import DuplicatePipelines, PipelineChange
 from conveyor_registry.core.quotas import Quotas
 from conveyor_registry.core.stage_storage import outdated_sidecars
@@ -177,6 +178,7 @@ class Applier:
                 response.existed = pipeline is not None
                 if pipeline is None or pipeline.deleting:
                     return response
+                response.effects.extend(effect_messages(left_behind(state, pipeline)))
                 command = RouterCommand.DeletePipeline(pipeline_id=pipeline_id)
             else:
                 response.existed = (request.kind, namespace, request.name) in state.manifests

@@ -191,6 +191,10 @@ class ObjectTransaction(Transaction):
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
         """See `Transaction`; the commit fails if others have written."""
 
+    def stored(self) -> Mapping[str, Sequence[Run]]:
+        """Return the runs of all stages, as of the latest commit."""
+        return self._manifest.written
+
     def _runs(self, stage: str) -> Sequence[Run]:
         return self.written.get(stage, self._manifest.written.get(stage, ()))
 

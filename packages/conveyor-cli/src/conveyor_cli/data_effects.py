@@ -1,0 +1,66 @@
+"""What a command does to state, positions and sinks: shown to the user, and confirmed."""
+
+import sys
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import click
+
+from conveyor_cli.errors import shown
+from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_registry.core.data_effects import EffectKind
+
+ALL_STAGES = ("*",)
+
+allow_reset_option = click.option(
+    "--allow-reset",
+    is_flag=True,
+    help="Accept that a renamed or removed stage loses its state or positions.",
+)
+
+
+def effect_lines(effects: Iterable[wire.DataEffect]) -> Iterator[str]:
+    """Return one indented line for each effect."""
+    for one in effects:
+        if one.kind == EffectKind.RENAMED:
+            yield f"  {shown(one.message)}"
+        else:
+            colour = "red" if one.needs_confirmation else "yellow"
+            yield click.style(f"  ! {shown(one.message)}", fg=colour)
+
+
+def effect_data(effects: Iterable[wire.DataEffect]) -> list[dict[str, Any]]:
+    """Return effects for JSON and YAML output."""
+    return [
+        {
+            "stage": one.stage or None,
+            "kind": one.kind,
+            "message": one.message,
+            "needs_confirmation": one.needs_confirmation,
+            "other": one.other or None,
+        }
+        for one in effects
+    ]
+
+
+def unconfirmed(response: wire.ApplyResponse) -> list[str]:
+    """Return the stages of rejected documents that would lose data, as `allow_reset` takes them."""
+    return [
+        f"{answer.namespace}/{answer.name}/{one.stage}"
+        for answer in response.documents
+        if answer.outcome == wire.APPLY_OUTCOME_REFUSED
+        for one in answer.effects
+        if one.needs_confirmation
+    ]
+
+
+def after_rejection(response: wire.ApplyResponse, *, allow_reset: bool) -> str:
+    """Return what the user can do about a rejected apply."""
+    if unconfirmed(response) and not allow_reset:
+        return "correct the files, or confirm the reset with --allow-reset"
+    return "correct the files"
+
+
+def can_ask() -> bool:
+    """Whether a user at a terminal can answer a prompt."""
+    return sys.stdin.isatty()
