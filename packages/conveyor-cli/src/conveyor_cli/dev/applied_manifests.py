@@ -2,10 +2,14 @@
 
 A pipeline that is in no manifest any more, because it was renamed for instance, is disabled: it
 must not write beside its successor. It keeps its positions for the case that it comes back.
+
+A rejection may have a cause outside of the file, such as a service that has not started yet. So
+rejected files are retried, and an unchanged rejection is printed only once.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -35,6 +39,9 @@ class AppliedManifests:
         self._admin = admin
         self._screen = screen
         self._record = record
+        self._parts: Mapping[str, Manifests] = {}
+        self._rejections: dict[str, list[str]] = {}
+        """By file: the problems that were last printed."""
 
     async def apply(self, files: Sequence[Path]) -> bool:
         """Have the cluster hold what the files say; one that it refuses holds up no other.
@@ -42,6 +49,7 @@ class AppliedManifests:
         Returns:
             Whether that is settled; if not, the router could not be asked, and may be once more.
         """
+        self._rejections = {}
         try:
             manifests = load_manifests(map(near, files))
             parts = {str(file): load_manifests([near(file)]) for file in files}
@@ -51,36 +59,44 @@ class AppliedManifests:
             return True
         for warning in manifests.warnings:
             self._screen.say(NAME, shown(str(warning)), "yellow")
+        self._parts = parts
         try:
-            refused: Sequence[str] = ()
-            if not await self._applied(manifests, last=len(files) < 2):
+            if len(files) < 2 or not await self._applied(manifests):
                 # One file that is refused must not hold up the others.
-                refused = [
-                    file
-                    for file, part in parts.items()
-                    if len(files) < 2 or not await self._applied(part, last=True)
-                ]
-            await self._disable_others(parts, refused)
+                for file, part in parts.items():
+                    await self._applied(part, file)
+            await self._disable_others(parts, list(self._rejections))
         except ControlError as error:
             self._screen.say(NAME, shown(error.message), "red")
             return False
         return True
 
-    async def _applied(self, manifests: Manifests, *, last: bool) -> bool:
-        """Apply documents, and say what came of it; return whether the cluster holds them.
+    async def retry(self) -> None:
+        """Apply the rejected files again. The others are left alone: they may have been paused."""
+        with contextlib.suppress(ControlError):
+            for file in list(self._rejections):
+                if await self._applied(self._parts[file], file):
+                    await self._disable_others(self._parts, list(self._rejections))
 
-        Of a refusal nothing is said unless this is the last try.
+    async def _applied(self, manifests: Manifests, file: str = "") -> bool:
+        """Apply documents, print the outcome, and return whether the cluster holds them.
+
+        A rejection is printed only for the documents of a single `file`, and only if it is new.
         """
         if not len(manifests):
             return True
         response = await self._admin.apply([one.canonical() for one in manifests.documents])
-        if not (response.applied or last):
+        problems = list(problem_lines(manifests, response))
+        if not response.applied and (not file or self._rejections.get(file) == problems):
             return False
         before = [document_before(answer) for answer in response.documents]
-        for line in problem_lines(manifests, response):
+        for line in [*problems, *outcome_lines(manifests, before, response)]:
             self._screen.say(NAME, line)
-        for line in outcome_lines(manifests, before, response):
-            self._screen.say(NAME, line)
+        if response.applied:
+            self._rejections.pop(file, None)
+        else:
+            self._rejections[file] = problems
+            self._screen.say(NAME, f"{Path(file).name} is retried until it is accepted", "yellow")
         return response.applied
 
     async def _disable_others(self, parts: Mapping[str, Manifests], refused: Sequence[str]) -> None:

@@ -57,6 +57,8 @@ CHANGES_MS = 500
 """So long at most until the folder is looked at, also without an event."""
 SERVICES_S = 10.0
 """How long manifests wait at most for the services that are started with them."""
+RETRY_S = 2.0
+"""Between two attempts to apply manifests that the router has rejected."""
 DRAIN_S = 5
 """How long records that are under way may take to end when everything is stopped."""
 
@@ -94,6 +96,7 @@ class DevSession:
         self._spoken: set[str] = set()
         """Processes that have run; what they say while they end is read later."""
         self._apply_until = 0.0
+        self._retry_at = 0.0
 
     async def run(self, stopping: asyncio.Event) -> None:
         """Start everything, keep up with the folder until told to stop, stop everything.
@@ -247,7 +250,12 @@ class DevSession:
             await self._services.stop(file)
             self._screen.say(file.name, "is gone, and its services with it")
         manifests = _stamps_of(project.manifests)
-        if manifests != self._applied and await self._leads():
+        now = asyncio.get_running_loop().time()
+        if manifests == self._applied:
+            if now >= self._retry_at:
+                self._retry_at = now + RETRY_S
+                await self._manifests.retry()
+        elif await self._leads():
             now = asyncio.get_running_loop().time()
             self._apply_until = self._apply_until or now + SERVICES_S
             if now > self._apply_until or await self._services_are_known():
