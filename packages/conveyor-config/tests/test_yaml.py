@@ -1,4 +1,5 @@
-import time
+import cProfile
+import pstats
 
 import pytest
 from hypothesis import given
@@ -113,16 +114,17 @@ def test_what_is_outside_the_subset_is_refused(text: str | bytes, line: int, rea
 
 
 def test_bombs_are_refused_at_once() -> None:
-    """Aliases, merges, flat lists and depth cost milliseconds, not gigabytes."""
+    """Aliases, merges, flat lists and depth are rejected after a bounded amount of work."""
     laughs = "a: &a [x,x,x,x,x,x,x,x,x]\n" + "".join(
         f"{b}: &{b} [*{a},*{a},*{a},*{a},*{a},*{a},*{a},*{a}]\n"
         for a, b in zip("abcdefgh", "bcdefghi", strict=True)
     )
     flat = "- 1\n" * (BYTES_MAX // 4)
-    started = time.process_time()
-    for bomb in (laughs, flat, "{a: " * 60_000, "? " * 100_000):
-        refusal(bomb)
-    assert time.process_time() - started < 2
+    calls_max = {laughs: 1_000, flat: 600_000, "{a: " * 60_000: 5_000, "? " * 100_000: 1_000}
+    for bomb, limit in calls_max.items():
+        with cProfile.Profile() as profile:
+            refusal(bomb)
+        assert pstats.Stats(profile).total_calls < limit
 
 
 @given(st.binary(max_size=200))

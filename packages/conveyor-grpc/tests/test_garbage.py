@@ -2,8 +2,8 @@
 
 import asyncio
 import gc
-import time
 import weakref
+from types import SimpleNamespace
 
 import pytest
 
@@ -61,11 +61,9 @@ def test_a_look_that_is_slow_once_is_not_the_last_at_all_objects(
 
     def collect(generation: int = 2) -> None:
         generations.append(generation)
-        clock = time.thread_time if works else time.monotonic
-        end_s = clock() + (0.05 if len(generations) == 1 else 0)
-        while clock() < end_s:
-            if not works:
-                time.sleep(0.05)
+
+    def cpu_time() -> float:
+        return 0.05 if works and generations else 0.0
 
     async def look() -> None:
         looking = asyncio.create_task(collect_by_the_clock(each_s=0))
@@ -76,5 +74,6 @@ def test_a_look_that_is_slow_once_is_not_the_last_at_all_objects(
     with monkeypatch.context() as patched:
         patched.setattr(garbage, "SHORT_LOOKS", 2)
         patched.setattr(gc, "collect", collect)
+        patched.setattr(garbage, "time", SimpleNamespace(thread_time=cpu_time))
         asyncio.run(look())
     assert generations[: len(wanted)] == wanted

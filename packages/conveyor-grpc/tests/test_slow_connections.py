@@ -47,8 +47,12 @@ def vanished() -> Iterator[str]:
             one.close()
 
 
-async def test_a_host_that_has_gone_costs_a_second(serve: Any, found: Any) -> None:
+async def test_a_host_that_has_gone_is_left_before_the_connection_times_out(
+    serve: Any, found: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A call that may not be repeated has time for another router."""
+    for timeout in ("CONNECT_TIMEOUT_S", "HANDSHAKE_MAX_S"):
+        monkeypatch.setattr(f"conveyor_grpc.channel.{timeout}", 600.0)
 
     async def answer(context: Any) -> Any:
         return found
@@ -57,9 +61,8 @@ async def test_a_host_that_has_gone_costs_a_second(serve: Any, found: Any) -> No
     with vanished() as gone:
         async with LeaderChannel([gone, well.address]) as channel:
             channel._leader = gone
-            began = time.monotonic()
-            assert await channel.call(get, REQUEST) == found
-            assert time.monotonic() - began < 2.0
+            # By default gRPC would try to connect for 20 seconds.
+            assert await channel.call(get, REQUEST, timeout_s=15) == found
 
 
 @asynccontextmanager

@@ -9,7 +9,6 @@ import os
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Iterator, Mapping
 from concurrent import futures
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -184,8 +183,10 @@ def test_an_absent_collector_does_not_hold_up_the_end() -> None:
 
     class Provider:
         def shutdown(self) -> None:
-            time.sleep(30)
+            reachable.wait(60)
+            flushed.append(self)
 
-    began = time.monotonic()
+    reachable, flushed = threading.Event(), []
     Telemetry(Provider(), Provider()).shutdown(timeout_s=0.05)
-    assert time.monotonic() - began < 5
+    assert flushed == []
+    reachable.set()

@@ -4,11 +4,12 @@ import asyncio
 import threading
 import time
 from collections import Counter
+from types import SimpleNamespace
 
 import grpc
 import pytest
 
-from conveyor_sdk import Record, Server, lookup, sink, transform
+from conveyor_sdk import Record, Server, call_time, handler_slots, lookup, sink, transform
 from conveyor_sdk.wire import lookup_pb2, record_pb2, sink_pb2, transform_pb2
 
 NOT_BEGUN = record_pb2.FAILURE_KIND_NOT_BEGUN
@@ -35,10 +36,23 @@ def records(count, **fields):
     return [record_pb2.Record(payload=str(number).encode(), **fields) for number in range(count)]
 
 
-class Gauge:
-    """Counts who is inside at once, and how often each value came."""
+@pytest.fixture
+def clock(monkeypatch):
+    """The time of calls and handler slots, which passes only when the test changes `now`."""
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    for module in (call_time, handler_slots):
+        monkeypatch.setattr(module, "time", clock)
+    return clock
 
-    def __init__(self) -> None:
+
+class Gauge:
+    """Counts who is inside at once, and how often each value came.
+
+    Handlers pass in groups, so a test fails unless that many run at once from start to end.
+    """
+
+    def __init__(self, group: int) -> None:
+        self._group = threading.Barrier(group, timeout=30)
         self._lock = threading.Lock()
         self.inside = self.most = 0
         self.values: Counter[int] = Counter()
@@ -48,7 +62,8 @@ class Gauge:
             self.inside += 1
             self.most = max(self.most, self.inside)
             self.values[value] += 1
-        time.sleep(0.02)
+        self._group.wait()
+        time.sleep(0.02)  # lets a surplus handler enter
         with self._lock:
             self.inside -= 1
 
@@ -56,7 +71,7 @@ class Gauge:
 @pytest.mark.asyncio
 async def test_a_call_with_many_records_runs_as_many_handlers_as_declared():
     """Not fewer, whatever the size of the call, and not more."""
-    gauge = Gauge()
+    gauge = Gauge(10)
 
     @sink(concurrency=10)
     def store(value: int) -> None:
@@ -64,7 +79,6 @@ async def test_a_call_with_many_records_runs_as_many_handlers_as_declared():
         if value % 7 == 3:
             raise ValueError(value)
 
-    began = time.monotonic()
     answer = await write(store, sink_pb2.SinkRequest(records=records(60), batch_id=4))
     assert gauge.most == 10
     assert gauge.values == Counter(range(60))
@@ -73,7 +87,6 @@ async def test_a_call_with_many_records_runs_as_many_handlers_as_declared():
         one.reason for one in answer.failures
     }
     assert answer.batch_id == 4
-    assert time.monotonic() - began < 60 * 0.02
 
 
 @pytest.mark.asyncio
@@ -115,7 +128,7 @@ async def test_outputs_keep_the_order_of_their_inputs():
 @pytest.mark.asyncio
 async def test_keys_are_looked_up_side_by_side():
     """The answers stand in the order of the keys."""
-    gauge = Gauge()
+    gauge = Gauge(4)
 
     @lookup(concurrency=4)
     def users(key: str):
@@ -133,20 +146,22 @@ async def test_keys_are_looked_up_side_by_side():
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("concurrency", [1, 3])
-async def test_a_call_is_answered_well_before_its_time_out(concurrency):
+async def test_a_call_is_answered_well_before_its_time_out(concurrency, clock):
     """What was not begun is given back; nothing of it was touched."""
     handled: list[int] = []
 
+    lock = threading.Lock()
+
     @sink(concurrency=concurrency)
     def slow(value: int) -> None:
-        time.sleep(0.05)
-        handled.append(value)
+        with lock:
+            clock.now += 5
+            handled.append(value)
 
     request = sink_pb2.SinkRequest(records=records(200))
-    request.call.timeout.FromMilliseconds(1_000)
-    began = time.monotonic()
+    request.call.timeout.FromSeconds(100)
     answer = await write(slow, request)
-    assert 0.4 < time.monotonic() - began < 0.95
+    assert 50 <= clock.now < 50 + 5 * concurrency
     given_back = {one.index for one in answer.failures if one.kind == NOT_BEGUN}
     assert len(given_back) == len(answer.failures)
     assert sorted(handled) == sorted(set(range(200)) - given_back)
@@ -156,12 +171,19 @@ async def test_a_call_is_answered_well_before_its_time_out(concurrency):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("batched", [False, True])
 @pytest.mark.parametrize("seconds", [0.8, 1.6])
-async def test_a_call_behind_a_slow_record_is_given_back(batched, seconds):
+async def test_a_call_behind_a_slow_record_is_given_back(batched, seconds, clock, monkeypatch):
     """It loses no attempt by it, and is handled when it comes again: nobody waits there then."""
     handled: list[int] = []
 
+    entered, queued, released = threading.Event(), threading.Event(), threading.Event()
+    turn_s = call_time.CallTime.turn_s
+    monkeypatch.setattr(call_time.CallTime, "turn_s", lambda self: queued.set() or turn_s(self))
+
     def work(value: int) -> None:
-        time.sleep(seconds if value == 0 else 0)
+        if value == 0:
+            clock.now += seconds
+            entered.set()
+            released.wait(60)
         handled.append(value)
 
     def one(value: int) -> None:
@@ -176,10 +198,12 @@ async def test_a_call_behind_a_slow_record_is_given_back(batched, seconds):
         request.call.timeout.FromMilliseconds(1_200)
     async with Server([slow]) as server:
         first = asyncio.create_task(call(server, requests[0], sink_pb2.SinkResponse, "Sink/Write"))
-        await asyncio.sleep(0.02)
-        began = time.monotonic()
-        answer = await call(server, requests[1], sink_pb2.SinkResponse, "Sink/Write")
-        assert time.monotonic() - began < 1.2
+        assert await asyncio.to_thread(entered.wait, 60)
+        second = asyncio.create_task(call(server, requests[1], sink_pb2.SinkResponse, "Sink/Write"))
+        assert await asyncio.to_thread(queued.wait, 60)
+        clock.now += 0.61  # just over half of the timeout
+        answer = await second
+        released.set()
         assert [(one.index, one.kind) for one in answer.failures] == [(0, NOT_BEGUN)]
         assert answer.failures[0].reason
         assert answer.batch_id == 7

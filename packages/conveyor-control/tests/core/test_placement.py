@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import cProfile
+import pstats
 import subprocess
 import sys
-import time
 from collections import Counter
 from collections.abc import Mapping
 
@@ -102,10 +103,10 @@ def test_nobody_to_own_anything_is_an_error() -> None:
 
 
 def test_a_large_cluster_is_placed_at_once() -> None:
-    began = time.process_time()
-    owners = place(4_096, nodes(1_000, domains=3))
-    after = place(4_096, nodes(1_001, domains=3), owners)
-    assert time.process_time() - began < 1
+    with cProfile.Profile() as profile:
+        owners = place(4_096, nodes(1_000, domains=3))
+        after = place(4_096, nodes(1_001, domains=3), owners)
+    assert pstats.Stats(profile).total_calls < 100 * 4_096, "not one call per vnode and node"
     assert set(Counter(owners.values()).values()) == {4, 5}
     assert set(moved(owners, after).values()) <= set(owners.values())
 

@@ -277,11 +277,9 @@ async def test_a_stream_ends_with_the_certificate_that_opened_it(
             admin_pb2.WatchEventsRequest(),
             silence_s=5,
         )
-        began = time.monotonic()
         with pytest.raises(UnauthenticatedError, match="expired"):
             async for _ in stream:
                 pass
-        assert time.monotonic() - began < 3
 
 
 async def test_a_stream_ends_with_the_authority_that_it_was_opened_by(

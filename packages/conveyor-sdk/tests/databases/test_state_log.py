@@ -6,6 +6,7 @@ import sqlite3
 import time
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -35,12 +36,15 @@ def remember(database: SqliteDatabase, key: str, value: object) -> None:
 
 def test_changes_are_in_the_table_soon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also if no call follows, for people who look at it."""
-    monkeypatch.setattr(sqlite, "FLUSH_AFTER_S", 0.5)
+    monkeypatch.setattr(sqlite, "FLUSH_AFTER_S", 0.05)
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(sqlite, "time", clock)
     path = tmp_path / "a.sqlite"
     database = SqliteDatabase(path)
     for number in range(3):
         remember(database, "tea", number)
     assert len(rows(path, LOG)) >= 2  # the first call may find another process's changes
+    clock.now += 1
     deadline = time.monotonic() + 20
     while rows(path, LOG) and time.monotonic() < deadline:
         time.sleep(0.05)

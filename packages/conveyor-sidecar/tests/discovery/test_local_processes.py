@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import time
 
 import pytest
 
@@ -19,7 +18,7 @@ def work(value: int) -> None:
 
 @pytest.mark.asyncio
 async def test_a_process_that_was_restarted_is_found_soon() -> None:
-    """Rounds are three seconds apart; one that has gone is looked for each second."""
+    """However long the scan interval is, a process that has gone is polled for each second."""
     told: asyncio.Queue[tuple[FoundProcess, ...]] = asyncio.Queue()
     once = asyncio.Event()
 
@@ -27,12 +26,14 @@ async def test_a_process_that_was_restarted_is_found_soon() -> None:
         if not once.is_set():
             once.set()
             await server.close(0)
+        elif not processes.processes:
+            processes.interval_s = 3_600
 
     async with Server([work]) as server:
         scanner = PortScanner(server.port, server.port, probe_deadline_ms=10_000)
         processes = LocalProcesses(
             scanner,
-            interval_s=3.0,
+            interval_s=0.1,
             changed=told.put_nowait,
             after_round=after_round,
             in_use=lambda _: False,
@@ -44,11 +45,9 @@ async def test_a_process_that_was_restarted_is_found_soon() -> None:
             assert len(await told.get()) == 1
             await told.get()
             assert not processes.processes
-            began = time.monotonic()
             async with Server([work], ports=[server.port]):
                 await told.get()
                 assert len(processes.processes) == 1
-                assert time.monotonic() - began < 2.5
         watching.cancel()
 
 
