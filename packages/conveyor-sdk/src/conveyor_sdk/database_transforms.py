@@ -7,7 +7,7 @@ stages after this one get the same outputs, and the handler is not asked. So it 
 remember, and need not give equal answers to equal records.
 
 A record that fails has changed nothing. Where one of several fails, all are taken back and handled
-one by one.
+one by one. A closed window that cannot be emitted does not fail its record (`state_calls`).
 
 When all sources have ended, the function of `at_end` gives out what is left (`end_handler`). A
 sidecar says so by a record of its own (`carrier.end_of_input`), which is noted like any other.
@@ -26,29 +26,30 @@ from conveyor_sdk.calls import Arguments, Limits, MalformedCall
 from conveyor_sdk.carrier import LINEAGE_BYTES
 from conveyor_sdk.carrier.end_of_input import END_OF_INPUT, without_end_of_input
 from conveyor_sdk.clock import TICK
-from conveyor_sdk.context import context_of
 from conveyor_sdk.database_service import DatabaseService, noted_stage
 from conveyor_sdk.databases.database import (
     AnswerTransaction,
     Database,
     HandledRecords,
-    SqlTransaction,
     Transaction,
 )
 from conveyor_sdk.databases.shared_calls import committed
 from conveyor_sdk.default_database import default_database
 from conveyor_sdk.definition import Options
-from conveyor_sdk.end_handler import HIGHEST_WATERMARK, EndHandler
-from conveyor_sdk.errors import Busy
+from conveyor_sdk.end_handler import EndHandler
 from conveyor_sdk.failures import NotBegun, failures, handler_errors
 from conveyor_sdk.record_requests import TransformRequest
 from conveyor_sdk.state import State
+from conveyor_sdk.state.isolation import Attempt
+from conveyor_sdk.state.item_outputs import ItemOutputs
 from conveyor_sdk.state.record_times import RecordTimes
+from conveyor_sdk.state.unemitted import LETTER_TYPE
+from conveyor_sdk.state_calls import StageKnowledge, StateCalls
 from conveyor_sdk.state_functions import StateFunction
 from conveyor_sdk.transforms import F, Outputs, Transform
 from conveyor_sdk.wire import closed_pb2, info_pb2, record_pb2
 
-_END, _TICK = END_OF_INPUT.encode(), TICK.encode()
+_END = END_OF_INPUT.encode()
 
 
 class _Failed(Exception):  # noqa: N818 - internal signal
@@ -96,6 +97,7 @@ class DatabaseTransform(DatabaseService, Transform):
         self._at_tick: StateFunction | None = None
         self._given_out: dict[str, dict[str, int]] = {}
         """By stage and name, until when its windows are given out."""
+        self._knowledge: dict[str, StageKnowledge] = {}
 
     @property
     def writes_tables(self) -> bool:
@@ -147,6 +149,7 @@ class DatabaseTransform(DatabaseService, Transform):
     def abandon(self) -> None:
         """Know nothing of earlier calls; see `Database.abandon`."""
         self._given_out.clear()
+        self._knowledge.clear()
 
     async def describe(self) -> info_pb2.ServiceDescription:
         """Return what `Describe` says of it."""
@@ -165,8 +168,11 @@ class DatabaseTransform(DatabaseService, Transform):
 
         async def work(transaction: Transaction, time: CallTime) -> tuple[bytes, list[State]]:
             self.database_name.check(transaction, request.call.database)
-            states: list[State] = []
-            return await self._answer(transaction, request, traceparent, time, states), states
+            known, at_end, at_tick = self._knowledge_of(request.call), self._at_end, self._at_tick
+            calls = StateCalls(
+                transaction, request.call, time, known, at_end=at_end, at_tick=at_tick
+            )
+            return await self._answer(calls, request, traceparent, time), calls.states
 
         try:
             done = await committed(self.database, request.call, time, work)
@@ -175,13 +181,22 @@ class DatabaseTransform(DatabaseService, Transform):
             answer = closed_pb2.ClosedTransformResponse(batch_id=request.batch_id, failures=failed)
             return answer.SerializeToString()
         whole, states = done[-1][0], [state for _, some in done for state in some]
-        return whole if self._at_end is None else whole + self._said_of(states, request.call)
+        return whole + self._said_of(states, request.call)
 
     def _said_of(self, states: Sequence[State], call: record_pb2.Call) -> bytes:
-        """Return the field of an answer that says until when all windows are given out."""
-        until, before = None, self._given_out.setdefault(noted_stage(call), {})
+        """Return the field of an answer that says until when all windows are given out.
+
+        Without `at_end` the sidecar learns from this field that the stage has windows; 0 says so
+        while the time is not known.
+        """
+        is_implicit, stage = self._at_end is None, noted_stage(call)
+        if is_implicit and not (stage in self._given_out or any(one.is_polled for one in states)):
+            return b""
+        until, before = None, self._given_out.setdefault(stage, {})
         for state in states:
-            until = state.given_out(before)
+            until = state.given_out(before, polled_only=is_implicit)
+        if until is None and is_implicit:
+            until = 0
         if until is None:
             return b""
         said = closed_pb2.ClosedTransformResponse()
@@ -190,16 +205,13 @@ class DatabaseTransform(DatabaseService, Transform):
 
     async def _answer(
         self,
-        transaction: Transaction,
+        calls: StateCalls,
         request: TransformRequest,
         traceparent: str,
         time: CallTime,
-        states: list[State],
     ) -> bytes:
-        """Return the answer to all records, and note those that are new.
-
-        Append the states that they have changed.
-        """
+        """Return the answer to all records, and note those that are new."""
+        transaction = calls.transaction
         assert isinstance(transaction, AnswerTransaction)
         stage = noted_stage(request.call)
         records = HandledRecords(transaction, stage, request.lineage, request.ended)
@@ -207,13 +219,14 @@ class DatabaseTransform(DatabaseService, Transform):
         answers = records.answers()
         left = [place for place in every if place not in answers] if answers else every
         ends = _ends(request, left)
-        ticks = [] if self._at_tick is None else _ticks(request, left)
-        if ends or ticks:
-            left = [place for place in left if place not in ends and place not in ticks]
+        ticks = [] if self._at_tick is None else _of_type(request, left, TICK)
+        letters = _of_type(request, left, LETTER_TYPE)
+        if special := {*ends, *ticks, *letters}:
+            left = [place for place in left if place not in special]
         made: dict[int, bytes] = {}
         if left:
             part = request if len(left) == len(every) else request.select(left)
-            handled = await self._handled(transaction, part, traceparent, time, states)
+            handled = await self._handled(calls, part, traceparent, time)
             if handled.whole and part is request and not handled.undone:
                 records.note_all_answers(handled.answers)
                 return handled.whole
@@ -224,11 +237,14 @@ class DatabaseTransform(DatabaseService, Transform):
             if handled.whole and part is request:
                 records.note_answers(made)
                 return handled.whole
-        singles = {
-            place: self._ticked(transaction, request.select([place]), states) for place in ticks
-        }
+        singles = {one: _response(await calls.redriven(request.select([one]))) for one in letters}
+        singles |= {one: _response(await calls.ticked(request.select([one]))) for one in ticks}
         for place, inherited in ends.items():
-            singles[place] = self._ended(transaction, request.select([place]), inherited, time)
+            singles[place] = (
+                closed_pb2.ClosedTransformResponse()  # another version has asked to hear of the end
+                if self._at_end is None
+                else _response(await calls.ended(request.select([place]), inherited))
+            )
         for place, one in singles.items():
             answers[place] = one.SerializeToString()
             if not one.failures:
@@ -239,65 +255,19 @@ class DatabaseTransform(DatabaseService, Transform):
             request, [Part([place], None) for place in every], [answers[place] for place in every]
         )
 
-    def _ticked(
-        self, transaction: Transaction, request: TransformRequest, states: list[State]
-    ) -> closed_pb2.ClosedTransformResponse:
-        """Return what is given out at a tick, and append the state that it has changed."""
-        assert self._at_tick is not None
-        given = self._given(transaction, request.call, self._at_tick.given)
-        try:
-            with transaction.part():
-                outputs = self._at_tick.answer(request, given)
-                state = given["state"]
-                assert isinstance(state, State)
-                state.leave()
-        except handler_errors() as error:
-            return closed_pb2.ClosedTransformResponse(failures=failures({0: error}))
-        states.append(state)
-        return _response(outputs)
+    def _knowledge_of(self, call: record_pb2.Call) -> StageKnowledge:
+        stage = noted_stage(call)
+        known = self._knowledge.get(stage)
+        if known is None or known.seeks != call.seeks:
+            known = self._knowledge[stage] = StageKnowledge.of(call)
+        return known
 
-    def _ended(
-        self, transaction: Transaction, request: TransformRequest, inherited: bytes, time: CallTime
-    ) -> closed_pb2.ClosedTransformResponse:
-        """Return what is given out at the end.
-
-        If nothing is until the time is short, the record is not done, and comes again. What was
-        looked at for it stays so.
-        """
-        if self._at_end is None:  # another version of this service has wanted to hear of it
-            return closed_pb2.ClosedTransformResponse()
-        assert isinstance(transaction, SqlTransaction)
-        request.others = [inherited] if inherited else []
-        try:
-            with transaction.part():
-                stage = noted_stage(request.call)
-                state = State(transaction, stage, HIGHEST_WATERMARK, is_end=True)
-                offered = {"state": state, "db": transaction.connection}
-                given = {name: offered[name] for name in self._at_end.given}
-                outputs = self._at_end.answer(request, state, given, time)
-                state.leave()
-        except handler_errors() as error:
-            return closed_pb2.ClosedTransformResponse(failures=failures({0: error}))
-        if outputs is None:
-            busy = Busy("what is left has given out nothing so far, and there is more", after=0)
-            return closed_pb2.ClosedTransformResponse(failures=failures({0: busy}))
-        return _response(outputs)
-
-    @staticmethod
-    def _given(
-        transaction: Transaction, call: record_pb2.Call, names: Sequence[str]
-    ) -> Mapping[str, object]:
-        """Return what a function gets by name. A state is for one attempt: what is taken back, it
-        has not seen.
-        """
-        made: dict[str, object] = {}
-        if "db" in names:
-            made["db"] = transaction.connection
-        if "state" in names:
-            assert isinstance(transaction, SqlTransaction)
-            watermark = context_of(call).watermark
-            made["state"] = State(transaction, noted_stage(call), watermark, seeks=call.seeks)
-        return made
+    def _outputs(self, request: TransformRequest, given: Mapping[str, object]) -> Outputs:
+        """Have outputs that are made from a window get its event time and key."""
+        state = given.get("state")
+        if isinstance(state, State) and not self.input.batched:
+            return ItemOutputs(request, state.emissions, has_record=True)
+        return Outputs(request)
 
     def _arguments(
         self, request: TransformRequest, traceparent: str, given: Mapping[str, object]
@@ -306,44 +276,63 @@ class DatabaseTransform(DatabaseService, Transform):
         arguments = super()._arguments(request, traceparent, given)
         if isinstance(state := given.get("state"), State):
             state.record_times = RecordTimes(request.others, lambda: arguments.place)
+            state.emissions.place = state.record_times.place
         return arguments
 
     async def _handled(
         self,
-        transaction: Transaction,
+        calls: StateCalls,
         request: TransformRequest,
         traceparent: str,
         time: CallTime,
-        states: list[State],
     ) -> _Handled:
         """Have records handled together, or one by one if any fails."""
-        given = self._given(transaction, request.call, self.given)
+        given = calls.given(self.given)
         state, count = given.get("state"), len(request.payloads)
         errors: dict[int, BaseException] = {}
         try:
-            with transaction.part():
+            with calls.transaction.part():
                 outputs, errors = await self.made(request, traceparent, time, given)
+                if isinstance(state, State):
+                    state.check_kinds()
                 if not _has_failed(errors) and isinstance(state, State):
                     _save(state, errors, count)
                 if _has_failed(errors):
                     raise _Failed
         except _Failed:
+            if count == 1 and isinstance(state, State) and state.emissions.is_involved:
+                return await self._isolated(calls, request, traceparent)
             if count == 1:
                 return _Handled([_failure(errors[0])], [0])
             answers: list[bytes] = []
             undone: list[int] = []
             for place in range(count):
                 single = request.select([place])
-                one = await self._handled(transaction, single, traceparent, time, states)
+                one = await self._handled(calls, single, traceparent, time)
                 answers += one.answers
                 undone += [place] * len(one.undone)
             return _Handled(answers, undone)
         if isinstance(state, State):
-            states.append(state)
+            calls.states.append(state)
         answers = outputs.of_each(count)
         for place, error in errors.items():
             answers[place] = _failure(error)
         return _Handled(answers, list(errors), outputs.encoded(errors))
+
+    async def _isolated(
+        self, calls: StateCalls, request: TransformRequest, traceparent: str
+    ) -> _Handled:
+        """Handle a record again whose failure may be that of a window which it has closed."""
+
+        async def handle(given: Mapping[str, object]) -> Outputs:
+            outputs, errors = await self.made(request, traceparent, NO_LIMIT, given)
+            if errors:
+                raise errors[0]
+            return outputs
+
+        attempt = await calls.run(request, self.given, handle)
+        answer = _response(attempt).SerializeToString()
+        return _Handled([answer], [] if attempt.error is None else [0])
 
 
 def _ends(request: TransformRequest, places: Sequence[int]) -> Mapping[int, bytes]:
@@ -357,21 +346,25 @@ def _ends(request: TransformRequest, places: Sequence[int]) -> Mapping[int, byte
     return {place: inherited for place, inherited in found if inherited is not None}
 
 
-def _ticks(request: TransformRequest, places: Sequence[int]) -> Sequence[int]:
-    """Return which records are ticks of a clock."""
-    if not request.others:
+def _of_type(request: TransformRequest, places: Sequence[int], name: str) -> Sequence[int]:
+    """Return which records have a type."""
+    encoded = name.encode()
+    if encoded not in b"".join(request.others):
         return ()
     return [
         place
         for place in places
-        if _TICK in request.others[place]
-        and record_pb2.Record.FromString(request.others[place]).type == TICK
+        if encoded in request.others[place]
+        and record_pb2.Record.FromString(request.others[place]).type == name
     ]
 
 
-def _response(outputs: Outputs) -> closed_pb2.ClosedTransformResponse:
-    """Return outputs as the answer to one record."""
-    answer = closed_pb2.ClosedTransformResponse.FromString(outputs.encoded({}))
+def _response(attempt: Attempt) -> closed_pb2.ClosedTransformResponse:
+    """Return the result of an attempt as the answer to one record."""
+    if attempt.error is not None:
+        return closed_pb2.ClosedTransformResponse(failures=failures({0: attempt.error}))
+    assert attempt.outputs is not None
+    answer = closed_pb2.ClosedTransformResponse.FromString(attempt.outputs.encoded({}))
     answer.ClearField("batch_id")
     return answer
 
@@ -388,10 +381,7 @@ def _has_failed(errors: Mapping[int, BaseException]) -> bool:
 
 
 def _save(state: State, errors: dict[int, BaseException], count: int) -> None:
-    """Write what the handler has remembered.
-
-    Where the database refuses it, as PostgreSQL does long keys, all records have failed.
-    """
+    """Write what the handler has remembered; if the database rejects it, all records fail."""
     try:
         state.leave()
     except handler_errors() as error:

@@ -2,7 +2,8 @@
 
 It gets no record. It is called in a thread, in a transaction, with the highest watermark, so that
 all windows are closed; and again, as long as there are more of them than it has asked for.
-What it gives out is as old as the sidecar says, or else as the last window that it has looked at.
+An output made from a window has that window's time. Any other has the time that the sidecar gives,
+or else that of the last window that the function has looked at.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from conveyor_sdk.call_time import CallTime
 from conveyor_sdk.carrier.end_of_input import HIGHEST_WATERMARK_US
 from conveyor_sdk.record_requests import TransformRequest
 from conveyor_sdk.state import State
+from conveyor_sdk.state.item_outputs import ItemOutputs
 from conveyor_sdk.state.window_kinds import time_of
 from conveyor_sdk.state_functions import StateFunction, too_much
 from conveyor_sdk.transforms import AnswerFull, Outputs
@@ -26,8 +28,8 @@ class EndHandler:
     """A function that is called at the end; see `StateFunction`."""
 
     def __init__(self, function: Callable[..., Any], offered: Sequence[str]) -> None:
-        self._function = StateFunction(function, offered, "at_end")
-        self.given = self._function.given
+        self.function = StateFunction(function, offered, "at_end")
+        self.given = self.function.given
 
     def answer(
         self,
@@ -50,14 +52,16 @@ class EndHandler:
             Reject: It is too much at a time.
             BaseException: Whatever the function raises.
         """
-        outputs, is_dated = Outputs(request), bool(request.others)
+        emissions, is_dated = state.emissions, bool(request.others)
+        outputs = ItemOutputs(request, emissions, has_record=False)
         is_first = True
-        while not (state.has_ended or outputs.run.count):
-            if time.over and not is_first:
+        while not (state.has_ended or outputs.run.count or emissions.failed):
+            if emissions.has_withheld or (time.over and not is_first):
                 return None
             is_first = False
+            emissions.begin()
             try:
-                for result in self._function.results(given):
+                for result in self.function.results(given):
                     if not is_dated:
                         request.others = _dated(state)
                     outputs.add(0, result)

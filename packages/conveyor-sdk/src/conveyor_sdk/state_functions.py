@@ -10,6 +10,8 @@ from conveyor_sdk.definition import Shape, shape_of
 from conveyor_sdk.errors import Reject
 from conveyor_sdk.failures import ANSWER_BYTES_MAX
 from conveyor_sdk.record_requests import TransformRequest
+from conveyor_sdk.state import State
+from conveyor_sdk.state.item_outputs import ItemOutputs
 from conveyor_sdk.transforms import AnswerFull, Outputs
 
 
@@ -23,6 +25,7 @@ class StateFunction:
 
     Attributes:
         given: The parameters that it has.
+        code: Identifies it on the call stack.
 
     Raises:
         ValueError: It asks for something else, or answers in another way; the text says how.
@@ -42,24 +45,30 @@ class StateFunction:
                 f" ({', '.join(asked)})"
             )
         self.given = tuple(asked)
+        self.code = getattr(inspect.unwrap(function), "__code__", None)
 
     def results(self, given: Mapping[str, object]) -> Iterable[object]:
         """Call it; return what it gives out."""
         found = self._function(**given)
         return found if self._is_generator else (found,)
 
-    def answer(self, request: TransformRequest, given: Mapping[str, object]) -> Outputs:
+    def answer(
+        self, request: TransformRequest, given: Mapping[str, object], *, items_only: bool = False
+    ) -> Outputs:
         """Return what it gives out in one call.
 
         Args:
             request: With one record, from which outputs inherit what they do not say.
             given: The arguments.
+            items_only: See `ItemOutputs`.
 
         Raises:
             Reject: It is too much at a time.
             BaseException: Whatever the function raises.
         """
-        outputs = Outputs(request)
+        state = given["state"]
+        assert isinstance(state, State)
+        outputs = ItemOutputs(request, state.emissions, has_record=False, items_only=items_only)
         try:
             for result in self.results(given):
                 outputs.add(0, result)

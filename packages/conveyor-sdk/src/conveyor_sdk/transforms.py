@@ -82,8 +82,10 @@ class Outputs:
         for place in [place for place in self._routes if place >= count]:
             del self._routes[place]
 
-    def add(self, parent: int, value: object) -> None:
+    def add(self, parent: int, value: object, inherited: bytes | None = None) -> None:
         """Add one output of input `parent`; if it raises, nothing is added.
+
+        A plain value gets the serialized fields `inherited`, by default those of the input.
 
         Raises:
             Reject: It is above the limit.
@@ -97,6 +99,8 @@ class Outputs:
             added = run.add(encode(value.value), other_fields(value))
             if value.route:
                 self._routes[count] = value.route
+        elif inherited is not None:
+            added = run.add(encode(value), inherited)
         else:
             added = run.add(encode(value), others[parent] if others else b"")
         self._parents.append(parent)
@@ -216,12 +220,15 @@ class Transform(CalledService):
         time.start()
         values = read_values(self.input, request)
         arguments = self._arguments(request, traceparent, given or {})
-        outputs = Outputs(request)
+        outputs = self._outputs(request, given or {})
         if self.input.batched:
             await self._batch(values, arguments, outputs, request.others)
         else:
             await self._singles(values, arguments, outputs, time)
         return outputs, values.errors
+
+    def _outputs(self, request: TransformRequest, given: Mapping[str, object]) -> Outputs:
+        return Outputs(request)
 
     def _arguments(
         self, request: TransformRequest, traceparent: str, given: Mapping[str, object]

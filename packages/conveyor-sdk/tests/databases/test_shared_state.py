@@ -28,7 +28,7 @@ from conveyor_sdk.carrier.requests import record_field, request_parts
 from conveyor_sdk.databases import PostgresDatabase
 from conveyor_sdk.databases.contention import SHARED_CALLS, TURNS_MAX, Contention
 from conveyor_sdk.databases.database import SqlTransaction, Transaction, WrittenRecords
-from conveyor_sdk.databases.lasting_values import key_form
+from conveyor_sdk.databases.lasting_values import form_of_text
 from conveyor_sdk.databases.remembered_state import forms_of
 from conveyor_sdk.databases.state_commits import COMMITS, VERSIONS_KEPT
 from conveyor_sdk.databases.state_table import STATE
@@ -505,7 +505,9 @@ def test_a_key_is_found_without_reading_the_others(postgresql: str) -> None:
 
 def test_keys_that_others_have_changed_are_found_among_those_remembered() -> None:
     keys = [0, -7, 2**70, "", "5", "Käse", 'a "b"', "a\\b\n", "\u200b", ("a", 1), None, True, 1.5]
-    assert forms_of([key_text(key) for key in keys]) == [key_form(key) for key in keys]
+    assert forms_of([key_text(key) for key in keys]) == [
+        form_of_text(key_text(key)) for key in keys
+    ]
 
 
 def test_who_has_conflicts_takes_turns_for_longer_and_longer() -> None:

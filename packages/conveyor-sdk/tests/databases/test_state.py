@@ -305,12 +305,12 @@ def test_windows_of_one_moment_can_stay_together(target: Any) -> None:
     assert found == [["01:00 a", "01:00 b", "01:00 c"], ["02:00 a", "02:00 b", "02:00 c"]]
 
 
-def test_a_key_that_the_database_refuses_costs_its_own_record_only(target: Any) -> None:
+def test_a_name_that_the_database_rejects_costs_its_own_record_only(target: Any) -> None:
     """PostgreSQL has no index for long ones."""
 
     @transform(database=target.database)
     def remember(word: str, state: State) -> str:
-        state.values()[word] = True
+        state.values(word)["seen"] = True
         return word[:3]
 
     done = run_pipeline(source_of(["tea", token_hex(10_000), "cup"]), remember, attempts=2)

@@ -14,7 +14,7 @@ arrays there.
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from conveyor_sdk.databases.state_table import Changes, Entry, Spot
@@ -29,22 +29,14 @@ Value = str | float | None | tuple[str, ...]
 Values = Mapping[Key, Value]
 
 
-def key_form(key: Hashable) -> Key:
-    """Return a key as it is remembered.
-
-    Raises:
-        TypeError: It has no form in JSON.
-        ValueError: The same.
-    """
-    if type(key) is int or (type(key) is str and key.isprintable()):  # so no half of a surrogate
-        return key
-    text = key_text(key)
+def form_of_text(text: str) -> Key:
+    """Return the key of a stored text as it is remembered."""
     known = key_of(text)
     return known if type(known) is int or type(known) is str else (text,)
 
 
-def value_form(value: object) -> Value:
-    """Return a value as it is remembered.
+def value_form(value: object, text: Callable[[object], str] = value_text) -> Value:
+    """Return a value as it is remembered; `text` returns its JSON.
 
     Raises:
         TypeError: See `value_text`.
@@ -56,7 +48,7 @@ def value_form(value: object) -> Value:
         return value
     if type(value) is float and math.isfinite(value):
         return value
-    return (value_text(value),)
+    return (text(value),)
 
 
 def value_from(form: Value) -> Any:
@@ -87,6 +79,6 @@ def values_from(changes: Changes) -> dict[Key, Value] | None:
     if any(entry is not None and entry[1:3] != (0, FOREVER) for entry in changes.values()):
         return None
     return {
-        key_form(key_of(key)): GONE if entry is None else value_form(value_of(entry.value))
+        form_of_text(key): GONE if entry is None else value_form(value_of(entry.value))
         for (key, _), entry in changes.items()
     }

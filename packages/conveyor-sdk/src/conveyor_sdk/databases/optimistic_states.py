@@ -20,6 +20,7 @@ from conveyor_sdk.databases.state_changes import latest
 from conveyor_sdk.databases.state_commits import Changed
 from conveyor_sdk.databases.state_table import (
     FIRST_END,
+    SAMPLE,
     STATE,
     WATERMARK,
     WITHIN,
@@ -182,6 +183,8 @@ class OptimisticStates(VersionedStates):
 
     def execute(self, statement: str, values: Sequence[object]) -> Rows:
         """See `VersionedStates`."""
+        if statement is SAMPLE:
+            return self._run(statement, values)
         found = None if self._in_table else _OF_KEYS.fullmatch(statement)
         if found is None or values[0] != self.stage:
             return super().execute(statement, values)

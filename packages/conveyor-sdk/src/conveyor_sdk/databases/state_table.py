@@ -49,6 +49,8 @@ _PUT_WITH_SAME_END = PUT.replace(" until = excluded.until,", "")
 ENTRIES_WITH_END = f"SELECT 1 {WITHIN} AND until < ? LIMIT 1"
 FIRST_END = f"SELECT until {WITHIN} AND until IS NOT NULL ORDER BY until LIMIT 1"
 """For `min` PostgreSQL reads all entries of a stage of which it has no statistics yet."""
+SAMPLE = f"SELECT start, until {WITHIN} AND until IS NOT NULL ORDER BY until LIMIT 1"
+"""Shows whether a state has entries. No result depends on it, so it cannot cause a conflict."""
 _DELETE = f"DELETE FROM {STATE} WHERE stage = ? AND name = ? AND key = ? AND start = ?"  # noqa: S608
 
 

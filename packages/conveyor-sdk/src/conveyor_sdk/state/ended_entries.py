@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from conveyor_sdk.databases.state_table import Entry
 from conveyor_sdk.errors import Reject
+from conveyor_sdk.state.emissions import Emissions
 from conveyor_sdk.state.entries import Entries
+from conveyor_sdk.state.value_types import ValueType
 from conveyor_sdk.state.window_kinds import time_of
 
 TAKEN_MAX = 1_000
@@ -30,6 +34,22 @@ class Late(Reject):
         )
 
 
+class ItemSource(NamedTuple):
+    """One named state of windows, timers or join rows.
+
+    Attributes:
+        name: Under which it is stored.
+        entries: Its entries.
+        value_type: Of their values.
+        emissions: Tracks those that are returned to the handler.
+    """
+
+    name: str
+    entries: Entries
+    value_type: ValueType
+    emissions: Emissions
+
+
 class EndedEntries:
     """What `Windows`, `Timers` and the sides of a `Join` have in common.
 
@@ -38,17 +58,22 @@ class EndedEntries:
             None: there was none.
     """
 
-    def __init__(self, entries: Entries, until: int | None) -> None:
+    def __init__(self, source: ItemSource, until: int | None) -> None:
         """Prepare.
 
         Args:
-            entries: Where they are kept.
+            source: Where they are kept.
             until: The time of those that end until then is over; None: nobody knows.
         """
-        self._entries = entries
+        self._name, self._entries, self._type, self._emissions = source
         self._until = until
         self._gives_out = False
         self.latest_us: int | None = None
+
+    @property
+    def is_polled(self) -> bool:
+        """Whether the handler has asked for those whose time is over."""
+        return self._gives_out
 
     @property
     def given_out(self) -> int | None:

@@ -15,6 +15,7 @@ from conveyor_sdk.databases.state_text import key_text, value_of, value_text
 from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.keyed_collections import KeyedCollections, drop_all
 from conveyor_sdk.state.lifetime import EARLIEST, Lifetime
+from conveyor_sdk.state.value_types import ValueType
 
 
 class KeyedList(Collection[Any]):
@@ -23,7 +24,10 @@ class KeyedList(Collection[Any]):
     To go through it reads all of it; what was read is a copy.
     """
 
-    def __init__(self, entries: Entries, lifetime: Lifetime, key: str) -> None:
+    def __init__(
+        self, entries: Entries, lifetime: Lifetime, key: str, value_type: ValueType
+    ) -> None:
+        self._type = value_type
         self._entries = entries
         self._lifetime = lifetime
         self._key = key
@@ -39,7 +43,7 @@ class KeyedList(Collection[Any]):
 
     def extend(self, items: Iterable[object]) -> None:
         """Do the same with several."""
-        texts = list(map(value_text, items))
+        texts = list(map(self._type.text, items))
         if not texts:
             return
         (last, is_whole, until), end = self._head(), self._lifetime.end(is_final=True)
@@ -56,7 +60,7 @@ class KeyedList(Collection[Any]):
     def __iter__(self) -> Iterator[Any]:
         last, _, _ = self._head()
         found = self._entries.of_key(self._key, 1, last, self._lifetime.now) if last else []
-        return (value_of(entry.value) for entry in found)
+        return (self._type.read(value_of(entry.value), self._key) for entry in found)
 
     def __len__(self) -> int:
         last, is_whole, _ = self._head()
@@ -81,4 +85,4 @@ class KeyedLists(KeyedCollections[KeyedList]):
     """What `State.lists` returns."""
 
     def __getitem__(self, key: Hashable) -> KeyedList:
-        return KeyedList(self._entries, self._lifetime, key_text(key))
+        return KeyedList(self._entries, self._lifetime, key_text(key), self._type)

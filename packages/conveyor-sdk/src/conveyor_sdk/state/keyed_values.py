@@ -6,9 +6,10 @@ from collections.abc import Hashable, ItemsView, Iterator, Mapping, MutableMappi
 from typing import Any, Protocol
 
 from conveyor_sdk.databases.state_table import Entry
-from conveyor_sdk.databases.state_text import key_of, key_text, value_of, value_text
+from conveyor_sdk.databases.state_text import key_of, key_text, value_of
 from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.lifetime import Lifetime
+from conveyor_sdk.state.value_types import ValueType
 
 
 class KeyedValues(MutableMapping[Any, Any]):
@@ -17,8 +18,9 @@ class KeyedValues(MutableMapping[Any, Any]):
     A value that was read is a copy: to change it, set it again.
     """
 
-    def __init__(self, entries: Entries, lifetime: Lifetime) -> None:
+    def __init__(self, entries: Entries, lifetime: Lifetime, value_type: ValueType) -> None:
         self._entries = entries
+        self._text = value_type.text
         self._lifetime = lifetime
         self._now = lifetime.now
 
@@ -26,7 +28,7 @@ class KeyedValues(MutableMapping[Any, Any]):
         return value_of(self._entry(key).value)
 
     def __setitem__(self, key: Hashable, value: object) -> None:
-        self._entries.put(Entry(key_text(key), 0, self._lifetime.end(), value_text(value)))
+        self._entries.put(Entry(key_text(key), 0, self._lifetime.end(), self._text(value)))
 
     def __delitem__(self, key: Hashable) -> None:
         self._entries.drop(self._entry(key))
@@ -48,9 +50,9 @@ class KeyedValues(MutableMapping[Any, Any]):
             return
         self._entries.put_all(
             [
-                Entry._make((text, 0, end, value_text(number)))
+                Entry._make((text, 0, end, self._text(number)))
                 if known is None or known.end <= now
-                else Entry._make((text, 0, end, value_text(value_of(known.value) + number)))
+                else Entry._make((text, 0, end, self._text(value_of(known.value) + number)))
                 for text, number, known in zip(
                     texts, numbers.values(), self._entries.of_each(texts), strict=True
                 )

@@ -7,18 +7,20 @@ those that Python takes without a loop of its own.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from itertools import compress, count, repeat
 from operator import add, is_not, itemgetter
 from typing import Any
 
 from conveyor_sdk.databases.database import SqlTransaction
-from conveyor_sdk.databases.lasting_values import GONE, Key, Value, key_form, value_form
+from conveyor_sdk.databases.lasting_values import GONE, Key, Value, form_of_text, value_form
 from conveyor_sdk.databases.state_table import WITHIN, Place
 from conveyor_sdk.databases.state_text import key_of, key_text, value_of
 from conveyor_sdk.databases.transaction_states import TransactionStates
 from conveyor_sdk.state.entries import read_many
 from conveyor_sdk.state.keyed_values import KeyedValues
+from conveyor_sdk.state.stored_keys import DIGEST, SHORT_KEY, is_direct
+from conveyor_sdk.state.value_types import ValueType
 
 _UNKNOWN: Any = object()
 _COUNTED = frozenset({int, str})
@@ -33,6 +35,9 @@ class LastingDictionary(KeyedValues):
         states: TransactionStates,
         place: Place,
         known: dict[Key, Value],
+        *,
+        value_type: ValueType,
+        general: Callable[[], KeyedValues],
     ) -> None:
         """Prepare.
 
@@ -41,11 +46,16 @@ class LastingDictionary(KeyedValues):
             states: By which it is changed.
             place: Which state.
             known: What `TransactionStates.values` has returned for it.
+            value_type: Untyped.
+            general: Returns the `KeyedValues` that this one has `become`; it handles keys that
+                the table stores under another text (`stored_keys`).
         """
         self._transaction = transaction
         self._states = states
         self._place = place
         self._known = known
+        self._text = value_type.text
+        self._general = general
         self._changed: dict[Key, Value] = {}
         self._is_saved = True
         self._other: KeyedValues | None = None
@@ -64,7 +74,10 @@ class LastingDictionary(KeyedValues):
         """Return the value of a key."""
         if self._other is not None:
             return self._other.get(key, default)
-        form = key if type(key) is int or type(key) is str else key_form(key)
+        is_plain = type(key) is int or (type(key) is str and len(key) <= SHORT_KEY)
+        form = key if is_plain else _form(key)
+        if form is None:
+            return self._general().get(key, default)
         value = self._changed.get(form, _UNKNOWN)
         if value is _UNKNOWN:
             value = self._known.get(form, _UNKNOWN)
@@ -85,17 +98,23 @@ class LastingDictionary(KeyedValues):
         if self._other is not None:
             self._other[key] = value
             return
-        form = key if type(key) is int else key_form(key)
-        self._changed[form] = value if type(value) is int else value_form(value)
+        form = key if type(key) is int else _form(key)
+        if form is None:
+            self._general()[key] = value
+            return
+        self._changed[form] = value if type(value) is int else value_form(value, self._text)
         self._is_saved = False
 
     def __delitem__(self, key: Hashable) -> None:
         if self._other is not None:
             del self._other[key]
             return
+        if (form := _form(key)) is None:
+            del self._general()[key]
+            return
         if key not in self:
             raise KeyError(key)
-        self._changed[key_form(key)] = GONE
+        self._changed[form] = GONE
         self._is_saved = False
 
     def add(self, numbers: Mapping[Any, int | float]) -> None:
@@ -109,6 +128,9 @@ class LastingDictionary(KeyedValues):
             try:
                 sums = list(map(add, before, numbers.values()))
             except TypeError:
+                if any(type(key) is str and len(key) > SHORT_KEY for key in numbers):
+                    self._general().add(numbers)
+                    return
                 sums = self._sums(list(numbers), before, list(numbers.values()))
             self._changed.update(zip(numbers, sums, strict=True))
             self._is_saved = False
@@ -151,6 +173,8 @@ class LastingDictionary(KeyedValues):
         latest = {**self._known, **self._changed}
         texts = {form[0] if type(form) is tuple else key_text(form): form for form in latest}
         stored = self._transaction.read_state(f"SELECT key, value {WITHIN}", self._place)
+        if any(text.startswith(DIGEST) for text in [*texts, *[text for text, _ in stored]]):
+            return [("", key, value) for key, value in self._general().all_items()]
         found = [
             (text, key_of(text), value_of(value)) for text, value in stored if text not in texts
         ]
@@ -177,3 +201,16 @@ class LastingDictionary(KeyedValues):
 
     def __len__(self) -> int:
         return len(self._other) if self._other is not None else len(self._present())
+
+
+def _form(key: Hashable) -> Key | None:
+    """Return a key as it is remembered; None if the table may store it under another text.
+
+    Raises:
+        TypeError: It has no JSON form.
+        ValueError: The same.
+    """
+    if type(key) is str and len(key) <= SHORT_KEY and key.isprintable():  # no lone surrogate
+        return key
+    text = key_text(key)
+    return form_of_text(text) if is_direct(text) else None

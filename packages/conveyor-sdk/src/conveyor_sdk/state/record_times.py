@@ -17,17 +17,17 @@ class RecordTimes:
 
     def __init__(self, others: Sequence[bytes], place: Callable[[], int | None]) -> None:
         self._others = others
-        self._place = place
+        self.place = place
         self._known: dict[int | None, int | None] = {}
 
     @property
     def is_of_one(self) -> bool:
         """Whether the handler has one record, and neither a batch nor none."""
-        return self._place() is not None
+        return self.place() is not None
 
     def moment(self) -> int | None:
         """Return the event time of that record, or the latest of the batch; None: there is none."""
-        place = self._place()
+        place = self.place()
         if place not in self._known:
             others = self._others if place is None else self._others[place : place + 1]
             records = map(record_pb2.Record.FromString, others)

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache, partial
 from types import EllipsisType
-from typing import Literal
+from typing import Any, Literal
 
 from conveyor_sdk.carrier.end_of_input import HIGHEST_WATERMARK_US
 from conveyor_sdk.databases.database import SqlTransaction
 from conveyor_sdk.databases.lasting_values import FOREVER
 from conveyor_sdk.databases.state_table import SEEKS, WATERMARK, Entry
-from conveyor_sdk.state.ended_entries import EndedEntries, Late
+from conveyor_sdk.state.emissions import Emissions
+from conveyor_sdk.state.ended_entries import EndedEntries, ItemSource, Late
 from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.joins import Join, JoinSide
 from conveyor_sdk.state.keyed_lists import KeyedLists
@@ -19,8 +21,12 @@ from conveyor_sdk.state.keyed_maps import KeyedMaps
 from conveyor_sdk.state.keyed_values import KeyedValues
 from conveyor_sdk.state.lasting_dictionary import LastingDictionary
 from conveyor_sdk.state.lifetime import Lifetime
+from conveyor_sdk.state.name_kinds import SHARED_NAMES, NameKinds, stored_name
 from conveyor_sdk.state.record_times import NO_RECORD
+from conveyor_sdk.state.stored_keys import AnyKeyEntries
 from conveyor_sdk.state.timers import Timers
+from conveyor_sdk.state.typed_dictionary import TypedDictionary
+from conveyor_sdk.state.value_types import DeclaredType, ValueType, value_type
 from conveyor_sdk.state.window_kinds import Regular, WindowKind, microseconds, moment_of, time_of
 from conveyor_sdk.state.windows import Window, Windows
 
@@ -43,6 +49,7 @@ class State:
     Attributes:
         watermark: As `Context.watermark`, or the latest one that this stage had.
         record_times: Set by whoever calls a handler with records.
+        emissions: Tracks the closed windows, due timers and unmatched rows that it has returned.
     """
 
     def __init__(
@@ -53,6 +60,7 @@ class State:
         *,
         seeks: int = 0,
         is_end: bool = False,
+        kinds: NameKinds | None = None,
     ) -> None:
         """Have the state until the transaction ends.
 
@@ -62,6 +70,7 @@ class State:
             watermark: Of the call.
             seeks: Of the call.
             is_end: It is for what is given out at the end of input.
+            kinds: Detects names whose kind has changed; None: they are not checked.
 
         Raises:
             Busy: The database has taken the transaction back.
@@ -79,7 +88,11 @@ class State:
         """Those that were asked for; handlers do so with each record."""
         self._joins: dict[tuple[object, ...], Join] = {}
         self._lifetimes: dict[tuple[object, ...], Lifetime] = {}
+        self._kinds = kinds
+        self._former_kinds: dict[tuple[str, str], set[str]] = {}
+        """By kind and name, for the states that `check_kinds` has yet to accept."""
         self.record_times = NO_RECORD
+        self.emissions = Emissions()
         self._closes_all = now == HIGHEST_WATERMARK_US
         self._now = self._known() if self._closes_all else self._latest(now, seeks)
         self.watermark = watermark if self._closes_all else _time(self._now)
@@ -96,6 +109,11 @@ class State:
         return any(one.has_more for _, one in self._looked_at)
 
     @property
+    def is_polled(self) -> bool:
+        """Whether closed windows, due timers or unmatched rows were asked for."""
+        return any(one.is_polled for _, one in self._looked_at)
+
+    @property
     def latest_us(self) -> int | None:
         """The last moment within the windows that were closed here, in microseconds of Unix time.
 
@@ -104,12 +122,13 @@ class State:
         looked_at = [one.latest_us for _, one in self._looked_at if one.latest_us is not None]
         return max(looked_at, default=self._now)
 
-    def given_out(self, before: dict[str, int]) -> int | None:
+    def given_out(self, before: dict[str, int], *, polled_only: bool = False) -> int | None:
         """Return until when all windows and timers are given out; None if it cannot be said.
 
         Args:
             before: The same of each name, as the last calls have left it; it is brought up to date.
                 Those that this call has not looked at are where they were.
+            polled_only: Ignore states whose closed windows or due timers were not asked for.
         """
         if self._now is None:
             before.clear()
@@ -118,7 +137,8 @@ class State:
             if until > self._now:  # records are read once more
                 before[name] = 0
         for name, one in self._looked_at:
-            before[name] = max(one.given_out or 0, before.get(name, 0))
+            if one.is_polled or not polled_only:
+                before[name] = max(one.given_out or 0, before.get(name, 0))
         return min([self._now, *before.values()]) or None
 
     def end(self) -> None:
@@ -156,42 +176,52 @@ class State:
         entries.put(Entry("", 0, FOREVER, str(seeks)))
         return known is None or bool(known.value)
 
-    def values(self, name: str = "values", *, kept: Duration | None = None) -> KeyedValues:
+    def values(
+        self, name: str = "values", *, of: Any = None, kept: Duration | None = None
+    ) -> KeyedValues:
         """Return a dictionary that stays.
 
         Args:
             name: Tells several of them apart.
+            of: The type of the values, such as `Decimal` or `list[Order]`: any type that a
+                handler's hint may name. None: values come back as JSON has them.
             kept: An entry lasts until the watermark is so far beyond the record that has set it,
                 such as `"7d"`; None: until it is deleted.
 
         Raises:
             ValueError: `kept` is no duration, or the name is empty.
         """
-        asked = name, kept
+        asked = name, kept, of
         if (known := self._values.get(asked)) is not None:
             return known
-        _checked(name)
+        self._open("values", name)
         values: KeyedValues | None = None
-        if kept is None and name not in self._named:
+        if isinstance(declared := _type_of("values", name, of), DeclaredType):
+            values = TypedDictionary(self.values(name, kept=kept), declared)
+        elif kept is None and name not in self._named:
             values = self._lasting(name)
         if values is None:
-            values = KeyedValues(*self._kept(name, kept))
+            values = self._keyed_values(name, kept)
         self._values[asked] = values
         return values
 
-    def lists(self, name: str = "lists", *, kept: Duration | None = None) -> KeyedLists:
+    def lists(
+        self, name: str = "lists", *, of: Any = None, kept: Duration | None = None
+    ) -> KeyedLists:
         """Return a list for each key: `state.lists("visits")[user].append(page)`.
 
-        Args and errors are those of `values`; each item is `kept` by itself.
+        Args and errors are those of `values`; `of` and `kept` apply to each item.
         """
-        return KeyedLists(*self._kept(f"lists {_checked(name)}", kept))
+        return KeyedLists(*self._kept(self._open("lists", name), kept), _type_of("lists", name, of))
 
-    def maps(self, name: str = "maps", *, kept: Duration | None = None) -> KeyedMaps:
+    def maps(
+        self, name: str = "maps", *, of: Any = None, kept: Duration | None = None
+    ) -> KeyedMaps:
         """Return a dictionary for each key: `state.maps("carts")[user][product] = 2`.
 
-        Args and errors are those of `values`; each field is `kept` by itself.
+        Args and errors are those of `values`; `of` and `kept` apply to each field's value.
         """
-        return KeyedMaps(*self._kept(f"maps {_checked(name)}", kept))
+        return KeyedMaps(*self._kept(self._open("maps", name), kept), _type_of("maps", name, of))
 
     def window(
         self,
@@ -199,6 +229,7 @@ class State:
         name: str = "",
         *,
         key: Hashable,
+        of: Any = None,
         time: datetime | EllipsisType | None = ...,
         lateness: Duration | None = None,
     ) -> Window:
@@ -208,6 +239,7 @@ class State:
             kind: `tumbling` or `session`.
             name: As for `windows`.
             key: Whose window it is.
+            of: As for `windows`.
             time: By default the event time of the handler's record. None is now.
             lateness: As for `windows`.
 
@@ -229,45 +261,48 @@ class State:
                 )
             time = _time(self.record_times.moment())
         time = time or datetime.now(UTC)
-        for window in self.windows(kind, name, lateness=lateness).of(key, time):
+        for window in self.windows(kind, name, of=of, lateness=lateness).of(key, time):
             return window
         raise Late(moment_of(time), f"its window of {kind} is closed")
 
     def windows(
-        self, kind: WindowKind, name: str = "", *, lateness: Duration | None = None
+        self, kind: WindowKind, name: str = "", *, of: Any = None, lateness: Duration | None = None
     ) -> Windows:
         """Return windows of event time.
 
         Args:
             kind: `tumbling`, `sliding` or `session`.
             name: Tells several of them apart; by default it is the kind with its size.
+            of: The type of a window's value; see `values`.
             lateness: For so long a window stays open after the watermark has passed its end.
 
         Raises:
             ValueError: `lateness` is no duration.
         """
-        asked = kind, name, lateness
+        asked = kind, name, of, lateness
         if (known := self._windows.get(asked)) is not None:
             return known
         closed_until = self._closed_until(lateness)
-        name = name or f"windows {kind}"
-        windows = Windows(kind, self._entries(name), closed_until)
+        declared = _type_of("windows", name or str(kind), of)
+        name = self._open("windows", name) if name else f"windows {kind}"
+        windows = Windows(kind, self._source(name, declared), closed_until)
         self._looked_at.append((name, windows))
         self._windows[asked] = windows
         return windows
 
-    def timers(self, name: str = "timers") -> Timers:
+    def timers(self, name: str = "timers", *, of: Any = None) -> Timers:
         """Return timers in event time; at the end of input all are due.
 
         Args:
             name: Tells several of them apart.
+            of: The type of a timer's value; see `values`.
 
         Raises:
             ValueError: The name is empty.
         """
-        name = f"timers {_checked(name)}"
-        timers = Timers(self._entries(name), self._come_to, is_end=self._is_end)
-        self._looked_at.append((name, timers))
+        source = self._source(self._open("timers", name), _type_of("timers", name, of))
+        timers = Timers(source, self._come_to, is_end=self._is_end)
+        self._looked_at.append((source.name, timers))
         return timers
 
     def join(
@@ -277,6 +312,7 @@ class State:
         name: str = "",
         *,
         within: Duration | tuple[Duration, Duration],
+        of: tuple[Any, Any] = (None, None),
         outer: Literal["left", "right", "full"] | None = None,
         lateness: Duration | None = None,
     ) -> Join:
@@ -288,31 +324,36 @@ class State:
             name: Tells several joins of the same types apart.
             within: By so much the two times may differ. A pair says how long before the left record
                 the right one may be, and how long after: `("0s", "10m")`.
+            of: The types of the left and the right values; see `values`.
             outer: Of which side `unmatched` returns records without a partner; None: of neither.
             lateness: A record may be so much before the watermark without being late.
 
         Raises:
             ValueError: The types are equal, or another argument is none of these.
         """
-        asked = left, right, name, within, outer, lateness
+        asked = left, right, name, within, of, outer, lateness
         if (known := self._joins.get(asked)) is not None:
             return known
         if left == right:
             raise ValueError(f"both sides of the join have the type {left!r}: give each its own")
         if outer not in ("left", "right", "full", None):
             raise ValueError(f'outer={outer!r}: use "left", "right", "full" or None')
+        if not isinstance(of, tuple) or len(of) != 2:
+            raise ValueError(f"of={of!r}: a join takes the types of both sides, of=(Left, Right)")
         before, after = within if isinstance(within, tuple) else (within, within)
         until = self._closed_until(lateness)
 
-        def side(which: str, record_type: str, reach: Duration) -> JoinSide:
-            stored = " ".join(filter(None, ["join", left, right, name, which]))
+        def side(which: str, record_type: str, reach: Duration, hint: Any) -> JoinSide:
+            stored = stored_name("join", " ".join(filter(None, ["join", left, right, name, which])))
+            source = self._source(stored, value_type(f'join("{left}", "{right}")', hint))
             length, is_outer = microseconds(reach, may_be_zero=True), outer in (which, "full")
-            made = JoinSide(record_type, self._entries(stored), until, length, is_outer=is_outer)
+            made = JoinSide(record_type, source, until, length, is_outer=is_outer)
             if is_outer:
                 self._looked_at.append((stored, made))
             return made
 
-        join = Join(side("left", left, after), side("right", right, before), until)
+        sides = side("left", left, after, of[0]), side("right", right, before, of[1])
+        join = Join(*sides, until, self.emissions)
         self._joins[asked] = join
         return join
 
@@ -337,6 +378,36 @@ class State:
         for entries in self._named.values():
             entries.leave()
 
+    def check_kinds(self) -> None:
+        """Check the states that the handler has opened, after it has returned or raised.
+
+        Raises:
+            KindChanged: One of them was stored as another kind.
+        """
+        for (kind, name), former in self._former_kinds.items():
+            assert self._kinds is not None
+            if (shared := self._kinds.accept(kind, name, former)) is not None:
+                self._entries(SHARED_NAMES).put(shared)
+
+    def entries(self, name: str) -> Entries:
+        """Return the entries that are stored under a name; for the SDK's own bookkeeping."""
+        return self._entries(name)
+
+    def _open(self, kind: str, name: str) -> str:
+        """Return the name under which a state is stored, and note it for `check_kinds`."""
+        stored, kinds = stored_name(kind, name), self._kinds
+        if not (
+            kinds is None or kinds.is_accepted(kind, name) or (kind, name) in self._former_kinds
+        ):
+            self._former_kinds[kind, name] = kinds.open(self._transaction, self._stage, kind, name)
+        return stored
+
+    def _source(self, name: str, declared: ValueType) -> ItemSource:
+        return ItemSource(name, self._entries(name), declared, self.emissions)
+
+    def _keyed_values(self, name: str, kept: Duration | None = None) -> KeyedValues:
+        return KeyedValues(*self._kept(name, kept), _type_of("values", name, None))
+
     def _kept(self, name: str, kept: Duration | None) -> tuple[Entries, Lifetime]:
         entries = self._entries(name)
         if (lifetime := self._lifetimes.get((name, kept))) is None:
@@ -353,7 +424,14 @@ class State:
         states = self._transaction.states_of(place)
         if states is None or (known := states.values(place)) is None:
             return None
-        found = LastingDictionary(self._transaction, states, place, known)
+        found = LastingDictionary(
+            self._transaction,
+            states,
+            place,
+            known,
+            value_type=_type_of("values", name, None),
+            general=partial(self._keyed_values, name),
+        )
         self._lasting_ones[name] = found
         return found
 
@@ -362,9 +440,9 @@ class State:
             return known
         if (lasting := self._lasting_ones.pop(name, None)) is not None:
             lasting.save()
-        entries = self._named[name] = Entries(self._transaction, self._stage, name)
+        entries = self._named[name] = AnyKeyEntries(self._transaction, self._stage, name)
         if lasting is not None:
-            lasting.become(KeyedValues(*self._kept(name, None)))
+            lasting.become(self._keyed_values(name))
         return entries
 
 
@@ -373,10 +451,9 @@ def _holds(watermark: int, instead_of: int) -> bool:
     return instead_of < watermark < moment_of(datetime.now(UTC) + _AHEAD_MAX)
 
 
-def _checked(name: str) -> str:
-    if not name:
-        raise ValueError("a state's name cannot be empty")
-    return name
+@lru_cache(maxsize=1024)
+def _type_of(kind: str, name: str, hint: Hashable) -> ValueType:
+    return value_type(f'{kind}("{name}")', hint)
 
 
 def _time(moment: int | None) -> datetime | None:

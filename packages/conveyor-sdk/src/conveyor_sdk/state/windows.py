@@ -8,9 +8,9 @@ from functools import reduce
 from typing import Any
 
 from conveyor_sdk.databases.state_table import Entry
-from conveyor_sdk.databases.state_text import key_of, key_text, value_of, value_text
-from conveyor_sdk.state.ended_entries import TAKEN_MAX, EndedEntries
-from conveyor_sdk.state.entries import Entries
+from conveyor_sdk.databases.state_text import key_of, key_text, value_of
+from conveyor_sdk.state.emissions import Item, TrackedList
+from conveyor_sdk.state.ended_entries import TAKEN_MAX, EndedEntries, ItemSource
 from conveyor_sdk.state.window_kinds import (
     Regular,
     Session,
@@ -22,20 +22,23 @@ from conveyor_sdk.state.window_kinds import (
 
 
 class Window:
-    """One window of one key. To set its `value` keeps it; a new one has None.
+    """One window of one key. To set its `value` keeps it; a new one has None."""
 
-    Attributes:
-        key: As it was given, but a list is a tuple.
-    """
-
-    __slots__ = ("_entries", "_stretch", "_text", "_value", "key")
+    __slots__ = ("_closed", "_key", "_source", "_stretch", "_text", "_value")
 
     def __init__(
-        self, entries: Entries | None, key: Any, text: str, stretch: Stretch, value: Any
+        self, source: ItemSource, key: Any, text: str, stretch: Stretch, value: Any
     ) -> None:
-        self._entries, self._text, self._stretch = entries, text, stretch
-        self._value = value
-        self.key = key
+        self._source, self._text, self._stretch = source, text, stretch
+        self._key, self._value = key, value
+        self._closed: Item | None = None
+
+    @property
+    def key(self) -> Any:
+        """The key. A closed window has it as JSON does, but with tuples for arrays."""
+        if self._closed is not None:
+            self._source.emissions.note_read(self._closed)
+        return self._key
 
     @property
     def start(self) -> datetime:
@@ -49,32 +52,36 @@ class Window:
 
     @property
     def value(self) -> Any:
-        """What is remembered of the window, as JSON has it."""
+        """What is stored for the window, as `of=` declares it or else as JSON has it."""
+        if self._closed is not None:
+            self._source.emissions.note_read(self._closed)
         return self._value
 
     @value.setter
     def value(self, value: object) -> None:
-        if self._entries is None:
+        if self._closed is not None:
             raise ValueError(f"{self} is closed: its value cannot change any more")
-        self._entries.put(Entry(self._text, *self._stretch, value_text(value)))
+        _, entries, value_type, _ = self._source
+        entries.put(Entry(self._text, *self._stretch, value_type.text(value)))
         self._value = value
 
     def __repr__(self) -> str:
-        return f"<window of {self.key!r}, {self.start:%Y-%m-%d %H:%M:%S} to {self.end:%H:%M:%S}>"
+        return f"<window of {self._key!r}, {self.start:%Y-%m-%d %H:%M:%S} to {self.end:%H:%M:%S}>"
 
 
 class Windows(EndedEntries):
     """What `State.windows` returns."""
 
-    def __init__(self, kind: WindowKind, entries: Entries, closed_until: int | None) -> None:
+    def __init__(self, kind: WindowKind, source: ItemSource, closed_until: int | None) -> None:
         """Prepare.
 
         Args:
             kind: Of the windows.
-            entries: Where they are kept.
+            source: Where they are kept.
             closed_until: Windows that end until then are closed; None: none are.
         """
-        super().__init__(entries, closed_until)
+        super().__init__(source, closed_until)
+        self._source = source
         self._kind = kind
 
     def of(self, key: Hashable, time: datetime | None) -> list[Window]:
@@ -93,8 +100,8 @@ class Windows(EndedEntries):
             if not self._is_open(stretch):
                 return []
             known = self._entries.at(text, stretch[0])
-            value = None if known is None else value_of(known.value)
-            return [Window(self._entries, key, text, stretch, value)]
+            value = None if known is None else self._type.read(value_of(known.value), text)
+            return [Window(self._source, key, text, stretch, value)]
         if isinstance(self._kind, Session):
             return [
                 found
@@ -106,12 +113,15 @@ class Windows(EndedEntries):
             return []
         several = self._entries.beginning(text, [start for start, _ in open_ones])
         return [
-            Window(self._entries, key, text, stretch, value_of(one.value) if one else None)
+            Window(self._source, key, text, stretch, self._value(one) if one else None)
             for stretch, one in zip(open_ones, several, strict=True)
         ]
 
     def closed(self, most: int = TAKEN_MAX, *, together: bool = False) -> list[Window]:
         """Return windows that are complete, the earliest first, and forget them.
+
+        An output emitted in a loop over them gets the window's key, and its last microsecond as
+        event time. A window for which the loop fails becomes a dead letter.
 
         Args:
             most: So many at a time, or fewer if their values are long; the next look has the
@@ -120,12 +130,24 @@ class Windows(EndedEntries):
                 what compares their keys, such as the highest count of each hour.
         """
         taken = self._take(most, together=together)
-        if taken:
-            latest = taken[-1].end - 1
-            self.latest_us = latest if self.latest_us is None else max(latest, self.latest_us)
-        return [
-            Window(None, key_of(one.key), one.key, one[1:3], value_of(one.value)) for one in taken
+        if not taken:
+            return []
+        latest = taken[-1].end - 1
+        self.latest_us = latest if self.latest_us is None else max(latest, self.latest_us)
+        items = [
+            Item("window", self._name, one, key_of(one.key), one.end - 1, together) for one in taken
         ]
+        made = self._emissions.offer(items, self._closed_window, self._entries.put)
+        return TrackedList(self._emissions, made)
+
+    def _closed_window(self, item: Item) -> Window:
+        entry = item.entry
+        window = Window(self._source, item.key, entry.key, entry[1:3], self._value(entry))
+        window._closed = item
+        return window
+
+    def _value(self, entry: Entry) -> Any:
+        return self._type.read(value_of(entry.value), entry.key)
 
     def _is_open(self, stretch: Stretch) -> bool:
         return self._until is None or stretch[1] > self._until
@@ -143,9 +165,9 @@ class Windows(EndedEntries):
         if not self._is_open(whole):
             return None
         if not known:
-            return Window(self._entries, key, text, stretch, None)
-        value = reduce(merge, [value_of(one.value) for one in known])
-        window = Window(self._entries, key, text, whole, value)
+            return Window(self._source, key, text, stretch, None)
+        value = reduce(merge, map(self._value, known))
+        window = Window(self._source, key, text, whole, value)
         if [one[1:3] for one in known] != [whole]:
             for one in known:
                 self._entries.drop(one)

@@ -60,4 +60,5 @@ class Scenario:
             config=self.config,
             sidecar="test",
             incarnation=self.incarnation,
+            dead_letter_routes=True,
         )

@@ -17,6 +17,7 @@ from conveyor_sdk.carrier import (
     service_request,
     split_transform_response,
 )
+from conveyor_sdk.carrier.dead_letter_routes import is_dead_letter, reason_and_detail
 from conveyor_sdk.codec import decode_json
 from conveyor_sdk.database_service import DatabaseService
 from conveyor_sdk.errors import CodecError
@@ -60,6 +61,8 @@ class Stages:
         self._first_answers = FirstAnswers()
         self._given_out: dict[CalledService, int] = {}
         """As `ends`, with the records that are on their way."""
+        self._holds: dict[CalledService, int | None] = {}
+        """As `ends`, for transforms that have windows and no `at_end`."""
         self._under_way = PipelineRun()
         """What has become of those so far."""
 
@@ -76,7 +79,8 @@ class Stages:
             self._result.crashes += 1
             return False
         self._crashes.ended()
-        self.ends |= {one: until for one, until in self._given_out.items() if one in self.ends}
+        for stage, until in self._given_out.items():
+            (self.ends if stage in self.ends else self._holds)[stage] = until or None
         self._result.filtered += self._under_way.filtered
         self._result.written += self._under_way.written
         self._result.dead_letters += self._under_way.dead_letters
@@ -129,7 +133,20 @@ class Stages:
         else:
             ended = len(set(answer.parents)) + len(answer.failures)
             self._under_way.filtered += frame.count - ended
-        return answer.failures, outputs
+        return answer.failures, self._without_dead_letters(stage, outputs, answer.routes, attempt)
+
+    def _without_dead_letters(
+        self, stage: Transform, outputs: Frame, routes: Sequence[str], attempt: int
+    ) -> Frame:
+        """Return the outputs that travel on; the others are windows that could not be emitted."""
+        if not any(map(is_dead_letter, routes)):
+            return outputs
+        self._under_way.dead_letters += [
+            DeadLetter(stage.name, payload, *reason_and_detail(route), attempt)
+            for payload, route in zip(_payloads(outputs), routes, strict=True)
+            if is_dead_letter(route)
+        ]
+        return outputs.select([n for n, route in enumerate(routes) if not is_dead_letter(route)])
 
     async def _sink(
         self, stage: CalledService, frame: Frame, attempt: int
@@ -178,7 +195,8 @@ class Stages:
     def _watermark(self, stage: CalledService) -> int | None:
         """Return that of a stage: what those before it have yet to give out is not late here."""
         before = self._stages[: self._stages.index(stage)]
-        times = [self._time.watermark, *[self.ends[one] for one in before if one in self.ends]]
+        holds = self._holds | self.ends
+        times = [self._time.watermark, *[holds[one] for one in before if one in holds]]
         known = [time for time in times if time is not None]
         return min(known) if len(known) == len(times) else None
 

@@ -152,6 +152,7 @@ class Call(_message.Message):
     DATABASE_FIELD_NUMBER: _builtins.int
     SEEKS_FIELD_NUMBER: _builtins.int
     MANIFEST_STAGE_FIELD_NUMBER: _builtins.int
+    DEAD_LETTER_ROUTES_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     """which of the process's services is meant; UNIMPLEMENTED if it has none of that name"""
     pipeline: _builtins.str
@@ -170,6 +171,8 @@ class Call(_message.Message):
     """another number after each seek of a source that leads to the stage: event time may begin anew; 0: none, or not known"""
     manifest_stage: _builtins.str
     """the stage's ID in the manifest, if that differs from `stage`"""
+    dead_letter_routes: _builtins.bool
+    """an output whose route is "!", a reason, a line feed and a detail becomes a dead letter of this stage"""
     @_builtins.property
     def config(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """from the manifest: the document's, overridden by the stage's"""
@@ -198,10 +201,11 @@ class Call(_message.Message):
         database: _builtins.str = ...,
         seeks: _builtins.int = ...,
         manifest_stage: _builtins.str = ...,
+        dead_letter_routes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "attempt", b"attempt", "config", b"config", "database", b"database", "incarnation", b"incarnation", "manifest_stage", b"manifest_stage", "pipeline", b"pipeline", "seeks", b"seeks", "service", b"service", "sidecar", b"sidecar", "stage", b"stage", "timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "attempt", b"attempt", "config", b"config", "database", b"database", "dead_letter_routes", b"dead_letter_routes", "incarnation", b"incarnation", "manifest_stage", b"manifest_stage", "pipeline", b"pipeline", "seeks", b"seeks", "service", b"service", "sidecar", b"sidecar", "stage", b"stage", "timeout", b"timeout", "watermark", b"watermark"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -26,6 +26,11 @@ class GivenOut:
         self._answered_us: int | None = None
         self._waits = False
 
+    @property
+    def is_reported(self) -> bool:
+        """Whether the service has said that it has windows; 0 says only that."""
+        return self._answered_us is not None
+
     def answered(self, until_us: int | None) -> None:
         """The service has given out all until then; None: it does not say."""
         if until_us is not None and (self._answered_us is None or until_us > self._answered_us):

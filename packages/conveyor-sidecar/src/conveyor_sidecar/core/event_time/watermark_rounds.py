@@ -15,7 +15,8 @@ has given away last, so it is waited for as long. Rounds rest when nothing happe
 is idle.
 
 A stage with windows has yet to give out what is older than its watermark. So its consumers are told
-how far it has come with that (`given_out`), or they would take it for late.
+how far it has come with that (`given_out`), or they would take it for late. A stage has
+windows if its service hears of the end of input, or once a response has had that field.
 """
 
 from __future__ import annotations
@@ -126,7 +127,7 @@ class WatermarkRounds:
         for key, part in parts.items():
             self._context.watermarks[key] = self._inputs[key].advance().time_us
             present = self._inputs[key].present
-            if isinstance(part, Runner) and part.stage.has_windows:
+            if isinstance(part, Runner) and (part.stage.has_windows or part.given_out.is_reported):
                 present = _given_out(part, present)
             self._tell(part, present, told)
         for key in self._context.watermarks.keys() - parts.keys():
@@ -167,10 +168,11 @@ def _given_out(runner: Runner, present: Watermark) -> Watermark:
     """Return how far consumers of a stage with windows may go: not beyond what is to come there."""
     given_out = runner.given_out
     given_out.look(ack for lane in runner.incoming_lanes.lanes for ack in lane.open.values())
-    if present.flow is Flow.FINISHED and runner.end_of_input.has_ended:
+    emits_at_end = runner.stage.has_windows and not runner.end_of_input.has_ended
+    if present.flow is Flow.FINISHED and not emits_at_end:
         return present
     flow = Flow.ACTIVE if present.flow is Flow.FINISHED else present.flow
-    return Watermark(given_out.until_us, flow)
+    return Watermark(given_out.until_us or None, flow)
 
 
 def _producers(table: Table, consumer: InstanceKey) -> set[Hashable]:

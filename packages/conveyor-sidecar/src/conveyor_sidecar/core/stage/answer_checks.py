@@ -9,7 +9,9 @@ service never answers properly.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from itertools import filterfalse
 
+from conveyor_sdk.carrier.dead_letter_routes import is_dead_letter
 from conveyor_sidecar.core.events import Failure, Outputs
 
 
@@ -59,7 +61,7 @@ def outputs_problem(
     if outputs.routes:
         if len(outputs.routes) != made:
             return f"the answer has {made} records and {len(outputs.routes)} routes"
-        unknown = set(outputs.routes).difference(consumers, ("",))
+        unknown = set(filterfalse(is_dead_letter, set(outputs.routes).difference(consumers, ("",))))
         if unknown:
             return (
                 f"an output is routed to {min(unknown)[:80]!r}; "

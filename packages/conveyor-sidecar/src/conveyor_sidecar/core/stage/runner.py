@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from conveyor_sdk.carrier.dead_letter_routes import is_dead_letter
 from conveyor_sdk.carrier.end_of_input import HIGHEST_WATERMARK_US
 from conveyor_sdk.carrier.errors import MalformedFrame
 from conveyor_sdk.carrier.frame import Frame
@@ -44,6 +45,7 @@ from conveyor_sidecar.core.source.commits import Commits
 from conveyor_sidecar.core.stage.answer_checks import failures_problem, outputs_problem
 from conveyor_sidecar.core.stage.calls import Calls
 from conveyor_sidecar.core.stage.dead_letters import PendingDeadLetters
+from conveyor_sidecar.core.stage.dead_outputs import dead_outputs, live_outputs
 from conveyor_sidecar.core.stage.end_of_input import EndOfInput
 from conveyor_sidecar.core.stage.nacks import Nacks
 from conveyor_sidecar.core.table import Instance, InstanceKey, Pipeline, Stage, StageKind
@@ -389,10 +391,25 @@ class Runner:
         part = _part(tracked, again, failures)
         if frame.count:
             self.end_of_input.gave(tracked)
+            if outputs.routes and any(map(is_dead_letter, set(outputs.routes))):
+                self._store_dead_outputs(part or tracked, frame, outputs.routes)
+                frame, outputs = live_outputs(frame, outputs)
+        if frame.count:
             self.out_edges.send(part or tracked, frame, outputs)
         if part is not None:
             part.release()
         return ""
+
+    def _store_dead_outputs(
+        self, parent: TrackedFrame, frame: Frame, routes: Sequence[str]
+    ) -> None:
+        """Store outputs as dead letters, unless an earlier delivery of their input has."""
+        for output, failure in dead_outputs(frame, routes):
+            tracked = parent.fork(output, parent.attempt)
+            if self._letters.without_stored(self.key, output).count:
+                self._letters.add(self, tracked, (failure,))
+            else:
+                tracked.release()
 
     def _worked_off(self, tracked: TrackedFrame, records: int) -> None:
         """The service has dealt with so many records of an answered call."""

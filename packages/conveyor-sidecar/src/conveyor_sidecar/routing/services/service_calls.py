@@ -30,6 +30,7 @@ from conveyor_sdk.carrier import (
     encode_call,
     split_transform_response,
 )
+from conveyor_sdk.carrier.dead_letter_routes import is_dead_letter
 from conveyor_sdk.carrier.exchange import (
     PROCESS_METHOD,
     SHORT_BYTES,
@@ -356,7 +357,10 @@ class ServiceCalls:
             ProtocolError: It breaks the contract.
         """
         failures = transform_answer(answer, effect.frame.count)
-        instance, routes = effect.instance, answer.routes
+        instance, config = effect.instance, effect.config
+        routes = [
+            without_secrets(one, config) if is_dead_letter(one) else one for one in answer.routes
+        ]
         facts = self._table.routes.stages.get((instance.pipeline, instance.stage))
         if routes and facts is not None and facts.renamed:
             routes = [facts.renamed.get(route, route) for route in routes]
@@ -477,6 +481,7 @@ class ServiceCalls:
             incarnation=0 if facts is None else facts.incarnation,
             database="" if facts is None else facts.database,
             seeks=0 if facts is None else facts.seeks,
+            dead_letter_routes=True,
         )
         call.timeout.FromMilliseconds(effect.timeout_ms)
         if effect.watermark_us is not None:
