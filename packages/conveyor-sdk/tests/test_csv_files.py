@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 from pathlib import Path
 
 import pytest
@@ -30,6 +31,9 @@ def rows(path: Path, resume: int | None = None, *, growing: bool = False) -> lis
         TEXT.rstrip().encode(),
         TEXT.encode("utf-8-sig"),
         TEXT.encode("cp1252"),
+        TEXT.encode("utf-16"),
+        TEXT.encode("utf-16-be"),
+        TEXT.replace("\n", "\r").encode(),
         TEXT.replace("\n", "\r\n").encode(),
         TEXT.replace(";", "\t").encode(),
         TEXT.replace("\n", "\n\n").encode(),
@@ -117,11 +121,8 @@ def test_a_file_that_cannot_be_read_says_why(file: Path) -> None:
     """It is looked for again. A stray quote does not swallow the rows behind it."""
     with pytest.raises(Busy, match="No such file"):
         rows(file)
-    file.write_text(TEXT, encoding="utf-16")
-    with pytest.raises(Busy, match="save it as CSV in UTF-8"):
-        rows(file)
-    file.write_bytes(TEXT.replace("\n", "\r").encode())
-    with pytest.raises(Busy, match="save it with LF or CRLF"):
+    file.write_bytes(gzip.compress(TEXT.encode()))
+    with pytest.raises(Busy, match="Export it as plain CSV"):
         rows(file)
     file.write_text(TEXT.replace("Köln", '"Köln'))
     with pytest.raises(Busy, match="has no row before byte"):

@@ -1,37 +1,27 @@
-"""Records from a file or a pipe, as people have them: lines of anything, or CSV with a header.
+"""Records from a file or a pipe: lines of any text, or CSV with a header.
 
-Text may begin with a byte order mark, which also says if it is UTF-16, and lines may end as on any
-system. Empty lines are no records.
+Text may start with a byte order mark, which also identifies UTF-16, and lines may end with LF, CRLF
+or CR. Blank lines are not records.
 """
 
 import asyncio
-import codecs
-import csv
-import io
 import json
+import re
 import threading
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from datetime import UTC, datetime
-from itertools import islice
-from typing import IO, Any, cast
+from typing import IO, Any
 
 from conveyor_sdk import Record
+from conveyor_sdk.csv_reader import CsvError, CsvOptions, CsvReader
+from conveyor_sdk.text_lines import NotTextError, TextLines
 
 Value = str | dict[str, Any]
 LINES_TOGETHER = 1_000
-"""Of a file; a pipe may rest for a long time after any line."""
-
-_MARKS = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
-
-
-FIELD_CHARACTERS_MAX = 16 * 1024 * 1024
-"""Of a CSV file; a quote that nobody closes makes one field of all that follows."""
+"""Of a file; a pipe may be idle for a long time after any line."""
+_JSON_DOCUMENT = re.compile(r"\s*(\[|\{|\[\s*\{(.*,)?)\s*")
 
 
 class NoRecordError(ValueError):
@@ -41,13 +31,22 @@ class NoRecordError(ValueError):
 _Some = list[tuple[int, Value | NoRecordError]]
 
 
+def flag(name: str, value: object) -> str:
+    """Return an option of the CSV reader as a command-line flag."""
+    text = ",".join(value) if isinstance(value, list) else value
+    return f"--{name.replace('_', '-')} {text}"
+
+
+DETECTED = CsvOptions(spell=flag)
+
+
 async def read(
-    file: IO[bytes], *, as_csv: bool
+    file: IO[bytes], *, as_csv: bool, options: CsvOptions = DETECTED
 ) -> AsyncIterator[tuple[int, Value | NoRecordError]]:
-    """Yield what `values` yields; who waits for a pipe holds up nothing, the end included.
+    """Yield what `values` yields, without blocking the event loop on a pipe.
 
     Raises:
-        NoRecordError: As `values`.
+        NoRecordError: As `values`, after all values before the error.
         OSError: The file cannot be read.
     """
     loop = asyncio.get_running_loop()
@@ -58,16 +57,19 @@ async def read(
 
     def read_all() -> None:
         with suppress(RuntimeError, CancelledError):  # the loop has ended
+            some: _Some = []
+            end = None
             try:
-                found = values(text_lines(file), as_csv=as_csv)
                 size = LINES_TOGETHER if file.seekable() else 1
-                while some := list(islice(found, size)):
-                    put(some)
-                put(None)
+                for one in values(file, as_csv=as_csv, options=options):
+                    some.append(one)
+                    if len(some) == size:
+                        put(some)
+                        some = []
             except (NoRecordError, OSError) as error:
-                put(error)
-            except csv.Error as error:
-                put(NoRecordError(f"this is no CSV, or a quote is never closed: {error}"))
+                end = error
+            put(some)
+            put(end)
 
     threading.Thread(target=read_all, name="read lines", daemon=True).start()
     while (some := await come.get()) is not None:
@@ -77,36 +79,38 @@ async def read(
             yield one
 
 
-def text_lines(file: IO[bytes]) -> IO[str]:
-    """Return a file as text, in the encoding that its first bytes tell."""
-    buffered = cast(io.BufferedReader, file)
-    start = buffered.peek(3)[:3]
-    encoding = next((name for mark, name in _MARKS if start.startswith(mark)), "utf-8")
-    return io.TextIOWrapper(buffered, encoding=encoding, newline="")
-
-
-def values(lines: IO[str], *, as_csv: bool) -> Iterator[tuple[int, Value | NoRecordError]]:
+def values(
+    file: IO[bytes], *, as_csv: bool, options: CsvOptions = DETECTED
+) -> Iterator[tuple[int, Value | NoRecordError]]:
     """Yield each value with the number of its (last) line: text, or a row by the header's names.
 
-    A row that does not fit the header is an error among the others.
+    A row with more cells than the header is yielded as an error among the others.
 
     Raises:
-        NoRecordError: The file is not text.
-        csv.Error: It cannot be read as a table.
+        NoRecordError: The input is not text, or not CSV.
     """
+    number = 0
     try:
         if as_csv:
-            csv.field_size_limit(FIELD_CHARACTERS_MAX)
-            rows = csv.DictReader(lines, strict=True)
-            for row in rows:
-                fits = None not in row
-                yield rows.line_num, row if fits else NoRecordError("more fields than the header")
+            reader = CsvReader(file, options)
+            for row, extra in reader.rows():
+                yield reader.line, NoRecordError("more fields than the header") if extra else row
             return
-        for number, line in enumerate(lines, 1):
-            if text := line.rstrip("\r\n"):
-                yield number, text
-    except UnicodeDecodeError as error:
-        raise NoRecordError(f"this is not text in UTF-8: {error}") from error
+        for number, line in enumerate(TextLines(file, options.encoding), 1):
+            if number == 1 and _JSON_DOCUMENT.fullmatch(line.text):
+                raise NoRecordError(
+                    "the input is one JSON document on several lines, but each line becomes a"
+                    " record. Convert it to JSON lines, for example with jq -c '.[]'"
+                )
+            if line.text.strip():
+                # Files that were concatenated have byte order marks between their lines.
+                yield number, line.text.rstrip("\r\n").removeprefix("\ufeff")
+    except CsvError as error:
+        raise NoRecordError(f"the input {error}") from error
+    except NotTextError as error:
+        raise NoRecordError(
+            f"line {number + 1}: the input {error}. Name its encoding with --encoding NAME"
+        ) from error
 
 
 def record_of(value: Value, *, key: str = "", time: str = "") -> Record[Any]:
@@ -124,7 +128,9 @@ def record_of(value: Value, *, key: str = "", time: str = "") -> Record[Any]:
     if isinstance(value, str) and (key or time):
         try:
             fields = json.loads(value)
-        except ValueError as error:
+        except json.JSONDecodeError as error:
+            raise NoRecordError(f"this is not JSON: {error.msg} at column {error.colno}") from error
+        except (ValueError, RecursionError) as error:
             raise NoRecordError(f"this is not JSON: {error}") from error
     return Record(
         value,
@@ -142,7 +148,7 @@ def _field(fields: Any, name: str) -> str:
 
 def _moment(text: str) -> datetime:
     try:
-        found = datetime.fromisoformat(text)
+        found = datetime.fromisoformat(text.strip())
     except ValueError as error:
         raise NoRecordError(f"{text!r} is no time; write it like 2026-01-31T12:00:00Z") from error
     return found if found.tzinfo else found.replace(tzinfo=UTC)

@@ -1,0 +1,170 @@
+"""The CSV reader finds the header and the delimiter, or says which option decides."""
+
+import csv
+import io
+import random
+
+import pytest
+
+from conveyor_sdk import Busy, csv_files, text_lines
+from conveyor_sdk.csv_files import csv_rows
+
+TABLE = "id,city,amount\n1,Berlin,12.50\n2,Paris,7\n"
+ROWS = [
+    {"id": "1", "city": "Berlin", "amount": "12.50"},
+    {"id": "2", "city": "Paris", "amount": "7"},
+]
+
+
+@pytest.fixture
+def read(tmp_path):
+    def read(content, resume=None, **options):
+        path = tmp_path / "rows.csv"
+        path.write_bytes(content.encode() if isinstance(content, str) else content)
+        found = list(csv_rows(path, resume, **options))
+        for place, (_, offset) in enumerate(found[:5], 1):
+            assert list(csv_rows(path, offset + 1, **options)) == found[place:]
+        return [row for row, _ in found]
+
+    return read
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Monthly report,,\n,,\n" + TABLE.replace("\n2", "\n   \n2") + "\n",
+        "Report\n" + TABLE,
+        "Sales, March 2026\n" + TABLE,
+        "Sales; all regions | final\nExported:,2026-03-31\nBy:,Ada\n\n" + TABLE,
+        '"Report\nof March"\n' + TABLE,
+        ",Report,\n" + TABLE,
+        "# one, two, three\n# four\n" + TABLE,
+        "// exported\n" + TABLE.replace("\n2", "\n# checked\n2"),
+        "```csv\n" + TABLE + "```\n",
+        "\n" * 150 + TABLE,
+        TABLE.replace(",", ", ").replace("Paris", '"Paris"'),
+        TABLE.replace(",", " , "),
+        "Sales, March\n" + TABLE.replace(",", ";"),
+        "Report\n" + TABLE.replace(",", "\t"),
+    ],
+)
+def test_decoration_does_not_change_the_rows(read, text, end):
+    assert read(text.replace("\n", end)) == ROWS
+
+
+@pytest.mark.parametrize(
+    ("text", "first"),
+    [
+        ("id;amount\n1;12,50\n", {"id": "1", "amount": "12,50"}),
+        ("name;price, net\nTea;1,5\n", {"name": "Tea", "price, net": "1,5"}),
+        ("id,tags\n1,a;b;c\n2,d;e;f\n", {"id": "1", "tags": "a;b;c"}),
+        ("#id,name\n1,Ada\n", {"#id": "1", "name": "Ada"}),
+        ("#name,city\nAda,Bonn\n", {"#name": "Ada", "city": "Bonn"}),
+        ("#,name\n1,Ada\n", {"#": "1", "name": "Ada"}),
+        (",name\na,Ada\nb,Bob\n", {"": "a", "name": "Ada"}),
+        ("Q1: name,Q2: age\nAda,n/a\nBob,7\n", {"Q1: name": "Ada", "Q2: age": "n/a"}),
+        ("country,2025\nFR,1\n", {"country": "FR", "2025": "1"}),
+        ("Sales report\nland;2025\nFR;1\n", {"land": "FR", "2025": "1"}),
+        ('\ufeff"a,b",c\n1,2\n', {"a,b": "1", "c": "2"}),
+        ('a, "b,c"\nd,e\n', {"a": "d", "b,c": "e"}),
+        ("0,1\n5,6\n", {"0": "5", "1": "6"}),
+        ("name\nAda\nBob\n", {"name": "Ada"}),
+        ("# a comment\nname\nAda\n", {"name": "Ada"}),
+        ("Monthly report\nname,city\nAda,Bonn\n", {"name": "Ada", "city": "Bonn"}),
+        ("From:,Bonn\nTo:,Nice\nid,n\n1,2\n", {"id": "1", "n": "2"}),
+        ("a,b,a\n1,2,3\n", {"a_1": "1", "b": "2", "a": "3"}),
+        ('a,b\n1," x"\n', {"a": "1", "b": " x"}),
+        ("a,b\n1," + "x" * 200_000, {"a": "1", "b": "x" * 200_000}),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+def test_an_unusual_header_is_found(read, text, first):
+    assert read(text)[0] == first
+
+
+@pytest.mark.parametrize(
+    ("text", "option", "first"),
+    [
+        (
+            "name\nSmith, John\nDoe, Jane\n",
+            {"header_line": 1, "delimiter": ";"},
+            {"name": "Smith, John"},
+        ),
+        ("Report\nname,city\nAda,Bonn\n", {"header_line": 2}, {"name": "Ada", "city": "Bonn"}),
+        ("Sales, March\nid,n\n1,2\n", {"header_line": 2}, {"id": "1", "n": "2"}),
+        ("Sales report\nq;0.5\nFR;1\n", {"header_line": 2}, {"q": "FR", "0.5": "1"}),
+        ("Bank,X\nAccount,7\n\na,b,c\n1,2,3\n", {"header_line": 4}, {"a": "1", "b": "2", "c": "3"}),
+        ("city\nBonn\n\nNice\na;b\n", {"header_line": 1}, {"city": "Bonn"}),
+        ("1,Bonn\n2,Nice\n", {"columns": ["id", "city"]}, {"id": "1", "city": "Bonn"}),
+    ],
+)
+def test_an_ambiguous_header_names_the_option_that_decides(read, text, option, first):
+    with pytest.raises(Busy, match="ambiguous header") as raised:
+        read(text)
+    name, value = next(iter(option.items()))
+    assert (f"{name}={value}" if name == "header_line" else name) in str(raised.value)
+    assert read(text, **option)[0] == first
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        ({"header_line": 0}, "numbered from 1"),
+        ({"header_line": 9}, "has no line 9"),
+        ({"delimiter": "::"}, "use one character"),
+        ({"encoding": "klingon"}, "not a known text encoding"),
+    ],
+)
+def test_a_wrong_option_is_rejected(read, options, reason):
+    with pytest.raises(Busy, match=reason):
+        read(TABLE, **options)
+
+
+def test_lines_above_a_given_header_are_not_parsed(read):
+    assert read('"an open quote\r' + TABLE, header_line=2) == ROWS
+
+
+def test_an_encoding_can_be_named(read):
+    assert read("city\nМосква\n".encode("cp1251"), encoding="cp1251") == [{"city": "Москва"}]
+
+
+@pytest.mark.parametrize(
+    ("text", "offsets", "left"),
+    [
+        (TABLE, [1980135, 2629876], [1, 0]),
+        ("\ufeff" + TABLE.replace("\n", "\r\n"), [2302233, 3024782], [1, 0]),
+        ("\ufeffsep=,\n" + TABLE, [2578272, 3225763], [1, 0]),
+        ("Report,,\nMarch,,\n" + TABLE, [1177703, 2116871, 3126054, 3770309], [2, 2, 1, 0]),
+    ],
+)
+def test_offsets_from_release_0_2_resume_at_the_next_row(read, text, offsets, left):
+    """That release took a title for the header, so its first offset may be the real header's."""
+    for offset, count in zip(offsets, left, strict=True):
+        assert read(text, offset + 1) == ROWS[len(ROWS) - count :]
+
+
+def test_a_final_cr_in_a_growing_file_may_become_crlf(read, monkeypatch):
+    """Read too early, the row would have two different offsets."""
+    monkeypatch.setattr(csv_files, "SETTLED_S", 1000.0)
+    assert read(TABLE.replace("\n", "\r\n")[:-1], growing=True) == ROWS[:1]
+
+
+CELLS = ["", "Ada", "New York", "n/a", "a, b", "a;b", "x|y", 'say "hi"', "a\r\nb", "#1", "Köln"]
+NUMBERS = ["", "7", "-1.5", "12,50", "2026-03-04"]
+
+
+def test_written_tables_are_read_back_whatever_their_dialect(read, monkeypatch):
+    for seed in range(400):
+        chance = random.Random(seed)
+        monkeypatch.setattr(text_lines, "_CHUNK_BYTES", chance.choice([5, 7, 4096]))
+        names = chance.sample(["id", "first name", "city", "amount (net)"], chance.randint(2, 4))
+        pools = [chance.choice([CELLS, NUMBERS]) for _ in names]
+        rows = [[chance.choice(pool) for pool in pools] for _ in range(chance.randint(1, 6))]
+        title = chance.choice([[], [], [["Monthly report"], []], [["# exported today"]]])
+        text = io.StringIO()
+        writer = csv.writer(text, delimiter=chance.choice(",;\t|"))
+        writer.writerows([*title, names, *rows])
+        data = text.getvalue().encode(chance.choice(["utf-8", "utf-8-sig", "utf-16", "cp1252"]))
+        expected = [dict(zip(names, row, strict=True)) for row in rows if any(row)]
+        assert read(data) == expected, (seed, text.getvalue())
