@@ -96,6 +96,7 @@ def test_an_unusual_header_is_found(read, text, first):
         ("Sales report\nq;0.5\nFR;1\n", {"header_line": 2}, {"q": "FR", "0.5": "1"}),
         ("Bank,X\nAccount,7\n\na,b,c\n1,2,3\n", {"header_line": 4}, {"a": "1", "b": "2", "c": "3"}),
         ("city\nBonn\n\nNice\na;b\n", {"header_line": 1}, {"city": "Bonn"}),
+        ("all tags\na;b\nc;d\n", {"header_line": 1}, {"all tags": "a;b"}),
         ("1,Bonn\n2,Nice\n", {"columns": ["id", "city"]}, {"id": "1", "city": "Bonn"}),
     ],
 )

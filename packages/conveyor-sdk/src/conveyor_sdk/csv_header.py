@@ -212,7 +212,9 @@ def _are_titles(above: Sequence[_Row], row: _Row, below: Sequence[_Row]) -> bool
         return None  # a row with extra cells
     else:
         # Only text: the rows above may as well be a single column whose values have delimiters.
-        is_sentence = " " in first.cells[0] and ", " not in row.text and len(above) == 1
+        # A writer of such a column quotes commas, but not the other delimiters.
+        has_commas = ",".join(row.cells) in row.text.replace('"', "")
+        is_sentence = " " in first.cells[0] and has_commas and len(above) == 1
         is_short = len(above) <= min(_TITLES_MAX, len(below) + 1)
         is_clear = not is_split and is_short and (is_marked or (is_sentence and bool(below)))
     if not is_clear:
