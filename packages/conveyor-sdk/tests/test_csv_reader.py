@@ -65,7 +65,7 @@ def test_decoration_does_not_change_the_rows(read, text, end):
         (",name\na,Ada\nb,Bob\n", {"": "a", "name": "Ada"}),
         ("Q1: name,Q2: age\nAda,n/a\nBob,7\n", {"Q1: name": "Ada", "Q2: age": "n/a"}),
         ("country,2025\nFR,1\n", {"country": "FR", "2025": "1"}),
-        ("Sales report\nland;2025\nFR;1\n", {"land": "FR", "2025": "1"}),
+        ("Sales report\n\nland;2025\nFR;1\n", {"land": "FR", "2025": "1"}),
         ('\ufeff"a,b",c\n1,2\n', {"a,b": "1", "c": "2"}),
         ('a, "b,c"\nd,e\n', {"a": "d", "b,c": "e"}),
         ("0,1\n5,6\n", {"0": "5", "1": "6"}),
