@@ -1,9 +1,12 @@
 """NumPy and pandas values in payloads."""
 
 import dataclasses
+from datetime import datetime
+from typing import Any
 
 import numpy as np
 import pandas as pd
+import pydantic
 import pytest
 
 from conveyor_sdk import CodecError
@@ -79,3 +82,16 @@ def test_a_value_without_a_form_is_rejected_by_name(value, reason):
 def test_a_hint_may_name_the_type(value):
     holder = dataclasses.make_dataclass("Row", [("it", type(value))])
     assert repr(codec_for(holder)(encode(holder(value))).it) == repr(value)
+
+
+def test_a_number_too_large_for_its_type_is_rejected():
+    with pytest.raises(CodecError, match="is not a float32"):
+        codec_for(np.float32)(b"1e300")
+
+
+def test_a_pydantic_model_may_hold_such_values():
+    class Parcel(pydantic.BaseModel):
+        shipped: datetime | None
+        sizes: Any
+
+    assert encode(Parcel(shipped=pd.NaT, sizes=np.arange(2))) == b'{"shipped":null,"sizes":[0,1]}'

@@ -146,6 +146,7 @@ def decode_field(hint, text):
         (bool, "0", False),
         (str, "10115", "10115"),
         (str, "1.10", "1.10"),
+        (str, "0.0000001", "0.0000001"),
         (Decimal, "1.10", Decimal("1.10")),
         (Decimal, DIGITS, Decimal(DIGITS)),
         (timedelta, '"PT1H"', timedelta(hours=1)),
@@ -287,6 +288,11 @@ def test_a_maker_converts_parsed_json_without_changing_it():
 )
 def test_a_whole_value_survives_a_hop(value):
     assert codec_for(type(value))(encode(value)) == value
+
+
+@pytest.mark.parametrize("text", ["tea", "1e5", " 12", "true", '{"a": 1}'])
+def test_a_whole_optional_string_is_the_text_of_the_payload(text):
+    assert codec_for(str | None)(encode(text)) == text
 
 
 ZONES = st.sampled_from([None, UTC, timezone(timedelta(hours=-5, minutes=-30))])

@@ -164,6 +164,7 @@ class _Typed:
         self._name = name_of(base if is_class else hint)
         self._rejects_null = base in _JSON_TYPES or dataclasses.is_dataclass(base)
         self._may_be_text = any(map(_is_text, members_of(hint)))
+        self._is_text = all(_is_text(one) or one is types.NoneType for one in members_of(hint))
         self._steps = json_text.loads, maker_reading(hint, Numbers.ROUNDED)
 
     def decode(self, payload: bytes) -> object:
@@ -177,6 +178,8 @@ class _Typed:
             raise CodecError(f"the payload is not JSON: {error}") from error
         if value is None and self._rejects_null:
             raise _other_kind(self._name, value)
+        if self._is_text and not isinstance(value, str | None):
+            return self._of_text(payload)
         try:
             return make(value)
         except DigitsNeededError:

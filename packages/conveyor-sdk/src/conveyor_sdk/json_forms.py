@@ -93,10 +93,20 @@ def form_of(value: object) -> object:
             return _FORMS[kind](value)
     if hasattr(type(value), "keys"):  # a mapping, or the row of a database
         return dict(value)  # type: ignore[call-overload]
-    dump = getattr(type(value), "model_dump", None)
-    if dump is not None:
-        return dump(value, mode="json")
+    if hasattr(cls, "model_dump"):
+        return _dumped(value)
     raise TypeError(f"{kind_name(value)} is not a JSON value")
+
+
+def _dumped(model: Any) -> object:
+    try:
+        return model.model_dump(mode="json")
+    except (TypeError, ValueError) as error:  # pydantic knows neither NumPy nor NaT
+        try:
+            nulls = {name: None for name, one in model if is_null(one)}
+            return model.model_copy(update=nulls).model_dump(mode="json", fallback=form_of)
+        except (TypeError, ValueError, AttributeError):
+            raise error from None
 
 
 def is_null(value: object) -> bool:

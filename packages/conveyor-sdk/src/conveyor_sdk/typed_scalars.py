@@ -28,6 +28,7 @@ ERRORS = (TypeError, ValueError, ArithmeticError)
 EXACT_FLOATS_BELOW = 2.0**53
 
 _INTEGER_DIGITS_MAX = 4300
+_FIXED_DIGITS_MAX = 100
 # "1.000" is a thousand in much of Europe, so exactly three zeros are ambiguous.
 _INTEGER = re.compile(r"\s*([-+]?[0-9]+)(?:\.(?!000\s*$)0+)?\s*")
 _BOOLEANS = {
@@ -53,8 +54,7 @@ def conversion_for(kind: type[Any]) -> Conversion | None:
         if issubclass(kind, base):
             return _subclass(kind, _CONVERSIONS[base])
     if package == "numpy" and kind.__name__.startswith(("int", "uint", "float", "bool")):
-        by_initial: dict[str, Conversion] = {"f": _float, "b": _boolean}
-        return _subclass(kind, by_initial.get(kind.__name__[0], _integer))
+        return _numpy_number(kind)
     return None
 
 
@@ -94,6 +94,19 @@ def _subclass(kind: type, convert: Conversion) -> Conversion:
     return lambda value: kind(convert(value))
 
 
+def _numpy_number(kind: type[Any]) -> Conversion:
+    import numpy as np  # noqa: PLC0415 - the hint has imported it
+
+    by_initial: dict[str, Conversion] = {"f": _float, "b": _boolean}
+    convert = by_initial.get(kind.__name__[0], _integer)
+
+    def number(value: Any) -> object:
+        with np.errstate(over="raise"):
+            return kind(convert(value))
+
+    return number
+
+
 def _of(kind: type, value: Any) -> Any:
     if type(value) is not kind:
         raise TypeError
@@ -130,6 +143,8 @@ def _boolean(value: Any) -> bool:
 def _text(value: Any) -> str:
     if type(value) not in (str, int, float, Decimal):
         raise TypeError
+    if type(value) is Decimal and -_FIXED_DIGITS_MAX < value.adjusted() < 0:
+        return f"{value:f}"  # str() would write 0.0000001 as 1E-7
     return str(value)
 
 
