@@ -305,3 +305,15 @@ async def test_each_reset_gives_new_storage_and_keeps_positions(flights):
     assert await flights.positions() == {"in": 10}
     with pytest.raises(errors.NotFoundError, match="these do: count"):
         await flights.admin.reset_state("flights", ["mid"])
+
+
+async def test_sources_and_sinks_are_added_freely_but_merging_sources_rereads(flights):
+    await flights.start()
+    edges = [("in", "mid"), ("feed", "mid"), ("mid", "count"), ("count", "store")]
+    spec = {"edges": [{"from": a, "to": b} for a, b in edges]}
+    accepted(await flights.apply("in feed mid count store=out", spec=spec))
+    await flights.commit("feed", 3)
+    merged = await flights.apply("both=in<in mid count store=out")
+    assert "reread" not in [one.kind for one in merged.effects]
+    replaced = await flights.apply("all=feed mid count store=out")
+    assert effects(replaced) == [("both", "reread", True)]

@@ -13,7 +13,7 @@ def current_ids(header: Header, status: admin_pb2.PipelineStatusResponse) -> dic
     Stages are matched by identity, and those that are left by ID. Identities mean nothing in
     another pipeline, or in one that was deleted and applied again.
     """
-    saved = {one.stage for one in (*header.stages, *header.positions)}
+    saved = {one.stage for one in header.stages} | {one.stage for one in header.positions}
     saved |= {one["id"] for one in header.document.get("spec", {}).get("stages", ())}
     present = {one.stage for one in status.stages}
     found = {}

@@ -223,9 +223,9 @@ class PipelineChange:
                 f" {old.service!r}, and transform {new.service!r} has another database"
             )
             remedy = (
-                "Give the transform the same database (a default state file is named after its"
-                f" transform: stop the service, delete {new.service}.state.sqlite* and rename"
-                f" {old.service}.state.sqlite* to it)"
+                "Give it the same database (a default state file is named after its transform:"
+                f' declare database=SqliteDatabase("{old.service}.state.sqlite"), or stop the'
+                f" service and rename {old.service}.state.sqlite* to {new.service}.state.sqlite*)"
             )
         yield DataEffect(old.id, EffectKind.STATE_LOST, message, remedy)
 
