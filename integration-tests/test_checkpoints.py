@@ -305,7 +305,7 @@ async def test_a_switch_may_be_killed_and_its_savepoint_outlives_it(tmp_path: Pa
         saved = data_in(await running.conveyor("checkpoint", "describe", savepoint, "-o", "json"))
         assert_once(table, offsets_of(saved), await to_the_end(running, tmp_path))
 
-        await running.apply(PIPELINE.replace("label, count", "tally"))
+        await applied_with_reset(running, tmp_path, PIPELINE.replace("label, count", "tally"))
         refused = await running.conveyor("checkpoint", "restore", savepoint, expect=1)
         assert "--without STAGE" in refused
         await running.conveyor("checkpoint", "restore", savepoint, "--without", "count")
@@ -387,11 +387,19 @@ def with_stages(**changed: dict[str, str]) -> str:
     return PIPELINE.partition("spec:")[0] + f"spec: {json.dumps(spec)}\n"
 
 
-async def switched_to(running: Deployment, folder: Path, manifest: str) -> tuple[int, str]:
+async def applied_with_reset(running: Deployment, folder: Path, manifest: str) -> None:
+    """Apply a manifest that loses state or positions."""
+    (folder / "reset.yaml").write_text(manifest)
+    await running.conveyor("apply", "-f", f"{folder}/reset.yaml", "--allow-reset")
+
+
+async def switched_to(
+    running: Deployment, folder: Path, manifest: str, *options: str
+) -> tuple[int, str]:
     """What a switch to a manifest ends with, and says."""
     words = switch_to(folder, "", "2s")
     (folder / "new.yaml").write_text(manifest)
-    return await running.said(*words)
+    return await running.said(*words, *options)
 
 
 async def paused(running: Deployment) -> None:
@@ -415,13 +423,15 @@ async def test_a_source_that_was_taken_back_begins_anew(tmp_path: Path) -> None:
         await more_records(table)
         saved = await saved_in(running, tmp_path)
         code, said = await switched_to(running, tmp_path, renamed)
+        assert (code, "--allow-reset" in said) == (1, True), said
+        code, said = await switched_to(running, tmp_path, renamed, "--allow-reset")
         assert code == 0, said
         await more_records(table)
         await paused(running)
         await running.conveyor("checkpoint", "restore", saved["name"], "--document")
         with table:
             table.execute("DELETE FROM sums")
-        await running.apply(renamed)
+        await applied_with_reset(running, tmp_path, renamed)
         await more_records(table)
         ends = await to_the_end(running, tmp_path)
     assert dict(table.execute("SELECT part, records FROM sums")) == ends

@@ -1,8 +1,14 @@
 """`plan`, `apply`, `reset` and `purge` against a real router: how a loss is shown and confirmed."""
 
+import asyncio
 import json
 
 import pytest
+
+from conveyor_cli.dev.applied_manifests import AppliedManifests
+from conveyor_cli.dev.screen import Screen
+from conveyor_grpc.channel import LeaderChannel
+from conveyor_grpc.clients import RouterAdminClient
 
 pytestmark = pytest.mark.usefixtures("deployed")
 
@@ -51,3 +57,33 @@ def test_purge_needs_confirmation_and_says_which_services_it_asked(run):
     said = run("purge", "flights", "--yes").stdout
     assert "nothing to remove" in said
     assert "that are running: none" in said
+
+
+@pytest.mark.asyncio
+async def test_dev_waits_for_confirmation(run, endpoint, deployed, tmp_path, capsys):
+    """Of a reread source, and of a renamed pipeline; the user applies the file by hand."""
+    path = tmp_path / "flights.yaml"
+
+    async def conveyor(*words):
+        await asyncio.to_thread(run, *words)
+
+    await conveyor("apply", "-f", str(deployed), "--allow-reset")
+    await conveyor("seek", "flights", "--partition", "2", "--to", "0x00ff")
+    async with LeaderChannel([endpoint]) as channel:
+        admin = RouterAdminClient(channel)
+        applied = AppliedManifests(admin, Screen(), tmp_path / "record")
+        for text, words in (
+            (deployed.read_text(), "unchanged"),
+            (RENAMED, "flights.yaml --allow-reset`"),
+            (RENAMED.replace("name: flights", "name: trips"), "A pipeline cannot be renamed"),
+        ):
+            path.write_text(text)
+            await applied.apply([path])
+            said = capsys.readouterr().out
+            assert words in said
+            assert ("is retried" in said) == (words != "unchanged")
+        assert "trips" not in [one.name for one in (await admin.list("Pipeline")).resources]
+        await conveyor("apply", "-f", str(path))
+        await applied.retry()
+        assert not (await admin.get("Pipeline", "flights")).pipeline.enabled
+        await conveyor("delete", "pipeline", "trips", "--no-wait")

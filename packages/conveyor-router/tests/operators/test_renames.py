@@ -266,8 +266,9 @@ async def test_earlier_releases_never_run_a_renamed_stage(flights):
     update = RouterCommand.UpdatePipeline(
         pipeline_id=FLIGHTS, manifest=record.manifest, digest=record.digest
     )
-    assert level_of(update, state) == 3
+    assert level_of(update, state) == 1
     accepted(await flights.apply("in mid b=count out"))
+    assert level_of(update, await flights.state()) == 3
     head = head_message((await flights.state()).pipelines[FLIGHTS], (), (), {})
     assert b"renamedFrom" in head.manifest  # which sidecars of earlier releases reject
     assert (head.storage_ids, head.databases) == ({"b": "count"}, {})

@@ -1,7 +1,8 @@
 """The manifests of a folder, and the pipelines that the cluster has from them.
 
 A pipeline that is in no manifest any more, because it was renamed for instance, is disabled: it
-must not write beside its successor. It keeps its positions for the case that it comes back.
+must not write beside its successor. It keeps its positions for the case that it comes back. If it
+has run, its successor would write everything again, and waits for the user to apply it.
 
 A rejection may have a cause outside of the file, such as a service that has not started yet. So
 rejected files are retried, and an unchanged rejection is printed only once.
@@ -11,10 +12,12 @@ from __future__ import annotations
 
 import contextlib
 import json
+import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from conveyor_cli.apply_outcomes import document_before, outcome_lines, problem_lines
+from conveyor_cli.data_effects import unconfirmed
 from conveyor_cli.dev.project import near
 from conveyor_cli.dev.screen import Screen
 from conveyor_cli.errors import shown
@@ -22,6 +25,8 @@ from conveyor_config import ConfigError, Manifests, load_manifests
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError, NotFoundError
 from conveyor_grpc.operations.enabled_pipelines import enable
+from conveyor_grpc.wire.admin_pb2 import APPLY_OUTCOME_REFUSED
+from conveyor_registry.core.data_effects import EffectKind
 
 NAME = "manifests"
 
@@ -85,19 +90,39 @@ class AppliedManifests:
         """
         if not len(manifests):
             return True
-        response = await self._admin.apply([one.canonical() for one in manifests.documents])
-        problems = list(problem_lines(manifests, response))
-        if not response.applied and (not file or self._rejections.get(file) == problems):
+        sent = [one.canonical() for one in manifests.documents]
+        problems, outcomes, is_held = await self._renamed_pipelines(sent, file), [], False
+        if not problems:
+            response = await self._admin.apply(sent)
+            is_held = all(one.outcome != APPLY_OUTCOME_REFUSED for one in response.documents)
+            problems = list(problem_lines(manifests, response))
+            if unconfirmed(response):
+                problems.append(
+                    f"to confirm the reset, run {_apply_command(file, '--allow-reset')}"
+                )
+            before = [document_before(answer) for answer in response.documents]
+            outcomes = list(outcome_lines(manifests, before, response))
+        if not is_held and (not file or self._rejections.get(file) == problems):
             return False
-        before = [document_before(answer) for answer in response.documents]
-        for line in [*problems, *outcome_lines(manifests, before, response)]:
+        for line in [*problems, *outcomes]:
             self._screen.say(NAME, line)
-        if response.applied:
+        if is_held:
             self._rejections.pop(file, None)
         else:
             self._rejections[file] = problems
             self._screen.say(NAME, f"{Path(file).name} is retried until it is accepted", "yellow")
-        return response.applied
+        return is_held
+
+    async def _renamed_pipelines(self, sent: Sequence[bytes], file: str) -> list[str]:
+        """Return a message for each new pipeline that repeats one which left the manifests."""
+        present = {one.id for part in self._parts.values() for one in part.pipelines}
+        return [
+            f"{shown(effect.message)}. Restore the name, or confirm with {_apply_command(file)}"
+            for answer in (await self._admin.apply(sent, dry_run=True)).documents
+            for effect in answer.effects
+            if effect.kind == EffectKind.DUPLICATE_PIPELINE
+            and f"{answer.namespace}/{effect.other}" not in present
+        ]
 
     async def _disable_others(self, parts: Mapping[str, Manifests], refused: Sequence[str]) -> None:
         """Disable pipelines that are in no manifest any more.
@@ -125,3 +150,9 @@ class AppliedManifests:
             self._screen.say(NAME, f"{name} is in no manifest any more, and stops; {forget}")
         held = [(*key, file) for key, file in present.items()]
         self._record.write_text(json.dumps([*held, *left]))
+
+
+def _apply_command(file: str, *options: str) -> str:
+    """Return how to apply a file by hand; the command finds this session's router."""
+    words = ["conveyor", "apply", "-f", str(near(Path(file))), *options]
+    return f"`{shown(shlex.join(words))}` in another terminal"

@@ -28,7 +28,10 @@ def level_of(command: RouterCommand, state: RouterState) -> int:
     if isinstance(command, c.PutManifest):
         return max(level, _of_document(command.document))
     if isinstance(command, c.CreatePipeline | c.UpdatePipeline):
-        return max(level, _of_pipeline(command.manifest))
+        # Every member has read the recorded document, so its keys need no check: a pause works
+        # while a router is down.
+        needed, old = _of_pipeline(command.manifest), state.pipelines.get(command.pipeline_id)
+        return level if old and _of_pipeline(old.manifest) >= needed else max(level, needed)
     count = _PARTITIONS.get(type(command))
     if count is not None and count(command, state) > levels.FIRST_PARTITIONS_MAX:
         return max(level, levels.MANY_PARTITIONS)
@@ -37,10 +40,7 @@ def level_of(command: RouterCommand, state: RouterState) -> int:
 
 def level_in_use(state: RouterState) -> int:
     """Return a level that every member has had to know to follow the log until here, at least."""
-    if any(
-        one.storage_ids or _of_pipeline(one.manifest) > levels.FIRST
-        for one in state.pipelines.values()
-    ):
+    if any(one.storage_ids for one in state.pipelines.values()):
         return levels.COMMANDS["set_stage_storage"]
     named = any(one.databases for one in state.pipelines.values()) or any(
         one.database for one in state.services.values()
