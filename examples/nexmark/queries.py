@@ -18,7 +18,7 @@ remembered = SqliteDatabase(os.environ.get("NEXMARK_STATE", "state.sqlite"))
 @transform(database=remembered)
 def word_count(event: Record[dict], state: State) -> Iterator[dict]:
     """How often has each word been in the name of an item?"""
-    counts = state.values()
+    counts = state.values(of=int)
     for word in event.value.get("item_name", "").split():
         counts[word] = counts.get(word, 0) + 1
         yield {"word": word, "count": counts[word]}
@@ -69,7 +69,8 @@ def average_price(event: Record[dict], state: State) -> dict | None:
 
     The highest bid counts until there is a higher one, which corrects the average.
     """
-    auctions, early = state.values("auctions", kept="1h"), state.lists("early bids", kept="1h")
+    auctions = state.values("auctions", of=dict, kept="1h")
+    early = state.lists("early bids", of=dict, kept="1h")
     if event.type == "auction":
         number, bids = event.value["id"], list(early[event.value["id"]])
         del early[number]
@@ -86,7 +87,7 @@ def average_price(event: Record[dict], state: State) -> dict | None:
     if price <= auction["price"]:
         return None
     auctions[number] = {**auction, "price": price}
-    categories = state.values("categories")
+    categories = state.values("categories", of=tuple[int, int])
     sold, total = categories.get(auction["category"], (0, 0))
     if not auction["price"]:  # its first bid
         sold += 1
@@ -99,7 +100,7 @@ def average_price(event: Record[dict], state: State) -> dict | None:
 def hot_items(event: Record[dict], state: State) -> Iterator[dict]:
     """Query 5: which auctions had the most bids in the last 10 seconds, asked every 2 seconds?"""
     if event.type == "bid":
-        counts = state.windows(sliding("10s", every="2s"))
+        counts = state.windows(sliding("10s", every="2s"), of=int)
         for count in counts.of(event.value["auction"], event.event_time):
             count.value = (count.value or 0) + 1
     yield from hottest_items(state)
@@ -108,7 +109,7 @@ def hot_items(event: Record[dict], state: State) -> Iterator[dict]:
 @hot_items.at_end
 def hottest_items(state: State) -> Iterator[dict]:
     """Of each 10 seconds that are over."""
-    counts = state.windows(sliding("10s", every="2s"))
+    counts = state.windows(sliding("10s", every="2s"), of=int)
     for end, ended in groupby(counts.closed(together=True), key=lambda count: count.end):
         bids = {count.key: count.value for count in ended}
         most = max(bids.values())
@@ -122,7 +123,7 @@ def highest_bid(event: Record[dict], state: State) -> Iterator[dict]:
     """Query 7: what was the highest bid of each 10 seconds?"""
     if event.type == "bid":
         bid = event.value
-        for period in state.windows(tumbling("10s")).of("all", event.event_time):
+        for period in state.windows(tumbling("10s"), of=list[int]).of("all", event.event_time):
             period.value = max(period.value or [], [bid["price"], bid["auction"], bid["bidder"]])
     yield from highest_bids(state)
 
@@ -130,7 +131,7 @@ def highest_bid(event: Record[dict], state: State) -> Iterator[dict]:
 @highest_bid.at_end
 def highest_bids(state: State) -> Iterator[dict]:
     """Of each 10 seconds that are over."""
-    for period in state.windows(tumbling("10s")).closed():
+    for period in state.windows(tumbling("10s"), of=list[int]).closed():
         price, auction, bidder = period.value
         yield {"until": period.end, "price": price, "auction": auction, "bidder": bidder}
 
@@ -145,7 +146,7 @@ def new_sellers(event: Record[dict], state: State) -> Iterator[dict]:
         return
     person = event.value["id" if event.type == "person" else "seller"]
     until = datetime.fromtimestamp((event.value["date_time"] // 10_000 + 1) * 10, UTC)
-    named = state.values("named", kept="20s")
+    named = state.values("named", of=bool, kept="20s")
     for pair in state.join("person", "auction", within="10s").add(event, key=(person, until)):
         if person not in named:
             named[person] = True

@@ -7,7 +7,7 @@ dead letter; the manifest waits long enough for all of them.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 import store
 
@@ -21,20 +21,28 @@ Row = dict[str, Any]
 remembered = store.database()
 
 
+class Delays(NamedTuple):
+    """The departures of one airport in one hour."""
+
+    flights: int
+    minutes: int
+    worst: int
+
+
 @transform(database=remembered)
 def per_hour(flight: Row, state: State) -> Iterator[Record[Row]]:
     """Count a flight in the hour of its airport."""
-    hour, delay = state.window(tumbling("1h"), key=flight["origin"]), flight["dep_delay"]
+    hour, delay = state.window(tumbling("1h"), key=flight["origin"], of=Delays), flight["dep_delay"]
     flights, minutes, worst = hour.value or (0, 0, delay)
-    hour.value = flights + 1, minutes + delay, max(worst, delay)
+    hour.value = Delays(flights + 1, minutes + delay, max(worst, delay))
     yield from closed_hours(state)
 
 
 @per_hour.at_end
 def closed_hours(state: State) -> Iterator[Record[Row]]:
     """Give out the hours to which no flight can come any more."""
-    for hour in state.windows(tumbling("1h")).closed():
-        delays = dict(zip(("flights", "minutes", "worst"), hour.value, strict=True))
+    for hour in state.windows(tumbling("1h"), of=Delays).closed():
+        delays = hour.value._asdict()
         yield Record(delays, key=hour.key, type="delays", event_time=hour.start)
 
 

@@ -1,4 +1,4 @@
-"""The samples of docs/state.md that name no database do what the page says."""
+"""The samples of docs/state.md do what the page says."""
 
 from __future__ import annotations
 
@@ -42,6 +42,18 @@ def test_clicks_are_counted_by_minute(samples: dict[str, Any]) -> None:
         {"user": "ada", "minute": NOON.isoformat(), "clicks": 2},
         {"user": "ben", "minute": NOON.isoformat(), "clicks": 1},
     ]
+
+
+def test_equal_prices_are_no_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They come back from the state as decimals."""
+    monkeypatch.chdir(tmp_path)
+    names: dict[str, Any] = {"__name__": __name__}
+    sample = re.findall(r"```python prices.py\n(.*?)```", PAGE, re.DOTALL)[0]
+    exec(compile(sample, "prices.py", "exec", dont_inherit=True), names)
+    offers = [{"product": "tea", "price": price} for price in ("1.10", "1.1", "1.20")]
+    run = run_pipeline(source_of(offers), names["price_changes"])
+    names["known"].close()
+    assert [one["before"] for one in run.written] == [None, "1.1"]
 
 
 @pytest.mark.parametrize("seed", range(3))
