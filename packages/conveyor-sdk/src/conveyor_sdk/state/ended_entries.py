@@ -8,7 +8,7 @@ from conveyor_sdk.databases.state_table import Entry
 from conveyor_sdk.errors import Reject
 from conveyor_sdk.state.emissions import Emissions
 from conveyor_sdk.state.entries import Entries
-from conveyor_sdk.state.value_types import ValueType
+from conveyor_sdk.state.value_types import UNTYPED, ValueType
 from conveyor_sdk.state.window_kinds import time_of
 
 TAKEN_MAX = 1_000
@@ -35,17 +35,15 @@ class Late(Reject):
 
 
 class ItemSource(NamedTuple):
-    """One named state of windows, timers or join rows.
+    """Describes one named state of windows, timers or join rows.
 
     Attributes:
         name: Under which it is stored.
-        entries: Its entries.
         value_type: Of their values.
         emissions: Tracks those that are returned to the handler.
     """
 
     name: str
-    entries: Entries
     value_type: ValueType
     emissions: Emissions
 
@@ -58,14 +56,17 @@ class EndedEntries:
             None: there was none.
     """
 
-    def __init__(self, source: ItemSource, until: int | None) -> None:
+    def __init__(self, entries: Entries, until: int | None, source: ItemSource | None) -> None:
         """Prepare.
 
         Args:
-            source: Where they are kept.
+            entries: Where they are kept.
             until: The time of those that end until then is over; None: nobody knows.
+            source: None: they are untyped, and no `State` tracks them.
         """
-        self._name, self._entries, self._type, self._emissions = source
+        self._entries = entries
+        self._source = source or ItemSource("", UNTYPED, Emissions())
+        self._name, self._type, self._emissions = self._source
         self._until = until
         self._gives_out = False
         self.latest_us: int | None = None

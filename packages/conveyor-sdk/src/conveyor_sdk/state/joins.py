@@ -25,8 +25,9 @@ from conveyor_sdk.databases.state_table import Entry
 from conveyor_sdk.databases.state_text import key_of, key_text, literal_text, value_of, value_text
 from conveyor_sdk.errors import Reject
 from conveyor_sdk.record import Record
-from conveyor_sdk.state.emissions import Emissions, Item, TrackedList
+from conveyor_sdk.state.emissions import Item, TrackedList
 from conveyor_sdk.state.ended_entries import TAKEN_MAX, EndedEntries, ItemSource, Late
+from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.lifetime import EARLIEST
 from conveyor_sdk.state.window_kinds import moment_of, time_of
 
@@ -57,17 +58,25 @@ class JoinSide(EndedEntries):
 
     Args:
         record_type: Their `Record.type`.
-        source: Where they are kept.
+        entries: Where they are kept.
         until: Records from before then are late; None: none are.
         reach: By so much a partner may be later than one of them.
         is_outer: Those without a partner are given out; else they are forgotten.
+        source: See `EndedEntries`.
     """
 
     def __init__(
-        self, record_type: str, source: ItemSource, until: int | None, reach: int, *, is_outer: bool
+        self,
+        record_type: str,
+        entries: Entries,
+        until: int | None,
+        reach: int,
+        *,
+        is_outer: bool,
+        source: ItemSource,
     ) -> None:
-        super().__init__(source, until)
-        self.value_type = source.value_type
+        super().__init__(entries, until, source)
+        self.value_type, self.emissions = source.value_type, source.emissions
         self.type = record_type
         self.reach = reach
         self.is_outer = is_outer
@@ -129,18 +138,14 @@ class JoinSide(EndedEntries):
 class Join:
     """What `State.join` returns."""
 
-    def __init__(
-        self, left: JoinSide, right: JoinSide, late_before: int | None, emissions: Emissions
-    ) -> None:
+    def __init__(self, left: JoinSide, right: JoinSide, late_before: int | None) -> None:
         """Prepare.
 
         Args:
             left: One side.
             right: The other.
             late_before: Records from before then are late; None: none are.
-            emissions: Tracks the unmatched rows that are returned to the handler.
         """
-        self._emissions = emissions
         self._left, self._right = left, right
         self._late_before = late_before
 
@@ -201,7 +206,7 @@ class Join:
                 look has the others.
         """
         made = self._left.unmatched(most, is_left=True) + self._right.unmatched(most, is_left=False)
-        return TrackedList(self._emissions, made) if made else []
+        return TrackedList(self._left.emissions, made) if made else []
 
 
 def _comparable(key: Any) -> Any:

@@ -10,7 +10,7 @@ from conveyor_sdk.databases.lasting_values import FOREVER
 from conveyor_sdk.databases.state_text import key_of, key_text
 from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.lifetime import EARLIEST, Lifetime
-from conveyor_sdk.state.value_types import ValueType
+from conveyor_sdk.state.value_types import UNTYPED, ValueType
 
 C = TypeVar("C", bound=Collection[Any])
 
@@ -18,7 +18,9 @@ C = TypeVar("C", bound=Collection[Any])
 class KeyedCollections(Mapping[Any, C], ABC):
     """Each key has a collection, at first an empty one; only keys with items are `in` it."""
 
-    def __init__(self, entries: Entries, lifetime: Lifetime, value_type: ValueType) -> None:
+    def __init__(
+        self, entries: Entries, lifetime: Lifetime, value_type: ValueType = UNTYPED
+    ) -> None:
         self._type = value_type
         self._entries = entries
         self._lifetime = lifetime

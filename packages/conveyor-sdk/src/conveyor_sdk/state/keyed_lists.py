@@ -15,7 +15,7 @@ from conveyor_sdk.databases.state_text import key_text, value_of, value_text
 from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.keyed_collections import KeyedCollections, drop_all
 from conveyor_sdk.state.lifetime import EARLIEST, Lifetime
-from conveyor_sdk.state.value_types import ValueType
+from conveyor_sdk.state.value_types import UNTYPED, ValueType
 
 
 class KeyedList(Collection[Any]):
@@ -25,7 +25,7 @@ class KeyedList(Collection[Any]):
     """
 
     def __init__(
-        self, entries: Entries, lifetime: Lifetime, key: str, value_type: ValueType
+        self, entries: Entries, lifetime: Lifetime, key: str, value_type: ValueType = UNTYPED
     ) -> None:
         self._type = value_type
         self._entries = entries

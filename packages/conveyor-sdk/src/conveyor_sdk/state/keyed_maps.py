@@ -19,7 +19,7 @@ from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.keyed_collections import KeyedCollections, drop_all
 from conveyor_sdk.state.keyed_values import AllItems, AllValues
 from conveyor_sdk.state.lifetime import Lifetime
-from conveyor_sdk.state.value_types import ValueType
+from conveyor_sdk.state.value_types import UNTYPED, ValueType
 
 HASH_BYTES = 6
 """So many that every reader of JSON takes the number as it is."""
@@ -32,7 +32,7 @@ class KeyedMap(MutableMapping[Any, Any]):
     """
 
     def __init__(
-        self, entries: Entries, lifetime: Lifetime, key: str, value_type: ValueType
+        self, entries: Entries, lifetime: Lifetime, key: str, value_type: ValueType = UNTYPED
     ) -> None:
         self._type = value_type
         self._entries = entries

@@ -285,7 +285,7 @@ class State:
         closed_until = self._closed_until(lateness)
         declared = _type_of("windows", name or str(kind), of)
         name = self._open("windows", name) if name else f"windows {kind}"
-        windows = Windows(kind, self._source(name, declared), closed_until)
+        windows = Windows(kind, self._entries(name), closed_until, self._source(name, declared))
         self._looked_at.append((name, windows))
         self._windows[asked] = windows
         return windows
@@ -301,7 +301,9 @@ class State:
             ValueError: The name is empty.
         """
         source = self._source(self._open("timers", name), _type_of("timers", name, of))
-        timers = Timers(source, self._come_to, is_end=self._is_end)
+        timers = Timers(
+            self._entries(source.name), self._come_to, is_end=self._is_end, source=source
+        )
         self._looked_at.append((source.name, timers))
         return timers
 
@@ -347,13 +349,15 @@ class State:
             stored = stored_name("join", " ".join(filter(None, ["join", left, right, name, which])))
             source = self._source(stored, value_type(f'join("{left}", "{right}")', hint))
             length, is_outer = microseconds(reach, may_be_zero=True), outer in (which, "full")
-            made = JoinSide(record_type, source, until, length, is_outer=is_outer)
+            made = JoinSide(
+                record_type, self._entries(stored), until, length, is_outer=is_outer, source=source
+            )
             if is_outer:
                 self._looked_at.append((stored, made))
             return made
 
         sides = side("left", left, after, of[0]), side("right", right, before, of[1])
-        join = Join(*sides, until, self.emissions)
+        join = Join(*sides, until)
         self._joins[asked] = join
         return join
 
@@ -403,7 +407,7 @@ class State:
         return stored
 
     def _source(self, name: str, declared: ValueType) -> ItemSource:
-        return ItemSource(name, self._entries(name), declared, self.emissions)
+        return ItemSource(name, declared, self.emissions)
 
     def _keyed_values(self, name: str, kept: Duration | None = None) -> KeyedValues:
         return KeyedValues(*self._kept(name, kept), _type_of("values", name, None))

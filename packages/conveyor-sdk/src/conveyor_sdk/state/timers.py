@@ -10,6 +10,7 @@ from conveyor_sdk.databases.state_table import Entry
 from conveyor_sdk.databases.state_text import key_of, key_text, value_of
 from conveyor_sdk.state.emissions import Item, TrackedList
 from conveyor_sdk.state.ended_entries import TAKEN_MAX, EndedEntries, ItemSource
+from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.window_kinds import moment_of, time_of
 
 
@@ -30,15 +31,23 @@ class Timer(NamedTuple):
 class Timers(EndedEntries):
     """What `State.timers` returns. A key has one timer at most."""
 
-    def __init__(self, source: ItemSource, now: int | None, *, is_end: bool = False) -> None:
+    def __init__(
+        self,
+        entries: Entries,
+        now: int | None,
+        *,
+        is_end: bool = False,
+        source: ItemSource | None = None,
+    ) -> None:
         """Prepare.
 
         Args:
-            source: Where they are kept.
+            entries: Where they are kept.
             now: The moment that event time has come to; None: nobody knows.
             is_end: Nothing follows: all timers are due, and none that is set has a later moment.
+            source: See `EndedEntries`.
         """
-        super().__init__(source, now)
+        super().__init__(entries, now, source)
         self._is_end = is_end
 
     def set(self, key: Hashable, time: datetime, value: object = None) -> None:

@@ -70,6 +70,9 @@ class ValueType:
         return stored
 
 
+UNTYPED = ValueType("values()")
+
+
 class DeclaredType(ValueType):
     """Values of the type that a hint names."""
 

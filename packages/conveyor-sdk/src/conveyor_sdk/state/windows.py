@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 from datetime import UTC, datetime
-from functools import reduce
+from functools import partial, reduce
 from typing import Any
 
 from conveyor_sdk.databases.state_table import Entry
 from conveyor_sdk.databases.state_text import key_of, key_text, value_of
 from conveyor_sdk.state.emissions import Item, TrackedList
 from conveyor_sdk.state.ended_entries import TAKEN_MAX, EndedEntries, ItemSource
+from conveyor_sdk.state.entries import Entries
+from conveyor_sdk.state.value_types import UNTYPED, ValueType
 from conveyor_sdk.state.window_kinds import (
     Regular,
     Session,
@@ -24,20 +26,26 @@ from conveyor_sdk.state.window_kinds import (
 class Window:
     """One window of one key. To set its `value` keeps it; a new one has None."""
 
-    __slots__ = ("_closed", "_key", "_source", "_stretch", "_text", "_value")
+    __slots__ = ("_entries", "_key", "_on_read", "_stretch", "_text", "_type", "_value")
 
-    def __init__(
-        self, source: ItemSource, key: Any, text: str, stretch: Stretch, value: Any
+    def __init__(  # noqa: PLR0917 - one is made for each record, and keywords are slower
+        self,
+        entries: Entries | None,
+        key: Any,
+        text: str,
+        stretch: Stretch,
+        value: Any,
+        value_type: ValueType = UNTYPED,
     ) -> None:
-        self._source, self._text, self._stretch = source, text, stretch
-        self._key, self._value = key, value
-        self._closed: Item | None = None
+        self._entries, self._text, self._stretch = entries, text, stretch
+        self._key, self._value, self._type = key, value, value_type
+        self._on_read: Callable[[], None] | None = None
 
     @property
     def key(self) -> Any:
         """The key. A closed window has it as JSON does, but with tuples for arrays."""
-        if self._closed is not None:
-            self._source.emissions.note_read(self._closed)
+        if self._on_read is not None:
+            self._on_read()
         return self._key
 
     @property
@@ -53,16 +61,15 @@ class Window:
     @property
     def value(self) -> Any:
         """What is stored for the window, as `of=` declares it or else as JSON has it."""
-        if self._closed is not None:
-            self._source.emissions.note_read(self._closed)
+        if self._on_read is not None:
+            self._on_read()
         return self._value
 
     @value.setter
     def value(self, value: object) -> None:
-        if self._closed is not None:
+        if self._entries is None:
             raise ValueError(f"{self} is closed: its value cannot change any more")
-        _, entries, value_type, _ = self._source
-        entries.put(Entry(self._text, *self._stretch, value_type.text(value)))
+        self._entries.put(Entry(self._text, *self._stretch, self._type.text(value)))
         self._value = value
 
     def __repr__(self) -> str:
@@ -72,16 +79,22 @@ class Window:
 class Windows(EndedEntries):
     """What `State.windows` returns."""
 
-    def __init__(self, kind: WindowKind, source: ItemSource, closed_until: int | None) -> None:
+    def __init__(
+        self,
+        kind: WindowKind,
+        entries: Entries,
+        closed_until: int | None,
+        source: ItemSource | None = None,
+    ) -> None:
         """Prepare.
 
         Args:
             kind: Of the windows.
-            source: Where they are kept.
+            entries: Where they are kept.
             closed_until: Windows that end until then are closed; None: none are.
+            source: See `EndedEntries`.
         """
-        super().__init__(source, closed_until)
-        self._source = source
+        super().__init__(entries, closed_until, source)
         self._kind = kind
 
     def of(self, key: Hashable, time: datetime | None) -> list[Window]:
@@ -101,7 +114,7 @@ class Windows(EndedEntries):
                 return []
             known = self._entries.at(text, stretch[0])
             value = None if known is None else self._type.read(value_of(known.value), text)
-            return [Window(self._source, key, text, stretch, value)]
+            return [Window(self._entries, key, text, stretch, value, self._type)]
         if isinstance(self._kind, Session):
             return [
                 found
@@ -113,7 +126,7 @@ class Windows(EndedEntries):
             return []
         several = self._entries.beginning(text, [start for start, _ in open_ones])
         return [
-            Window(self._source, key, text, stretch, self._value(one) if one else None)
+            Window(self._entries, key, text, stretch, self._value(one) if one else None, self._type)
             for stretch, one in zip(open_ones, several, strict=True)
         ]
 
@@ -142,8 +155,8 @@ class Windows(EndedEntries):
 
     def _closed_window(self, item: Item) -> Window:
         entry = item.entry
-        window = Window(self._source, item.key, entry.key, entry[1:3], self._value(entry))
-        window._closed = item
+        window = Window(None, item.key, entry.key, entry[1:3], self._value(entry))
+        window._on_read = partial(self._emissions.note_read, item)
         return window
 
     def _value(self, entry: Entry) -> Any:
@@ -165,9 +178,9 @@ class Windows(EndedEntries):
         if not self._is_open(whole):
             return None
         if not known:
-            return Window(self._source, key, text, stretch, None)
+            return Window(self._entries, key, text, stretch, None, self._type)
         value = reduce(merge, map(self._value, known))
-        window = Window(self._source, key, text, whole, value)
+        window = Window(self._entries, key, text, whole, value, self._type)
         if [one[1:3] for one in known] != [whole]:
             for one in known:
                 self._entries.drop(one)
