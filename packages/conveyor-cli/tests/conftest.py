@@ -38,6 +38,12 @@ spec:
 """
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the tests that use the router process."""
+    if "endpoint" in getattr(item, "fixturenames", ()):
+        item.add_marker(pytest.mark.processes)
+
+
 @pytest.fixture(scope="session")
 def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address of a router, a cluster of one, in a process of its own."""

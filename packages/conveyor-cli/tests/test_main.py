@@ -78,6 +78,7 @@ def test_completion_scripts(shell: str) -> None:
     assert "_CONVEYOR_COMPLETE" in output
 
 
+@pytest.mark.processes
 def test_completion_offers_commands_and_kinds() -> None:
     """The installed program answers its own completion."""
 
@@ -96,6 +97,7 @@ def test_completion_offers_commands_and_kinds() -> None:
     assert "plain,pipelines" in completed("conveyor get pi")
 
 
+@pytest.mark.processes
 def test_help_needs_no_grpc() -> None:
     """--help answers at once: nothing heavy is imported for it."""
     code = (
@@ -108,6 +110,7 @@ def test_help_needs_no_grpc() -> None:
     )
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("command", ["get", "status", "why"])
 def test_a_command_that_shows_imports_little(command: str) -> None:
     """It answers soon: what only routers and authors of manifests need is not imported for it.
@@ -129,6 +132,7 @@ def test_schema_prints_json_schema() -> None:
     assert invoke("schema")[1].startswith("{")
 
 
+@pytest.mark.processes
 def test_only_scan_needs_pyarrow_and_says_how_to_install_it() -> None:
     """It is an extra, as large as all else together."""
 

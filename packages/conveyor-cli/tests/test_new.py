@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from conveyor_cli.main import cli
 
 
+@pytest.mark.processes
 def test_the_test_of_a_new_project_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With what is installed anyway."""
     monkeypatch.chdir(tmp_path)

@@ -30,6 +30,7 @@ STUBBORN = [
 ]
 
 
+@pytest.mark.processes
 def test_children_are_found_while_threads_end() -> None:
     """As they do in a process that is dying."""
     done = threading.Event()
@@ -58,6 +59,7 @@ def test_free_ports_are_different() -> None:
     assert len(set(free_ports(20))) == 20
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_leaving_the_cluster_stops_what_it_started(tmp_path: Path) -> None:
     """No process outlives the context, not even a paused one."""
@@ -71,6 +73,7 @@ async def test_leaving_the_cluster_stops_what_it_started(tmp_path: Path) -> None
     assert second.exit_code == -signal.SIGTERM
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_killed_process_starts_again_and_its_log_goes_on(tmp_path: Path) -> None:
     """A restart keeps the name, the command and the log file."""
@@ -84,6 +87,7 @@ async def test_a_killed_process_starts_again_and_its_log_goes_on(tmp_path: Path)
         await wait_until(lambda: process.tail().count("up") == 2, "the second start")
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_process_that_ignores_sigterm_is_killed(tmp_path: Path) -> None:
     """Stopping insists after its deadline."""
@@ -94,6 +98,7 @@ async def test_a_process_that_ignores_sigterm_is_killed(tmp_path: Path) -> None:
         assert process.stop(timeout_seconds=0.1) == -signal.SIGKILL
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_waiting_names_the_process_that_ended_and_shows_its_log(tmp_path: Path) -> None:
     """An error says which process failed, how, and what it last said."""

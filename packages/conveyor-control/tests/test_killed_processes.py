@@ -176,6 +176,7 @@ async def check(processes: Processes) -> int:
     return sum(committed for _, committed in set(outcomes))
 
 
+@pytest.mark.processes
 @pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.timeout(float(os.environ.get("CONVEYOR_KILL_SECONDS", "8")) + 300)

@@ -33,6 +33,7 @@ def wait_for_jobs(logs: list[Path], count: int) -> None:
         time.sleep(0.05)
 
 
+@pytest.mark.processes
 @pytest.mark.slow
 def test_jobs_go_on_when_the_leader_dies_or_freezes_and_none_is_started_twice(
     tmp_path: Path,
@@ -75,6 +76,7 @@ async def leader(address: str) -> int:
     return 1
 
 
+@pytest.mark.processes
 @pytest.mark.slow
 def test_any_two_processes_keep_the_objects(tmp_path: Path) -> None:
     sample = SAMPLES[1]

@@ -26,6 +26,7 @@ async def test_a_change_between_looking_and_waiting_is_not_missed() -> None:
     assert seen == [1, 3, 5]
 
 
+@pytest.mark.virtual_time
 async def test_an_equal_value_is_no_change() -> None:
     watch = Watch((1, 2))
     waiting = asyncio.ensure_future(watch.changed(0.05))
@@ -35,6 +36,7 @@ async def test_an_equal_value_is_no_change() -> None:
     assert watch.publish((1, 3))
 
 
+@pytest.mark.virtual_time
 async def test_who_waits_for_a_value_gets_it_or_a_timeout() -> None:
     watch = Watch(0)
     waiting = asyncio.ensure_future(watch.wait_for(lambda value: value > 1, 1))

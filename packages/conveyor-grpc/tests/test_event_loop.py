@@ -41,6 +41,7 @@ def test_names_are_looked_up() -> None:
     run_process(main())
 
 
+@pytest.mark.processes
 def test_a_name_server_that_does_not_answer_does_not_hold_up_the_end() -> None:
     """asyncio's own pool of threads would be waited for."""
     done = subprocess.run(

@@ -120,6 +120,7 @@ async def test_a_closed_terminal_asks_for_a_clean_stop(monkeypatch: pytest.Monke
     assert signal.getsignal(signal.SIGHUP) is signal.SIG_DFL
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 @pytest.mark.usefixtures("without_nohup")
 async def test_a_reload_ends_nothing(log: io.StringIO, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -100,6 +100,7 @@ def run(variables: Mapping[str, str], *arguments: str) -> tuple[str, str]:
     return done.stdout.strip(), done.stderr
 
 
+@pytest.mark.processes
 def test_names_headers_and_plain_addresses(collector: Collector) -> None:
     """An address without a scheme is spoken to as OTEL_EXPORTER_OTLP_INSECURE says."""
     told, log = run(
@@ -120,6 +121,7 @@ def test_names_headers_and_plain_addresses(collector: Collector) -> None:
     assert headers["team"] == "data"
 
 
+@pytest.mark.processes
 def test_http_and_the_endpoint_of_our_own_settings(collector: Collector) -> None:
     """The endpoint that Conveyor was given outweighs OpenTelemetry's."""
     variables = {
@@ -131,6 +133,7 @@ def test_http_and_the_endpoint_of_our_own_settings(collector: Collector) -> None
     assert (about["service.name"], spans) == ("conveyor-test", ["work"])
 
 
+@pytest.mark.processes
 def test_a_sampler_may_leave_everything_out_and_an_address_alone_means_tls() -> None:
     """Nobody is at this address: with anything to send there would be more to say."""
     variables = {"OTEL_EXPORTER_OTLP_ENDPOINT": "127.0.0.1:1", "OTEL_TRACES_SAMPLER": "always_off"}
@@ -140,6 +143,7 @@ def test_a_sampler_may_leave_everything_out_and_an_address_alone_means_tls() -> 
     assert len(log.splitlines()) == 1
 
 
+@pytest.mark.processes
 def test_what_opentelemetry_refuses_is_said_and_stops_nothing() -> None:
     """Whoever has set it for all processes of a company has not meant to stop this one."""
     told, log = run({"OTEL_TRACES_EXPORTER": "jaeger"})
@@ -148,6 +152,7 @@ def test_what_opentelemetry_refuses_is_said_and_stops_nothing() -> None:
     assert "'jaeger' not found" in log
 
 
+@pytest.mark.processes
 def test_without_an_endpoint_nothing_of_the_sdk_is_imported() -> None:
     """Tracing is off until it is asked for, and costs no time at the start."""
     assert run({"OTEL_SERVICE_NAME": "orders"}) == ("False False", "")

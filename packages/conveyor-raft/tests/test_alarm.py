@@ -11,6 +11,7 @@ from conveyor_raft.alarm import Alarm
 pytestmark = pytest.mark.asyncio
 
 
+@pytest.mark.virtual_time
 async def test_a_deadline_that_moves_on_needs_no_other_timer() -> None:
     """The timer that runs looks again; a nearer deadline takes its place."""
     loop, rung = asyncio.get_running_loop(), list[float]()
@@ -31,6 +32,7 @@ async def test_a_deadline_that_moves_on_needs_no_other_timer() -> None:
     assert len(rung) == 2
 
 
+@pytest.mark.virtual_time
 async def test_what_was_taken_back_does_not_ring() -> None:
     """Nor what was cancelled, which leaves no timer."""
     loop, rung = asyncio.get_running_loop(), list[float]()

@@ -52,6 +52,7 @@ class Answers:
         return ClientSession(self.propose, SessionToken(7, 1, 0), timeout)
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_an_unknown_outcome_is_tried_again_under_the_same_number():
     """And so is what was refused by a node that may accept it soon."""
@@ -89,6 +90,7 @@ async def test_without_an_answer_in_time_the_number_is_told():
     assert session.detach() == SessionToken(7, 3, 2)
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_later_refusal_does_not_hide_an_unknown_outcome():
     """The first attempt may have taken effect, whatever the second one was told."""
@@ -109,6 +111,7 @@ async def test_a_sure_refusal_is_raised_at_once_and_leaves_no_gap(refusal):
     assert node.requests[-1].answered_through == 1
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_refusal_that_stays_is_raised_in_the_end():
     """A node without a leader for longer than the time-out; nothing was unknown."""
@@ -126,6 +129,7 @@ async def test_an_expired_session_is_said_and_not_tried_again():
     assert len(node.requests) == 1
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_session_that_expired_between_two_attempts_leaves_the_outcome_unknown():
     """Within one call, from call to call, and when the session was taken over in between."""
@@ -162,6 +166,7 @@ async def test_a_refusal_does_not_hide_the_attempt_of_an_earlier_call():
         await session.propose("x", number=unknown.value.number)
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_call_that_is_cancelled_leaves_its_outcome_unknown():
     """With a number of the caller's; a number that nobody knows is given up."""

@@ -35,6 +35,7 @@ asyncio.run(once())
 """
 
 
+@pytest.mark.processes
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["RaftNode", "IsolatedRaftNode"])
 def test_a_node_starts_again_while_workers_of_its_killed_process_live(

@@ -36,7 +36,7 @@ from conveyor_raft import (
 )
 from conveyor_raft.backup.backups import Backups
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
+pytestmark = [pytest.mark.asyncio, pytest.mark.slow, pytest.mark.processes]
 put = KeyValueCommand.put
 QUIET = {
     "election_timeout_min_ms": 1_000,

@@ -60,6 +60,7 @@ async def test_bootstrap_forms_a_cluster_of_exactly_these_members() -> None:
         await leader.__aenter__()
 
 
+@pytest.mark.virtual_time
 async def test_bootstrap_waits_for_everybody() -> None:
     """One is missing: nobody begins, and it is said for whom one waits."""
     network = MemoryNetwork()

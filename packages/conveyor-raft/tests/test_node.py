@@ -310,6 +310,7 @@ async def test_of_many_commands_those_without_room_are_refused() -> None:
         assert [state[f"{n}"][:1] for n in range(10)] == [b"2"] * 3 + [b"1"] * 7
 
 
+@pytest.mark.virtual_time
 async def test_before_there_is_a_cluster_nothing_is_accepted() -> None:
     """A node that waits for its peers says for whom."""
     transport = MemoryTransport(MemoryNetwork(), "a:1")

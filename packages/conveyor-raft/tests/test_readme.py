@@ -40,6 +40,7 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
+@pytest.mark.processes
 def test_the_first_cluster_runs_twice(tmp_path: Path) -> None:
     """As a script in an empty directory, on other ports; the second run finds the first one's."""
     sample = SAMPLES[0]
@@ -98,6 +99,7 @@ def test_every_setting_is_in_the_table_with_what_can_change() -> None:
     assert named == {name: name in RECONFIGURABLE for name in RaftConfig.model_fields}
 
 
+@pytest.mark.processes
 @pytest.mark.long
 def test_the_simulator_sample_runs() -> None:
     """With the accounts of the sample before it."""
@@ -157,6 +159,7 @@ def test_the_names_of_the_specification_are_at_the_root(name: str) -> None:
     assert getattr(conveyor_raft, name) is not None
 
 
+@pytest.mark.processes
 def test_nothing_else_of_conveyor_is_imported() -> None:
     """`pip install conveyor-raft` is enough."""
     code = "import sys, conveyor_raft; print([m for m in sys.modules if m.startswith('conveyor')])"

@@ -46,6 +46,7 @@ except ValueError:
 """
 
 
+@pytest.mark.processes
 def test_a_program_that_fails_ends_and_may_begin_again(tmp_path: Path) -> None:
     """After an error, Ctrl-C, and with a loop that nobody ends: nothing stays taken."""
     sockets = [socket.socket() for _ in range(3)]

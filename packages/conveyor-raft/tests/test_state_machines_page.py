@@ -34,6 +34,7 @@ def run(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.processes
 @pytest.mark.long
 @pytest.mark.timeout(400)
 def test_the_page_can_be_followed(tmp_path: Path) -> None:

@@ -197,6 +197,7 @@ assert not any(name.startswith("opentelemetry") for name in sys.modules)
 """
 
 
+@pytest.mark.processes
 def test_without_the_api_everything_works() -> None:
     """conveyor-raft alone installs without OpenTelemetry; its numbers are there."""
     done = subprocess.run(

@@ -76,6 +76,7 @@ async def test_at_the_end_everybody_is_told() -> None:
             await future
 
 
+@pytest.mark.virtual_time
 async def test_deadlines_end_what_was_not_answered_and_nothing_else() -> None:
     """One timer for all: answered futures keep their results, the others learn that time is up."""
     deadlines = Deadlines(0.02)

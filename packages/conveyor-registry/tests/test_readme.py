@@ -7,9 +7,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 README = Path(__file__).parent.parent / "README.md"
 
 
+@pytest.mark.processes
 def test_the_example_runs(tmp_path: Path) -> None:
     """As a script in an empty directory, with the answers that it promises."""
     (sample,) = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)

@@ -32,6 +32,7 @@ async def raft_node() -> AsyncIterator[object]:
         yield await wait_for_leader(nodes)
 
 
+@pytest.mark.virtual_time
 async def test_service_registry(raft_node):
     """Register, query, stay alive, clean up."""
     labels = {"env": "prod"}
@@ -67,6 +68,7 @@ async def test_service_registry(raft_node):
     assert service.lease_duration == timedelta(seconds=30)
 
 
+@pytest.mark.virtual_time
 async def test_group_coordinator(raft_node):
     """Join, read, leave; the generation counts."""
     coordinator = GroupCoordinator.new(raft_node)
@@ -84,6 +86,7 @@ async def test_group_coordinator(raft_node):
     assert (after.generation, after.members) == (2, [])
 
 
+@pytest.mark.virtual_time
 async def test_load_balancer(raft_node):
     """Round robin and weights over what is registered."""
     registry = ServiceRegistry.new(raft_node)

@@ -25,6 +25,8 @@ from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError
 from conveyor_router import main as router_main
 
+pytestmark = pytest.mark.processes
+
 DEADLINE_S = 30.0
 ENVIRONMENT = {
     **{name: value for name, value in os.environ.items() if not name.startswith("CONVEYOR_")},

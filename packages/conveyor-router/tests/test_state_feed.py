@@ -7,6 +7,7 @@ import pytest
 from conveyor_router.level import Level
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_rise_wakes_all_who_wait_below_it() -> None:
     """Nobody misses a rise, whether it comes before or after the wait begins."""
@@ -19,6 +20,7 @@ async def test_a_rise_wakes_all_who_wait_below_it() -> None:
     assert not await level.wait_above(7, 0.01)
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_rise_that_is_not_enough_is_waited_out() -> None:
     """Who waits for seven is not woken by three."""
@@ -29,6 +31,7 @@ async def test_a_rise_that_is_not_enough_is_waited_out() -> None:
     assert not await wait
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_it_never_falls() -> None:
     """An older value changes nothing and wakes nobody."""

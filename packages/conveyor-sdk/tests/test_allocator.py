@@ -28,11 +28,13 @@ def page_faults(how: str, environment: dict[str, str]) -> int:
     return int(subprocess.run(command, env=environment, capture_output=True, check=True).stdout)
 
 
+@pytest.mark.processes
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc learns so")
 def test_the_kernel_is_asked_for_the_pages_of_one_batch_only() -> None:
     assert page_faults("kept", {}) < 2 * PAGES_OF_A_BATCH < page_faults("as it is", {})
 
 
+@pytest.mark.processes
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has the variable")
 def test_what_an_operator_has_told_glibc_holds() -> None:
     assert page_faults("kept", {"MALLOC_TRIM_THRESHOLD_": "0"}) > 2 * PAGES_OF_A_BATCH

@@ -16,6 +16,8 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from conveyor_sdk.wire import record_pb2, sink_pb2, sink_pb2_grpc
 
+pytestmark = pytest.mark.processes
+
 FORKING = """
 import multiprocessing, os, signal, subprocess, sys, time
 from concurrent.futures import ProcessPoolExecutor

@@ -8,6 +8,7 @@ from conveyor_sdk.call_time import NO_LIMIT, CallTime
 from conveyor_sdk.handler_slots import HandlerSlots, NoSlotInTime
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_callers_take_turns():
     """A stage with many calls does not keep another from its turn."""

@@ -15,6 +15,8 @@ from conveyor_sdk.kafka_reader import COUNT_MAX
 from conveyor_sdk.kafka_topics import KafkaTopic
 from conveyor_sdk.testing import run_pipeline
 
+pytestmark = pytest.mark.processes
+
 AT = datetime(2026, 12, 1, 8, tzinfo=UTC)
 
 

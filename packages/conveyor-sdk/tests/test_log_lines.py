@@ -89,6 +89,7 @@ def told(value):
 CONFIGURED_BY_NOBODY = [("logging", "run()"), ("asyncio, logging", "asyncio.run(serve())")]
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(("imports", "last"), CONFIGURED_BY_NOBODY)
 def test_a_service_whose_log_nobody_reads_serves_and_ends(
     imports, last, free_port, program, connected
@@ -106,6 +107,7 @@ def test_a_service_whose_log_nobody_reads_serves_and_ends(
         assert process.wait(30) == 0
 
 
+@pytest.mark.processes
 def test_a_forked_child_says_its_last_words(program):
     """It has no thread that writes, and ends without cleaning up; who is first is left open."""
     text = """
@@ -124,6 +126,7 @@ def test_a_forked_child_says_its_last_words(program):
     assert sorted(said) == ["WARNING:root:child", "WARNING:root:parent"]
 
 
+@pytest.mark.processes
 def test_a_program_that_fails_says_what_it_logged_and_then_why(program):
     """The reason stands on a line of its own, and last."""
     text = """

@@ -46,6 +46,7 @@ run(drain={drain})
 """
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_drains(number, free_port, program, connected):
     """The call in flight is answered, generators are closed, the exit status is 0."""
@@ -77,6 +78,7 @@ def test_a_signal_drains(number, free_port, program, connected):
         assert "serving source numbers, sink held" in err
 
 
+@pytest.mark.processes
 def test_a_handler_that_never_returns_does_not_keep_the_process(free_port, program, connected):
     """After the drain time the process leaves without it, with status 1 and a warning."""
     port = free_port()
@@ -92,6 +94,7 @@ def test_a_handler_that_never_returns_does_not_keep_the_process(free_port, progr
         assert "1 handlers have not returned" in err
 
 
+@pytest.mark.processes
 def test_a_second_signal_ends_the_drain(free_port, program, connected):
     """An operator who presses Ctrl-C twice does not wait for the drain time."""
     port = free_port()
@@ -109,6 +112,7 @@ def test_a_second_signal_ends_the_drain(free_port, program, connected):
             call.result()
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("first", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_that_is_repeated_by_a_process_manager(first, free_port, program, connected):
     """SIGTERM to the group and to its leader, or after Ctrl-C, is one wish: calls are answered."""
@@ -138,6 +142,7 @@ def test_signals_that_are_heard_in_the_wrong_order_are_one_wish():
     assert wish.insisted.is_set()
 
 
+@pytest.mark.processes
 def test_the_first_free_port_of_the_range_is_taken(program):
     """Two programs side by side find places of their own; a full range is an error."""
     with socket.create_server(("127.0.0.1", 0)) as first:
@@ -156,6 +161,7 @@ def test_the_first_free_port_of_the_range_is_taken(program):
             assert start < int(line.rsplit(":", 1)[1]) <= start + 20
 
 
+@pytest.mark.processes
 def test_a_program_without_services_says_so(program):
     """One line, status 1, no stack trace."""
     with program("from conveyor_sdk import run; run()", PORT=0) as process:

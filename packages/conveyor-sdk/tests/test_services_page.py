@@ -8,10 +8,13 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 DOCS = Path(__file__).parents[3] / "docs"
 PAGES = "".join((DOCS / f"{name}.md").read_text() for name in ("services", "exactly-once", "state"))
 
 
+@pytest.mark.processes
 def test_the_pages_can_be_followed(tmp_path: Path) -> None:
     """Their files are written part by part; the command passes, and the source reads its folder."""
     for name, text in re.findall(r"```python (\S+)\n(.*?)```", PAGES, re.DOTALL):

@@ -14,6 +14,7 @@ from conveyor_sdk.wire import record_pb2, transform_pb2
 from conveyor_sdk.workers import Workers
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_call_that_never_began_leaves_nothing_behind(monkeypatch):
     """The process stops while one call runs and another waits for its thread or its place."""

@@ -22,6 +22,7 @@ def allowed() -> Iterator[None]:
     resource.setrlimit(resource.RLIMIT_CORE, before)
 
 
+@pytest.mark.processes
 @pytest.mark.usefixtures("allowed")
 @pytest.mark.parametrize("asked", ["false", "true"])
 def test_a_crash_leaves_memory_behind_only_for_who_wants_it(tmp_path: Path, asked: str) -> None:

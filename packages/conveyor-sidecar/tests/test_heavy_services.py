@@ -129,6 +129,7 @@ def greedy(free_port: int) -> Iterator[int]:
     process.wait()
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_service_that_wants_2_gib_costs_one_record(
     router, sidecar, greedy: int, tmp_path: Path, unused_tcp_port: int, collected

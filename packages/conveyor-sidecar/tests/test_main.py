@@ -32,6 +32,7 @@ def test_help_teaches_every_variable() -> None:
     assert "\b" not in text
 
 
+@pytest.mark.processes
 def test_version() -> None:
     """The distribution's own version, and whether loops run compiled."""
     installed = version("conveyor-sidecar")
@@ -78,6 +79,7 @@ def started(
     )
 
 
+@pytest.mark.processes
 @pytest.mark.slow
 def test_the_process_waits_for_routers_and_ends_cleanly(tmp_path: Path, free_port: int) -> None:
     """Without any router it starts, keeps its identity, and SIGTERM ends it with 0; a second one

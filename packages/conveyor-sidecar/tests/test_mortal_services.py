@@ -54,6 +54,7 @@ async def kept_alive(*arguments: str, port: int) -> AsyncIterator[list[Process]]
         await asyncio.wait({keeper})
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 @pytest.mark.parametrize("how", ["plain", "sdk"])
 async def test_a_killer_is_one_dead_letter_and_takes_nobody_with_it(
@@ -92,6 +93,7 @@ async def ticks(resume: int | None) -> AsyncIterator[tuple[int, int]]:
         yield number, number + 1
 
 
+@pytest.mark.processes
 @pytest.mark.long
 @pytest.mark.asyncio
 async def test_a_process_whose_worker_holds_its_connections_is_replaced_soon(

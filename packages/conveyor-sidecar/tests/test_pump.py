@@ -102,6 +102,7 @@ async def test_sends_and_closes_go_to_the_owner_of_the_link() -> None:
     assert theirs.log == ["send b", "close gone"]
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_the_deadline_brings_a_tick() -> None:
     """Time passes for the engine exactly when it asked for it, and not before."""

@@ -315,6 +315,7 @@ async def connecting(
         await pool.close()
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     "address",

@@ -70,6 +70,7 @@ def test_the_metrics_of_all_are_one_page() -> None:
     )
 
 
+@pytest.mark.processes
 def test_a_further_process_ends_with_the_first_whatever_that_has_not_read(tmp_path: Path) -> None:
     """A death with an answer unread breaks the connection instead of ending it."""
     settings = SidecarSettings(cluster_endpoint="127.0.0.1:1", data_dir=tmp_path, grpc_port=0)
@@ -90,6 +91,7 @@ def test_a_further_process_ends_with_the_first_whatever_that_has_not_read(tmp_pa
         process.kill()
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_further_process_has_the_token_from_nowhere_but_its_settings(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

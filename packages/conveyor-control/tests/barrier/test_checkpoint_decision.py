@@ -113,6 +113,7 @@ def test_of_commit_and_abort_one_wins_and_all_follow_it() -> None:
     assert run_simulated(race, 1) == {*Verdict}
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 @pytest.mark.parametrize("lost", [1, 2])
 async def test_a_write_whose_answer_is_lost_is_read_again(lost: int) -> None:

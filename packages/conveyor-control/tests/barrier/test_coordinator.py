@@ -79,6 +79,7 @@ async def test_overlapping_rounds_are_all_seen_and_all_answered() -> None:
         assert isinstance(await leader.wait_for_quorum(epoch, [BEN], 1), Reached)
 
 
+@pytest.mark.virtual_time
 async def test_a_quorum_over_slots() -> None:
     slots = Slots()
     leader = slots.node(ANN)
@@ -93,6 +94,7 @@ async def test_a_quorum_over_slots() -> None:
     assert leader.refusals.counts[Refusal.STRANGER] == 1
 
 
+@pytest.mark.virtual_time
 async def test_a_refusal_over_slots_ends_the_round_at_once() -> None:
     slots = Slots()
     leader = slots.node(ANN)
@@ -103,6 +105,7 @@ async def test_a_refusal_over_slots_ends_the_round_at_once() -> None:
     assert outcome == Failed(((BEN, "disk full"),))
 
 
+@pytest.mark.virtual_time
 async def test_a_damaged_slot_is_told_unless_something_else_has_come() -> None:
     kv = InMemoryKv(BEN)
     follower = BarrierCoordinator(kv)

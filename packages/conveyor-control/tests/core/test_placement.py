@@ -111,6 +111,7 @@ def test_a_large_cluster_is_placed_at_once() -> None:
     assert set(moved(owners, after).values()) <= set(owners.values())
 
 
+@pytest.mark.processes
 def test_another_process_places_the_same() -> None:
     """No `hash()`: it differs from process to process."""
     program = (

@@ -25,6 +25,7 @@ class RefusingKv(InMemoryKv):
         await super().write(key, value)
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_what_no_slot_takes_does_not_keep_other_texts_from_being_written() -> None:
     kv = RefusingKv(ValueError("too long"), StoreUnavailable("for a moment"))

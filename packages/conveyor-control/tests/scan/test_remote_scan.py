@@ -430,6 +430,7 @@ async def test_an_offer_that_leads_nowhere_costs_nothing() -> None:
     assert "the connection for the rows" in await said_by(offers)
 
 
+@pytest.mark.processes
 async def test_a_process_that_is_killed_in_the_middle_is_an_error(node: Node) -> None:
     """Its connections end, and nobody says why."""
     dying = await asyncio.create_subprocess_exec(

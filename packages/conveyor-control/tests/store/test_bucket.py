@@ -132,6 +132,7 @@ async def test_a_store_that_repeats_puts_unseen_is_refused() -> None:
         BucketStore(obstore.store.S3Store("control", config={"skip_signature": True}))
 
 
+@pytest.mark.processes
 async def test_a_process_may_end_right_after_a_call() -> None:
     """https://github.com/PyO3/pyo3-async-runtimes/issues/40: every sixth was aborted."""
     with socket.socket() as silent:

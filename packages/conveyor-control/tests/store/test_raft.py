@@ -16,7 +16,7 @@ from conveyor_raft.node import RaftNode
 from conveyor_raft.testing.cluster import memory_cluster, wait_for_leader
 from conveyor_raft.transport.memory import MemoryNetwork
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual_time]
 
 Node = RaftNode[KeyValueCommand, KeyValueResult, KeyValueState]
 

@@ -158,6 +158,7 @@ for attempt in ("write", "upload"):
 """
 
 
+@pytest.mark.processes
 def test_a_disk_that_refuses_leaves_nothing(tmp_path: Path) -> None:
     """A real refusal of the kernel in the middle of a file: a clear error, and no left-overs."""
     done = subprocess.run(

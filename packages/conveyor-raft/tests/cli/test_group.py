@@ -85,6 +85,7 @@ def python(code: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
 
 
+@pytest.mark.processes
 def test_completion_offers_commands() -> None:
     """The program answers its own completion."""
     done = python(
@@ -109,6 +110,7 @@ main()
 """
 
 
+@pytest.mark.processes
 def test_without_click_the_command_says_what_to_install() -> None:
     """conveyor-raft alone installs lean; the command is there and says what it lacks."""
     done = python(WITHOUT)
@@ -116,6 +118,7 @@ def test_without_click_the_command_says_what_to_install() -> None:
     assert 'pip install "conveyor-raft[cli]"' in done.stderr
 
 
+@pytest.mark.processes
 def test_a_mistake_of_ours_is_told_from_a_refusal() -> None:
     """Exit code 70, with the trace."""
     done = python(

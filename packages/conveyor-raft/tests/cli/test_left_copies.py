@@ -70,6 +70,7 @@ async def served(folder: Path) -> AsyncIterator[tuple[RaftNode[Any, Any, Any], K
             await server.stop(None)
 
 
+@pytest.mark.processes
 async def test_a_restoration_is_told_as_it_ended(tmp_path: Path) -> None:
     """Done is 0 and unknown is 5, never "nothing was changed"; the copy is a note."""
     async with served(tmp_path) as (node, service, call):
@@ -91,6 +92,7 @@ async def test_a_restoration_is_told_as_it_ended(tmp_path: Path) -> None:
         assert node.generation == 3
 
 
+@pytest.mark.processes
 async def test_a_backup_that_arrived_is_taken(tmp_path: Path) -> None:
     """The file is there and whole, so the command has done what it was asked for."""
     async with served(tmp_path) as (node, _, call):

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.processes
+
 COMMANDS = ("inspect", "verify", "recover")
 AS_NOBODY = """
 import os

@@ -17,6 +17,7 @@ ELECTION_TIMEOUT_MS = 900
 """Six times the default, because other tests share the processors."""
 
 
+@pytest.mark.processes
 @pytest.mark.long
 async def test_a_busy_application_delays_no_heartbeat() -> None:
     """One term, and no gap beyond a heartbeat and a third of the election time-out."""

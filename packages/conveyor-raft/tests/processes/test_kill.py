@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
+pytestmark = [pytest.mark.asyncio, pytest.mark.slow, pytest.mark.processes]
 SERVE = Path(__file__).with_name("serve.py")
 
 

@@ -13,6 +13,7 @@ from conveyor_raft.errors import Locked
 from conveyor_raft.storage.directory import DirectoryLock
 
 
+@pytest.mark.processes
 def test_whoever_was_left_behind_is_not_taken_for_a_dead_process(tmp_path: Path) -> None:
     """The process that took the lock has ended; a copy of its descriptor has not."""
     ended = subprocess.run(

@@ -14,6 +14,8 @@ import threading
 import time
 from pathlib import Path
 
+import pytest
+
 from conveyor_raft.testing.certificates import Authority
 from conveyor_raft.transport.tls_identity import BEGUN_S
 
@@ -53,6 +55,7 @@ def files_and_context(folder: Path) -> tuple[list[str], ssl.SSLContext]:
     return [str(path) for path in (tls.key, tls.certificate, tls.ca)], context
 
 
+@pytest.mark.processes
 def test_a_server_lives_through_many_handshakes_at_once(tmp_path: Path) -> None:
     """Also through those that begin when there is a new certificate."""
     files, context = files_and_context(tmp_path)
@@ -82,6 +85,7 @@ def test_a_server_lives_through_many_handshakes_at_once(tmp_path: Path) -> None:
     assert all(made)
 
 
+@pytest.mark.processes
 def test_a_new_certificate_holds_up_nobody_who_comes_alone(tmp_path: Path) -> None:
     """Only handshakes that have begun just before are given time."""
     files, context = files_and_context(tmp_path)

@@ -53,6 +53,7 @@ class FailingPeer(Peer):
             raise asyncio.InvalidStateError("the call has ended") from None
 
 
+@pytest.mark.virtual_time
 async def test_it_connects_again_whatever_ended_the_line(listener: Callable[..., Listener]) -> None:
     """Also when the end is told twice, by the reader and by the writer."""
     peer = FailingPeer(listener(2).member(), listener(1), Outbox(1024), dial=None, greet=None)

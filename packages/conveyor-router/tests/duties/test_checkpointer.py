@@ -42,6 +42,7 @@ def commit(number: int, position: bytes = b"x") -> PositionCommit:
     )
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_commits_of_one_pause_share_an_entry() -> None:
     """Each caller gets the answers to its own items."""
@@ -66,6 +67,7 @@ async def test_commits_of_one_pause_share_an_entry() -> None:
     assert answers[1][1][1] is None
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_the_log_grows_with_time_and_not_with_sidecars() -> None:
     """Fifty sidecars that commit without a pause make one entry each 50 ms, all together."""
@@ -121,6 +123,7 @@ async def test_what_waits_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         duty.cancel()
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_failed_entry_fails_its_callers_and_nobody_else() -> None:
     """The duty goes on."""

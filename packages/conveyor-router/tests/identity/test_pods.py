@@ -34,7 +34,7 @@ from conveyor_grpc.wire.identity_pb2 import JoinRequest
 from conveyor_raft.transport.certificates import PeerCertificate
 from conveyor_router.node import RouterProcess
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 LONG = 253 * "p"
 
 

@@ -39,7 +39,12 @@ from conveyor_raft.wire import backup_pb2, raft_pb2
 from conveyor_raft.wire.raft_pb2_grpc import RaftStub
 from conveyor_router.node import RouterProcess
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.long, pytest.mark.timeout(240)]
+pytestmark = [
+    pytest.mark.asyncio,
+    pytest.mark.long,
+    pytest.mark.timeout(240),
+    pytest.mark.processes,
+]
 OK, UNAUTHENTICATED = grpc.StatusCode.OK, grpc.StatusCode.UNAUTHENTICATED
 RAFT = [
     f"/{service.full_name}/{method.name}"

@@ -27,7 +27,7 @@ from conveyor_raft.testing.certificates import Issued
 from conveyor_raft.transport.certificates import PeerCertificate
 from conveyor_sdk.wire import info_pb2
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 FLIGHTS = {
     "apiVersion": "conveyor/v1",
     "kind": "Pipeline",

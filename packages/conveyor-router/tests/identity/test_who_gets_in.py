@@ -33,7 +33,7 @@ from conveyor_raft.wire import admin_pb2 as raft_admin_pb2
 from conveyor_raft.wire import backup_pb2, raft_pb2
 from conveyor_raft.wire.raft_pb2_grpc import RaftStub
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
 UNAUTHENTICATED = grpc.StatusCode.UNAUTHENTICATED
 DENIED = grpc.StatusCode.PERMISSION_DENIED

@@ -59,6 +59,7 @@ def _when_open(uri: str, pool: subprocess.Popen[bytes]) -> str:
             return uri
 
 
+@pytest.mark.processes
 def test_a_state_is_exact_through_a_pool(pooled: str) -> None:
     """A process that starts again meets there what its predecessor has prepared."""
     database = PostgresDatabase(pooled)

@@ -22,6 +22,8 @@ from conveyor_sdk.sinks import Sink
 from conveyor_sdk.testing import PIPELINE, run_pipeline, source_of
 from conveyor_sdk.wire import sink_pb2
 
+pytestmark = pytest.mark.processes
+
 ORDERS = [{"city": "Köln", "sum": 3}, {"city": "Nice", "sum": 4}, {"city": "Köln", "sum": 5}]
 
 

@@ -411,6 +411,7 @@ sys.exit(bool(run.dead_letters))
 """
 
 
+@pytest.mark.processes
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_a_reader_beside_writers_that_are_killed_and_frozen(place: Folder) -> None:

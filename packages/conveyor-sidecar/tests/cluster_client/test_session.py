@@ -13,6 +13,8 @@ from conveyor_sidecar.cluster_client import session as module
 from conveyor_sidecar.cluster_client.assignments import SwapTable
 from conveyor_sidecar.cluster_client.session import ClusterSession
 
+pytestmark = pytest.mark.virtual_time
+
 INTERVAL_S = 60.0
 
 

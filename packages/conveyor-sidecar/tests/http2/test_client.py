@@ -153,6 +153,7 @@ async def echoed(client: Http2Client, messages: list[bytes]) -> None:
     await writing
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 @pytest.mark.parametrize("kind", KINDS)
 async def test_messages_of_every_size_on_many_streams(kind) -> None:
@@ -162,6 +163,7 @@ async def test_messages_of_every_size_on_many_streams(kind) -> None:
         await asyncio.gather(*(echoed(client, messages) for messages in streams))
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_messages_are_handed_on_as_they_arrive(aio) -> None:
     """All of them in order, however many come at a time, until somebody does not want one."""
@@ -187,6 +189,7 @@ async def test_messages_are_handed_on_as_they_arrive(aio) -> None:
             await reading
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_nothing_is_sent_on_a_call_whose_end_came_with_its_last_message(aio) -> None:
     """Whoever gets the message in its turn is told so, before the call hears of its end."""
@@ -207,6 +210,7 @@ async def test_nothing_is_sent_on_a_call_whose_end_came_with_its_last_message(ai
         assert writable == [False]
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_unix_socket(tmp_path) -> None:
     endpoint = f"unix:{tmp_path / 'socket'}"
@@ -214,6 +218,7 @@ async def test_a_unix_socket(tmp_path) -> None:
         await echoed(client, [b"near"])
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 @pytest.mark.parametrize("kind", KINDS)
 async def test_every_status_is_what_grpc_makes_of_it(kind) -> None:
@@ -248,6 +253,7 @@ async def test_every_status_is_what_grpc_makes_of_it(kind) -> None:
         assert error.value.code() is grpc.StatusCode.UNIMPLEMENTED
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_slow_reader_stops_the_server(aio) -> None:
     process, endpoint = aio
@@ -266,6 +272,7 @@ async def test_a_slow_reader_stops_the_server(aio) -> None:
         assert [len(message) for message in await rest(call)] == [1_000_000] * 60
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_server_that_does_not_read_stops_the_writer(aio) -> None:
     _, endpoint = aio
@@ -282,6 +289,7 @@ async def test_a_server_that_does_not_read_stops_the_writer(aio) -> None:
         await echoed(client, [b"others go on"])
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_server_that_is_killed_fails_all_calls(aio) -> None:
     process, endpoint = aio
@@ -299,6 +307,7 @@ async def test_a_server_that_is_killed_fails_all_calls(aio) -> None:
         assert client.closed
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_server_that_hangs_is_noticed(aio, monkeypatch) -> None:
     """Its kernel keeps the connection. One that has nothing to say is asked, and answers."""
@@ -319,6 +328,7 @@ async def test_a_server_that_hangs_is_noticed(aio, monkeypatch) -> None:
     assert client.closed
 
 
+@pytest.mark.processes
 @pytest.mark.asyncio
 async def test_keep_alive_pings_of_a_server_are_answered(aio) -> None:
     """It pings ten times a second, and gives up after two without an answer."""

@@ -21,6 +21,7 @@ def batch(number: int, records: int = 1, partition: str = "0", offsets: bool = T
     return CheckedBatch(partition, body, bytes(4 * records), bytes([number]), own)
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_batches_of_a_partition_are_joined_until_it_is_time(
     monkeypatch: pytest.MonkeyPatch,

@@ -52,6 +52,7 @@ class Bench:
         return [one.source.pipeline for one in self.events if isinstance(one, SourceBatchRead)]
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_a_pipeline_that_is_replaced_twice_in_a_row_misses_nothing(monkeypatch) -> None:
     """Others go on without it when it is away for long, and not for an earlier absence."""
