@@ -128,7 +128,6 @@ async def test_a_duty_that_fails_begins_again(
     assert other.runs == 2
 
 
-@pytest.mark.virtual_time
 @pytest.mark.asyncio
 async def test_an_office_ends_although_a_duty_fails_at_that_moment() -> None:
     """A leader that stood still learns of its successor from its duties' errors and from the

@@ -170,7 +170,6 @@ async def test_a_vnode_whose_state_cannot_be_read_is_not_served_until_it_can() -
         await cluster.shares(8)
 
 
-@pytest.mark.virtual_time
 async def test_a_failed_checkpoint_cancels_and_inputs_go_on() -> None:
     async with Cluster(MemoryStore()) as cluster:
         cluster.start(1)

@@ -13,8 +13,6 @@ from conveyor_registry.testing import InProcessRaft
 from conveyor_router.sidecars import table_feed
 from conveyor_router.sidecars.table_feed import Listener, TableFeed
 
-pytestmark = pytest.mark.virtual_time
-
 
 class World:
     """A state that a feed follows, for sidecars that all listen."""
