@@ -126,7 +126,6 @@ class Cluster:
         await asyncio.gather(*(controller.close() for controller in self.nodes.values()))
 
 
-@pytest.mark.virtual_time
 async def test_all_agree_on_one_leader_and_a_lower_id_that_joins_takes_nothing_over() -> None:
     cluster = Cluster(5, 6, 7)
     leader = await cluster.leader()
@@ -229,7 +228,6 @@ async def test_a_node_alone_sees_its_own_phases_in_order() -> None:
     assert await controller.max_announced_epoch() == (5, 42)
 
 
-@pytest.mark.virtual_time
 async def test_what_is_waited_for_is_found_behind_newer_rounds_and_without_a_call() -> None:
     store = MemoryStore()
     members = [NodeInfo(NodeId(1))]

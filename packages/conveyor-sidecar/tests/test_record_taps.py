@@ -44,7 +44,6 @@ async def looking(taps: RecordTaps, **asked: object) -> AsyncIterator[AsyncItera
     await stream.aclose()  # type: ignore[attr-defined]
 
 
-@pytest.mark.virtual_time
 async def test_a_filter_chooses_and_a_quick_flow_is_shown_in_part(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -63,7 +62,6 @@ async def test_a_filter_chooses_and_a_quick_flow_is_shown_in_part(
         assert len((await anext(stream)).records) == 50
 
 
-@pytest.mark.virtual_time
 async def test_a_record_that_cannot_be_shown_goes_its_way(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also one whose time has no date, which is shown; only the look ends."""
     taps = RecordTaps()

@@ -157,7 +157,6 @@ async def test_what_is_written_directly_is_adopted() -> None:
         assert cluster.nodes[NodeId(2)].ownership.served.value.version == to_two.version
 
 
-@pytest.mark.virtual_time
 async def test_a_vnode_whose_state_cannot_be_read_is_not_served_until_it_can() -> None:
     async with Cluster(MemoryStore()) as cluster:
         cluster.start(1)
@@ -184,7 +183,6 @@ async def test_a_failed_checkpoint_cancels_and_inputs_go_on() -> None:
         await cluster.shares(4, 4)
 
 
-@pytest.mark.virtual_time
 async def test_a_leader_whose_time_is_over_writes_nothing() -> None:
     async with Cluster(MemoryStore()) as cluster:
         cluster.start(1)

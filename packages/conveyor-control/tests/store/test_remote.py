@@ -131,13 +131,21 @@ async def test_a_write_or_delete_under_which_the_node_dies_is_not_sent_again(nod
             await nodes.start(node, nodes.addresses[node])
 
 
-async def test_what_surely_changed_nothing_is_tried_elsewhere(nodes: Nodes) -> None:
+async def test_what_surely_changed_nothing_is_tried_elsewhere(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def end_retries(_: str, __: str) -> None:
+        """Leave no time for another attempt after the second node has been asked twice."""
+        if nodes.stores[2].calls >= 2:
+            monkeypatch.setattr("conveyor_control.store.remote._PAUSE_SECONDS", 60)
+
     nodes.stores[1].writes_fail = nodes.stores[1].reads_fail = True
     async with RemoteStore({9: "127.0.0.1:1", **nodes.addresses}) as store:
         assert await store.create("a", b"x")
         assert await store.read("a") == b"x"
-    async with RemoteStore(nodes.addresses, timeout=0.5) as store:
-        nodes.stores[2].writes_fail = True
+    async with RemoteStore(nodes.addresses, timeout=30) as store:
+        nodes.stores[2].writes_fail, nodes.stores[2].calls = True, 0
+        nodes.stores[2].before = end_retries
         with pytest.raises(StoreUnavailable, match="refuses to create"):
             await store.create("b", b"x")
         nodes.stores[1].calls = nodes.stores[2].calls = 0
