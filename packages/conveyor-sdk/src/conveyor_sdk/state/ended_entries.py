@@ -91,6 +91,6 @@ class EndedEntries:
     def _take(self, most: int, *, together: bool = False) -> list[Entry]:
         """Remove entries and return them; see `Entries.take_ended`."""
         self._gives_out = True
-        if self._until is None:
+        if self._until is None or self._entries.has_taken(self._until):
             return []
         return self._entries.take_ended(self._until, most, TAKEN_CHARACTERS_MAX, together=together)

@@ -50,7 +50,9 @@ class KeyedMap(MutableMapping[Any, Any]):
         text, stored = self._field_text(field), self._type.text(value)
         start = _hash(text)
         known = self._entries.at(self._key, start)
-        pairs = {**_texts(self._pairs(known), without=text), text: stored}
+        before = self._pairs(known)
+        pairs = {} if before.keys() <= {text} else _texts(before, without=text)
+        pairs[text] = stored
         end = self._lifetime.end()
         if known is not None and len(pairs) > 1:  # no field ends early for another one
             end = max(end, known.end)
@@ -100,8 +102,9 @@ class KeyedMap(MutableMapping[Any, Any]):
     def _field_text(self, field: Hashable) -> str:
         """Return the text of a field; one that release 0.2.0 stored keeps its spelling."""
         text = key_text(field)
-        literal = literal_text(text)
-        return literal if literal is text or self._has(literal) else str(text)
+        if type(text) is str:
+            return text
+        return literal if self._has(literal := literal_text(text)) else str(text)
 
     def _has(self, text: str) -> bool:
         return text in self._pairs(self._entries.at(self._key, _hash(text)))

@@ -81,6 +81,8 @@ class State:
         self._is_end = is_end
         self._named: dict[str, Entries] = {}
         self._values: dict[tuple[object, ...], KeyedValues] = {}
+        self._lists: dict[tuple[object, ...], KeyedLists] = {}
+        self._maps: dict[tuple[object, ...], KeyedMaps] = {}
         self._lasting_ones: dict[str, LastingDictionary] = {}
         now = None if watermark is None else moment_of(watermark)
         self._looked_at: list[tuple[str, EndedEntries]] = []
@@ -212,7 +214,10 @@ class State:
 
         Args and errors are those of `values`; `of` and `kept` apply to each item.
         """
-        return KeyedLists(*self._kept(self._open("lists", name), kept), _type_of("lists", name, of))
+        if (known := self._lists.get((name, kept, of))) is None:
+            entries = self._kept(self._open("lists", name), kept)
+            known = self._lists[name, kept, of] = KeyedLists(*entries, _type_of("lists", name, of))
+        return known
 
     def maps(
         self, name: str = "maps", *, of: Any = None, kept: Duration | None = None
@@ -221,7 +226,10 @@ class State:
 
         Args and errors are those of `values`; `of` and `kept` apply to each field's value.
         """
-        return KeyedMaps(*self._kept(self._open("maps", name), kept), _type_of("maps", name, of))
+        if (known := self._maps.get((name, kept, of))) is None:
+            entries = self._kept(self._open("maps", name), kept)
+            known = self._maps[name, kept, of] = KeyedMaps(*entries, _type_of("maps", name, of))
+        return known
 
     def window(
         self,

@@ -82,7 +82,11 @@ class AnyKeyEntries(Entries):
 
     def put_all(self, entries: Sequence[Entry]) -> None:
         """See `Entries`."""
-        super().put_all([one if is_direct(one.key) else self._wrapped(one) for one in entries])
+        for entry in entries:
+            if type(entry.key) is not str or len(entry.key) > SHORT_KEY:
+                entries = list(map(self._wrapped, entries))
+                break
+        Entries.put_all(self, entries)
 
     def drop(self, entry: Entry) -> None:
         """See `Entries`."""
