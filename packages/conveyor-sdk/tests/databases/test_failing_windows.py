@@ -254,3 +254,22 @@ async def test_an_older_sidecar_gets_no_dead_letter_route(target, call_of):
         request.call.dead_letter_routes = knows_routes
         answer = transform_pb2.TransformResponse.FromString(await shares.answer(request))
         assert (len(answer.routes), len(answer.failures)) == (knows_routes, not knows_routes)
+
+
+def test_async_and_batch_handlers_isolate_a_window():
+    @transform
+    async def waits(record: Record[int], state):
+        state.window(MINUTE, key=record.key).value = record.value
+        for window in state.windows(MINUTE).closed():
+            yield share(window)
+
+    @transform
+    def batches(records: list[Record[int]], state):
+        for record in records:
+            state.window(MINUTE, key=record.key, time=record.event_time).value = record.value
+        shares = [share(window) for window in state.windows(MINUTE).closed()]
+        return [None] * (len(records) - 1) + [shares[0] if shares else None]
+
+    for stage in (waits, batches):
+        done = run([at(0, 0), at(1), at(2), at(2.5)], stage, batch=1)
+        assert (done.written, len(done.dead_letters)) == ([["k1", 100]], 1)

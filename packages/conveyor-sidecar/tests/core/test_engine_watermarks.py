@@ -245,3 +245,24 @@ def test_consumers_of_windows_hear_how_far_those_are_given_out() -> None:
     end = SourcePartition("t", 0, "0", term=2, finished=True)
     bench.table("src>t>k", stages, has_windows=True, partitions=(end,), revision=2)
     assert rounds(bench, 3) == [Watermark(30 * S, Flow.FINISHED)]
+
+
+def test_a_stage_that_reports_windows_holds_consumers_without_hearing_of_the_end() -> None:
+    """It reports 0 while it knows no time. Nothing can follow the end of its sources."""
+    bench = Harness(linger_ms=0)
+    bench.services_up("t")
+    bench.table("src>t>k", {"t": "me", "k": "other"})
+    link = bench.link_up()
+    bench.hello("src>t")
+
+    def step(number: int, given_out_s: int, said: Watermark) -> list[Watermark]:
+        bench.frame(number, "a")
+        outputs, call = outputs_of(("window", 0)), bench.one(CallService)
+        bench.do(CallFinished(call.call_id, outputs, given_out_us=given_out_s * S))
+        bench.hear(link, LaneMessage(done=[Done(1, number)]))
+        bench.hear("in", LaneMessage(watermarks=[LaneWatermark(1, said)]))
+        return rounds(bench, 3)
+
+    assert step(1, 0, Watermark(20 * S)) == [UNKNOWN]
+    assert step(2, 15, Watermark(25 * S)) == [Watermark(15 * S)]
+    assert step(3, 20, Watermark(30 * S, Flow.FINISHED)) == [Watermark(30 * S, Flow.FINISHED)]
