@@ -98,7 +98,7 @@ def _numpy_number(kind: type[Any]) -> Conversion:
     import numpy as np  # noqa: PLC0415 - the hint has imported it
 
     by_initial: dict[str, Conversion] = {"f": _float, "b": _boolean}
-    convert = by_initial.get(kind.__name__[0], _integer)
+    convert: Conversion = by_initial.get(kind.__name__[0], _integer)
 
     def number(value: Any) -> object:
         with np.errstate(over="raise"):

@@ -17,7 +17,7 @@ _UNSUPPORTED = frozenset(
     for suffixes in (
         "7z br bz2 deflate lz4 lzma lzo rar snappy tar tgz xz zip zst zstd",
         "arrow arrows avro bson cbor feather ipc msgpack orc pb tfrecord",
-        "db dbf dta duckdb h5 hdf5 npy npz pickle pkl sav sqlite sqlite3",
+        "db dbf dta duckdb h5 hdf5 npy npz pickle pkl sqlite sqlite3",
         "docx gif jpeg jpg ods pdf png xls xlsb xlsm xlsx",
     )
     for suffix in suffixes.split()
