@@ -139,7 +139,7 @@ async def test_letters_go_through_their_pipeline_again(world: World) -> None:
         (2, "15 is not welcome"),
         (3, "4 is not welcome"),
     ]
-    assert left[1].source_stage == "dead-letters"
+    assert left[1].source_stage == "numbers"  # a redriven record keeps its identity
 
     seen = await stub.ListGroups(wire.ListGroupsRequest(selection=some(below=3)))
     assert (seen.next_number, sum(group.letters for group in seen.groups)) == (3, 1)

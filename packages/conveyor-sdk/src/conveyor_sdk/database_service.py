@@ -91,7 +91,7 @@ class DatabaseService(CalledService):
     async def describe(self) -> info_pb2.ServiceDescription:
         """Return what `Describe` says of it."""
         description = await super().describe()
-        description.transactional = True
+        description.transactional = description.commit_marks = True
         if self.database.prepared_timeout is not None:
             description.prepared_timeout.FromTimedelta(self.database.prepared_timeout)
         return description

@@ -16,7 +16,8 @@ from typing import Any
 from conveyor_sdk.call_time import NO_LIMIT, CallTime
 from conveyor_sdk.calls import Arguments, Limits, MalformedCall, Values, read_values
 from conveyor_sdk.database_service import DatabaseService, noted_stage
-from conveyor_sdk.databases.database import Database, Transaction, WrittenRecords
+from conveyor_sdk.databases.database import Database, Transaction
+from conveyor_sdk.databases.deduplication import WrittenRecords
 from conveyor_sdk.definition import Options
 from conveyor_sdk.errors import Partial
 from conveyor_sdk.failures import handler_errors
@@ -61,7 +62,10 @@ class DatabaseSink(DatabaseService, Sink):
     ) -> None:
         """Have those records written that are not yet, and note it."""
         call = request.call
-        records = WrittenRecords(transaction, noted_stage(call), request.lineage, request.ended)
+        stage = noted_stage(call)
+        records = WrittenRecords(
+            transaction, stage, request.lineage, request.ended, request.progress
+        )
         left = _among(values, records.unwritten(), len(request.payloads))
         given = {"db": transaction.connection}
         arguments = Arguments(

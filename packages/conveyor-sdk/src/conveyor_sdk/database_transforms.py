@@ -30,9 +30,9 @@ from conveyor_sdk.database_service import DatabaseService, noted_stage
 from conveyor_sdk.databases.database import (
     AnswerTransaction,
     Database,
-    HandledRecords,
     Transaction,
 )
+from conveyor_sdk.databases.deduplication import HandledRecords
 from conveyor_sdk.databases.shared_calls import committed
 from conveyor_sdk.default_database import default_database
 from conveyor_sdk.definition import Options
@@ -214,7 +214,9 @@ class DatabaseTransform(DatabaseService, Transform):
         transaction = calls.transaction
         assert isinstance(transaction, AnswerTransaction)
         stage = noted_stage(request.call)
-        records = HandledRecords(transaction, stage, request.lineage, request.ended)
+        records = HandledRecords(
+            transaction, stage, request.lineage, request.ended, request.progress
+        )
         every = range(len(request.payloads))
         answers = records.answers()
         left = [place for place in every if place not in answers] if answers else every
@@ -228,15 +230,13 @@ class DatabaseTransform(DatabaseService, Transform):
             part = request if len(left) == len(every) else request.select(left)
             handled = await self._handled(calls, part, traceparent, time)
             if handled.whole and part is request and not handled.undone:
-                records.note_all_answers(handled.answers)
-                return handled.whole
+                return _amended(request, handled, records.note_all_answers(handled.answers))
             made = dict(zip(left, handled.answers, strict=True))
             answers.update(made)
             for place in handled.undone:
                 del made[left[place]]
             if handled.whole and part is request:
-                records.note_answers(made)
-                return handled.whole
+                return _amended(request, handled, records.note_answers(made))
         singles = {one: _response(await calls.redriven(request.select([one]))) for one in letters}
         singles |= {one: _response(await calls.ticked(request.select([one]))) for one in ticks}
         for place, inherited in ends.items():
@@ -249,11 +249,9 @@ class DatabaseTransform(DatabaseService, Transform):
             answers[place] = one.SerializeToString()
             if not one.failures:
                 made[place] = answers[place]
-        records.note_answers(made)
+        answers |= records.note_answers(made)
         answers.update({place: answers[first] for place, first in records.repeated().items()})
-        return joined(
-            request, [Part([place], None) for place in every], [answers[place] for place in every]
-        )
+        return _joined(request, [answers[place] for place in every])
 
     def _knowledge_of(self, call: record_pb2.Call) -> StageKnowledge:
         stage = noted_stage(call)
@@ -333,6 +331,18 @@ class DatabaseTransform(DatabaseService, Transform):
         attempt = await calls.run(request, self.given, handle)
         answer = _response(attempt).SerializeToString()
         return _Handled([answer], [] if attempt.error is None else [0])
+
+
+def _joined(request: TransformRequest, answers: Sequence[bytes]) -> bytes:
+    """Return the response to a call from those to each of its records."""
+    return joined(request, [Part([place], None) for place in range(len(answers))], answers)
+
+
+def _amended(request: TransformRequest, handled: _Handled, amended: Mapping[int, bytes]) -> bytes:
+    """Return the response to a call that was handled whole, with any adopted outputs."""
+    if not amended:
+        return handled.whole
+    return _joined(request, [amended.get(*one) for one in enumerate(handled.answers)])
 
 
 def _ends(request: TransformRequest, places: Sequence[int]) -> Mapping[int, bytes]:

@@ -11,8 +11,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Self
 
+from google.protobuf.message import DecodeError
+
 from conveyor_sdk.carrier import LINEAGE_BYTES, native
 from conveyor_sdk.carrier.columns import sum_u32
+from conveyor_sdk.carrier.progress import NO_PROGRESS, CallProgress
 from conveyor_sdk.carrier.requests import run_lengths
 from conveyor_sdk.wire import record_pb2, sink_pb2
 
@@ -31,6 +34,7 @@ class RecordsRequest:
         batch_id: The answer carries it.
         turns: On an ordered edge one for each record of a sink; else empty.
         ended: To a transactional sink 16 bytes for each mark below which all has ended.
+        progress: To a transactional service, the commit marks.
     """
 
     call: record_pb2.Call
@@ -40,6 +44,7 @@ class RecordsRequest:
     batch_id: int
     turns: Sequence[int]
     ended: bytes = b""
+    progress: CallProgress = NO_PROGRESS
 
     @classmethod
     def parse(cls, data: bytes | memoryview) -> Self:
@@ -65,6 +70,12 @@ class RecordsRequest:
 
     @classmethod
     def _of(cls, message: sink_pb2.SinkRequest, payloads: list[bytes], others: list[bytes]) -> Self:
+        progress = NO_PROGRESS
+        if message.HasField("progress"):
+            try:
+                progress = CallProgress.from_wire(message.progress)
+            except ValueError as error:
+                raise DecodeError(str(error)) from error
         return cls(
             message.call,
             payloads,
@@ -73,6 +84,7 @@ class RecordsRequest:
             message.batch_id,
             message.turns,
             message.ended,
+            progress,
         )
 
     def select(self, places: Sequence[int]) -> Self:

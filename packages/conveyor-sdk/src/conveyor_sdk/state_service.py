@@ -11,7 +11,8 @@ import grpc
 
 from conveyor_sdk.database_service import DatabaseService, noted_stage
 from conveyor_sdk.database_transforms import DatabaseTransform
-from conveyor_sdk.databases.database import ANSWERS, TABLE, SqlTransaction, has_handled
+from conveyor_sdk.databases.database import ANSWERS, TABLE, SqlTransaction
+from conveyor_sdk.databases.deduplication import has_handled
 from conveyor_sdk.databases.state_table import STATE
 from conveyor_sdk.databases.stored_stages import PurgeUnsupportedError, StageKey, stored_stages
 from conveyor_sdk.definition import Service

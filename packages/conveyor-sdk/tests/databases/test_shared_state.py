@@ -27,7 +27,8 @@ from conveyor_sdk.carrier import Origin, encode_call, lineage
 from conveyor_sdk.carrier.requests import record_field, request_parts
 from conveyor_sdk.databases import PostgresDatabase
 from conveyor_sdk.databases.contention import SHARED_CALLS, TURNS_MAX, Contention
-from conveyor_sdk.databases.database import SqlTransaction, Transaction, WrittenRecords
+from conveyor_sdk.databases.database import SqlTransaction, Transaction
+from conveyor_sdk.databases.deduplication import WrittenRecords
 from conveyor_sdk.databases.lasting_values import form_of_text
 from conveyor_sdk.databases.remembered_state import forms_of
 from conveyor_sdk.databases.state_commits import COMMITS, VERSIONS_KEPT

@@ -23,6 +23,7 @@ from conveyor_sidecar.core.events import (
     Tick,
 )
 from conveyor_sidecar.core.messages import (
+    DeadLetterReport,
     Done,
     End,
     Fenced,
@@ -412,7 +413,8 @@ def test_a_stable_mark_lets_a_sink_forget() -> None:
     bench.hear("in", LaneMessage(stable=[StableMark(origin, 10)]))
     bench.frame(1, "a", offsets=(9,))
     assert not bench.got(CallService)
-    assert bench.said("in").done == [Done(1, 1)]
+    unknown = DeadLetterReport(1, frozenset(), unknown=True)
+    assert bench.said("in").done == [Done(1, 1, reports=(unknown,), reports_total=1)]
 
 
 def test_a_keyed_edge_sends_a_key_always_to_one_instance() -> None:

@@ -25,7 +25,7 @@ from conveyor_sidecar.core.events import (
     TableChanged,
     Tick,
 )
-from conveyor_sidecar.core.messages import Done, LaneCredit, LaneMessage
+from conveyor_sidecar.core.messages import DeadLetterReport, Done, LaneCredit, LaneMessage
 from conveyor_sidecar.core.table import BatchPolicy, RetryPolicy, SourcePartition, Table
 from conveyor_sidecar.testing.harness import Harness, outputs_of
 
@@ -187,7 +187,8 @@ def test_attempts_exhausted_end_as_a_dead_letter_with_the_reason() -> None:
     assert (letter.failures[0].reason, letter.failures[0].detail) == ("constraint", "trace")
     assert not bench.said("in").done
     bench.do(DeadLetterStored(letter.letter_id))
-    assert bench.said("in").done == [Done(1, 1)]
+    report = DeadLetterReport(1, {(letter.frame.origins[0], 0)})
+    assert bench.said("in").done == [Done(1, 1, reports=(report,), reports_total=1)]
 
 
 def test_a_rejected_record_is_never_tried_again() -> None:

@@ -17,7 +17,8 @@ from conveyor_grpc.wire.checkpoint_pb2 import Position
 from conveyor_registry.model import Pipeline
 from conveyor_registry.model.service_kind import ServiceKind
 from conveyor_registry.model.storage_ids import identity
-from conveyor_sdk.carrier import Origin, lineage, mix
+from conveyor_sdk.carrier import LINEAGE_BYTES, Origin, lineage, mix
+from conveyor_sdk.carrier.lineage import cursor_id
 
 OUTPUTS_MAX = 4
 """Of a transform's outputs for one record, so many are followed."""
@@ -37,15 +38,14 @@ def reached(
     places, ids = list(positions), storage_ids or {}
     for stage in pipeline.stages:
         ways = _ways(pipeline, ids, stage.id, known)
-        found[stage.id] = [
-            lineage(
-                Origin(pipeline.id, identity(ids, one.stage), one.partition, term=one.replay_term),
-                one.ordinal,
-                path,
-            )
-            for one in places
-            for path in ways.get(one.stage, ())
-        ]
+        lineages = found[stage.id] = []
+        for one in places:
+            if one.stage in ways:
+                source = identity(ids, one.stage)
+                origin = Origin(pipeline.id, source, one.partition, term=one.replay_term)
+                lineages += [lineage(origin, one.ordinal, path) for path in ways[one.stage]]
+                # The cursor is ahead of the position only after the routers were restored.
+                lineages.append((cursor_id(origin) + one.ordinal + 1).to_bytes(LINEAGE_BYTES))
     return found
 
 

@@ -465,6 +465,7 @@ class RedeliverRequest(_message.Message):
     ENDED_BELOW_FIELD_NUMBER: _builtins.int
     RECORD_FIELD_NUMBER: _builtins.int
     TRACEPARENT_FIELD_NUMBER: _builtins.int
+    ORIGINAL_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     stage: _builtins.str
     replay: _builtins.str
@@ -475,6 +476,10 @@ class RedeliverRequest(_message.Message):
     """all letters of this redrive before it have ended"""
     record: _builtins.bytes
     traceparent: _builtins.str
+    @_builtins.property
+    def original(self) -> Global___OriginalId:
+        """unset: the record gets a new ID, made of `replay`, `holder` and `number`"""
+
     def __init__(
         self,
         *,
@@ -486,14 +491,51 @@ class RedeliverRequest(_message.Message):
         ended_below: _builtins.int = ...,
         record: _builtins.bytes = ...,
         traceparent: _builtins.str = ...,
+        original: Global___OriginalId | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["original", b"original"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended_below", b"ended_below", "holder", b"holder", "number", b"number", "pipeline", b"pipeline", "record", b"record", "replay", b"replay", "stage", b"stage", "traceparent", b"traceparent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended_below", b"ended_below", "holder", b"holder", "number", b"number", "original", b"original", "pipeline", b"pipeline", "record", b"record", "replay", b"replay", "stage", b"stage", "traceparent", b"traceparent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RedeliverRequest: _TypeAlias = RedeliverRequest  # noqa: Y015
+
+@_typing.final
+class OriginalId(_message.Message):
+    """The ID under which a record was dead-lettered. It holds only in that incarnation of the pipeline."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    SOURCE_STAGE_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    incarnation: _builtins.int
+    source_stage: _builtins.str
+    partition: _builtins.str
+    term: _builtins.int
+    offset: _builtins.int
+    path: _builtins.int
+    def __init__(
+        self,
+        *,
+        incarnation: _builtins.int = ...,
+        source_stage: _builtins.str = ...,
+        partition: _builtins.str = ...,
+        term: _builtins.int = ...,
+        offset: _builtins.int = ...,
+        path: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["incarnation", b"incarnation", "offset", b"offset", "partition", b"partition", "path", b"path", "source_stage", b"source_stage", "term", b"term"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OriginalId: _TypeAlias = OriginalId  # noqa: Y015
 
 @_typing.final
 class RedeliverResponse(_message.Message):

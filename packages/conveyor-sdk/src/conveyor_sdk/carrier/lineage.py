@@ -122,16 +122,30 @@ def key_hash(key: bytes) -> int:
 
 
 @lru_cache(maxsize=65536)
-def _base(origin: Origin, path: int) -> int:
+def first_id(origin: Origin, path: int) -> int:
     """Return the lineage that `origin` and `path` give to offset 0, as a number of 127 bits."""
     data = _PATH_NUMBER.pack(path) + origin.encode()
     digest = blake2b(data, digest_size=LINEAGE_BYTES, person=_LINEAGE).digest()
     return int.from_bytes(digest, "big") >> 1
 
 
+def cursor_id(origin: Origin) -> int:
+    """Return where a transactional service stores how far an origin is committed.
+
+    Like `terms_id`, it is as far from all record IDs as they are from each other: the replay ID of
+    a record is 0 or odd.
+    """
+    return first_id(origin._replace(replay_id=2), 0)
+
+
+def terms_id(origin: Origin) -> int:
+    """Return where a transactional service stores which terms of a partition it has seen."""
+    return first_id(origin._replace(replay_id=4, term=0), 0)
+
+
 def lineage(origin: Origin, offset: int, path: int) -> bytes:
     """Return the 16 bytes that identify one record; see `lineages` for a frame's worth."""
-    return (_base(origin, path) + offset).to_bytes(LINEAGE_BYTES, "big")
+    return (first_id(origin, path) + offset).to_bytes(LINEAGE_BYTES, "big")
 
 
 def lineages(

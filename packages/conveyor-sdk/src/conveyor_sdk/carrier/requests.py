@@ -45,6 +45,7 @@ _LINEAGE_TAG = b"\x1a"
 _BATCH_ID_TAG = b"\x20"
 _TURNS_TAG = b"\x2a"
 _ENDED_TAG = b"\x32"
+_PROGRESS_TAG = b"\x3a"
 _BATCH_TAG = 0x0A
 _PARTITION_TAG = 0x0A
 _RECORDS_TAG = 0x12
@@ -440,6 +441,7 @@ def request_parts(
     turns: bytes = b"",
     *,
     ended: bytes = b"",
+    progress: bytes = b"",
 ) -> list[bytes]:
     """Return a `TransformRequest` or `SinkRequest`, which are the same on the wire, in parts.
 
@@ -450,6 +452,7 @@ def request_parts(
         batch_id: Any number; the answer carries it.
         turns: Sinks: the frames' key hashes where their edge keeps an order.
         ended: Transactional sinks: see `SinkRequest`.
+        progress: A serialized `CallProgress`, or empty.
     """
     parts = [call, *bodies]
     if lineage:
@@ -460,4 +463,6 @@ def request_parts(
         parts += (_TURNS_TAG, varint(len(turns)), turns)
     if ended:
         parts += (_ENDED_TAG, varint(len(ended)), ended)
+    if progress:
+        parts += (_PROGRESS_TAG, varint(len(progress)), progress)
     return parts

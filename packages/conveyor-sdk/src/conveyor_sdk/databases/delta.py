@@ -140,6 +140,11 @@ class DeltaDatabase(Database):
         if before is not None and before.version:
             self.notes.remove(stage, before.version)
 
+    def no_rows(self) -> pa.Table:
+        """Return an empty batch, for a commit that changes only the deduplication records."""
+        assert self._table is not None
+        return self.arrow.schema(self._table.schema().to_arrow()).empty_table()
+
     def _schema(self) -> list[pa.Field]:
         """Return the columns that are known; the table's own come last, and hold."""
         given = [] if self._given is None else list(self._given)
@@ -218,6 +223,7 @@ class DeltaTransaction(Transaction):
         self._written: dict[str, Notes] = {}
         """By stage, as of the beginning; to ask the table's log takes milliseconds."""
         self._changed: dict[str, Notes] = {}
+        self._frees_space = False
 
     @contextmanager
     def part(self) -> Iterator[None]:
@@ -232,13 +238,16 @@ class DeltaTransaction(Transaction):
     def record(self, stage: str, changes: Changes) -> None:
         """See `Transaction`."""
         self._changed[stage] = self._notes(stage).changed(changes)
+        self._frees_space = changes.frees_space
 
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
         """See `Transaction`; the commit fails if others have written."""
 
     def commit(self) -> None:
-        """Add the rows. Where there are none, no note is needed: there will be none again."""
+        """Add the rows. Records without rows need no deduplication record."""
         rows = self.connection.whole()
+        if rows is None and self._frees_space:
+            rows = self._database.no_rows()
         if rows is not None:
             ((stage, notes),) = self._changed.items()
             self._database.add(rows, stage, notes)

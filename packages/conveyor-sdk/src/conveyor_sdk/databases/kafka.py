@@ -215,8 +215,8 @@ class KafkaTransaction(Transaction):
         """See `Transaction`; the commit fails if others have written."""
 
     def commit(self) -> None:
-        """Send everything. Who wrote nothing needs no note, and will write nothing again."""
-        if self.connection.written:
+        """Send everything. Records without messages need no deduplication record."""
+        if self.connection.written or any(one.frees_space for one in self._changed.values()):
             ((stage, changes),) = self._changed.items()
             self._database.add(self.connection.written, stage, changes)
 

@@ -14,6 +14,7 @@ from itertools import accumulate
 from typing import NamedTuple
 
 from conveyor_sdk.databases.written_runs import REACH, Run, neighbourhoods
+from conveyor_sdk.wire import closed_pb2
 
 PACK_BYTES = 32 * 1024
 """Of the answers of one pack, beyond which it gets no more: what has ended is cut off from it."""
@@ -86,6 +87,18 @@ def beyond(pack: Pack, ended: Run) -> list[Pack]:
     return packed(
         {lineage: answer for lineage, answer in known.items() if not _is_in(lineage, ended)}
     )
+
+
+def merged_answer(answers: Sequence[bytes]) -> bytes:
+    """Return one response to a single record that has the outputs of several such responses."""
+    whole = closed_pb2.ClosedTransformResponse()
+    for answer in map(closed_pb2.ClosedTransformResponse.FromString, answers):
+        whole.records.extend(answer.records)
+        whole.parents.extend(answer.parents)
+        whole.routes.extend(answer.routes or [""] * len(answer.records))
+    if not any(whole.routes):
+        whole.ClearField("routes")
+    return whole.SerializeToString()
 
 
 def _is_in(lineage: int, run: Run) -> bool:

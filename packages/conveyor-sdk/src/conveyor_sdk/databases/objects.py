@@ -76,7 +76,7 @@ class ObjectDatabase(Database):
             yield transaction
             objects = transaction.connection.whole()
             # Without rows no note is needed, since none can come twice; but the name is kept.
-            if objects or NAME_STAGE in transaction.written:
+            if objects or NAME_STAGE in transaction.written or transaction.frees_space:
                 with self._faults():
                     self._store_columns(transaction.connection.columns())
                     self._commit(objects, manifest, version, transaction.written)
@@ -167,6 +167,7 @@ class ObjectTransaction(Transaction):
 
     Attributes:
         written: By stage, the runs that it has changed.
+        frees_space: Whether those changes are worth a commit without objects.
     """
 
     connection: Objects
@@ -174,6 +175,7 @@ class ObjectTransaction(Transaction):
     def __init__(self, manifest: Manifest, objects: Objects) -> None:
         self.connection = objects
         self.written: dict[str, Sequence[Run]] = {}
+        self.frees_space = False
         self._manifest = manifest
 
     def part(self) -> AbstractContextManager[None]:
@@ -187,6 +189,7 @@ class ObjectTransaction(Transaction):
     def record(self, stage: str, changes: Changes) -> None:
         """See `Transaction`."""
         self.written[stage] = changed(self._runs(stage), changes)
+        self.frees_space |= changes.frees_space
 
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
         """See `Transaction`; the commit fails if others have written."""

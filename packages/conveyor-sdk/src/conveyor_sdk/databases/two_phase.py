@@ -35,7 +35,7 @@ from typing import Any, NamedTuple, Protocol
 from conveyor_sdk.databases.database import Database, SqlTransaction, Transaction
 from conveyor_sdk.databases.postgresql import PostgresDatabase
 from conveyor_sdk.databases.sqlite import SqliteDatabase
-from conveyor_sdk.databases.written_runs import Changes, Run, neighbourhoods, unwritten
+from conveyor_sdk.databases.written_runs import Changes, Run, spans, unwritten
 from conveyor_sdk.errors import Busy, DefinitionError, text_of
 from conveyor_sdk.state.window_kinds import microseconds
 
@@ -304,6 +304,7 @@ class TwoPhaseTransaction(Transaction):
     """
 
     connection: PendingRows
+    history_max = SqlTransaction.history_max
 
     def __init__(self, notes: SqlTransaction) -> None:
         self.connection = PendingRows()
@@ -327,9 +328,9 @@ class TwoPhaseTransaction(Transaction):
         """See `Transaction`."""
         return self._notes.recorded(stage, within)
 
-    def recorded_in(self, stage: str, areas: Sequence[Run]) -> Sequence[Run]:
+    def touching(self, stage: str, areas: Sequence[Run]) -> Sequence[Run]:
         """See `Transaction`."""
-        return self._notes.recorded_in(stage, areas)
+        return self._notes.touching(stage, areas)
 
     def record(self, stage: str, changes: Changes) -> None:
         """See `Transaction`."""
@@ -347,6 +348,6 @@ class TwoPhaseTransaction(Transaction):
     def is_noted(self, later: SqlTransaction) -> bool:
         """Whether a later transaction finds the note of all records that this one has written."""
         return not any(
-            unwritten(later.recorded_in(stage, tuple(neighbourhoods(lineages))), lineages)
+            unwritten(later.touching(stage, spans(lineages)), lineages)
             for stage, lineages in self._written.items()
         )

@@ -1,24 +1,25 @@
-"""Which records a stage has written, as runs of neighbours.
+"""Which records a stage has written, as runs of consecutive IDs.
 
-A record is known by its lineage, a number of 128 bits. Those of one source partition that came the
-same way lie side by side, in the order of their offsets and less than `REACH` apart, and those of
-others are far away (`conveyor_sdk.carrier.lineage`). So what was written is a few runs for each
-partition, however many records there were.
+A record's ID (its lineage) is a 128-bit number. The IDs of one source partition and path are in the
+order of their offsets and less than `REACH` apart, and all others are far away
+(`conveyor_sdk.carrier.lineage`). So records that are written together make few runs.
 
-Records that were filtered on their way leave gaps. A *mark* closes them: everything within `REACH`
-below it has ended, and none of it is to be written any more.
+Filtered records leave gaps. Commit marks remove them (`partition_history`). Older sidecars send
+`ended` marks instead: everything within `REACH` below one is acknowledged, and becomes one run.
 
-Pure: the runs are kept elsewhere, and only those near the records of a call are looked at.
+This module is pure arithmetic. Functions take and return runs in order, unless they say otherwise.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from operator import itemgetter
 from typing import NamedTuple
 
 REACH = 1 << 63
 """Lineages of one partition and way are less than this apart, since offsets are."""
+_FREED_MIN = 8
 
 
 class Run(NamedTuple):
@@ -40,6 +41,11 @@ class Changes(NamedTuple):
     gone: list[int]
     longer: list[Run]
     new: list[Run]
+
+    @property
+    def frees_space(self) -> bool:
+        """Whether they are worth a commit of their own, in a call that has written no rows."""
+        return len(self.gone) - len(self.new) >= _FREED_MIN
 
 
 def _as_one(lineages: Sequence[int]) -> Run | None:
@@ -68,21 +74,64 @@ def runs_of(lineages: Sequence[int]) -> list[Run]:
     return runs
 
 
-def neighbourhoods(lineages: Sequence[int]) -> Iterator[Run]:
-    """Yield the ranges in which recorded runs matter to a call with these lineages or marks.
+def spans(lineages: Sequence[int]) -> list[Run]:
+    """Return the range from the lowest to the highest ID of each partition and path."""
+    if (whole := _as_one(lineages)) is not None:
+        return [whole]
+    found: list[Run] = []
+    ordered, start = sorted(lineages), 0
+    while start < len(ordered):
+        end = bisect_left(ordered, ordered[start] + REACH, start)
+        found.append(Run(ordered[start], ordered[end - 1] + 1))
+        start = end
+    return found
 
-    There is one for each partition and way that they are of.
-    """
-    first = last = -1
-    for lineage in sorted(lineages):
-        if first >= 0 and lineage - last < REACH:
-            last = lineage
-            continue
-        if first >= 0:
-            yield Run(max(0, first - 2 * REACH), last + 2)
-        first = last = lineage
-    if first >= 0:
-        yield Run(max(0, first - 2 * REACH), last + 2)
+
+def neighbourhoods(lineages: Sequence[int]) -> Iterator[Run]:
+    """Yield the ranges in which runs that contain or touch these IDs can begin."""
+    return (Run(max(0, first - 2 * REACH), end + 1) for first, end in spans(lineages))
+
+
+def shifted(run: Run, by: int) -> Run:
+    """Return a run moved up."""
+    return Run(run.first + by, run.next + by)
+
+
+def union(runs: Iterable[Run]) -> list[Run]:
+    """Return runs in any order as the fewest runs that cover them."""
+    joined: list[Run] = []
+    for run in sorted(runs):
+        if joined and run.first <= joined[-1].next:
+            joined[-1] = Run(joined[-1].first, max(joined[-1].next, run.next))
+        elif run.first < run.next:
+            joined.append(run)
+    return joined
+
+
+def overlapping(runs: Sequence[Run], area: Run) -> Sequence[Run]:
+    """Return the runs that overlap a range, whole."""
+    start = bisect_right(runs, area.first, key=itemgetter(1))
+    return runs[start : bisect_left(runs, (area.next,), start)]
+
+
+def clipped(runs: Sequence[Run], area: Run) -> list[Run]:
+    """Return the parts of runs that are inside a range."""
+    inside = (Run(max(first, area.first), min(end, area.next)) for first, end in runs)
+    return [run for run in inside if run.first < run.next]
+
+
+def without(runs: Sequence[Run], areas: Sequence[Run]) -> list[Run]:
+    """Return the parts of runs that are outside of some ranges."""
+    left: list[Run] = []
+    for run in runs:
+        first = run.first
+        for area in overlapping(areas, run):
+            if first < area.first:
+                left.append(Run(first, area.first))
+            first = area.next
+        if first < run.next:
+            left.append(Run(first, run.next))
+    return left
 
 
 def unwritten(recorded: Sequence[Run], lineages: Sequence[int]) -> Sequence[int]:
@@ -113,21 +162,17 @@ def below(marks: Iterable[int]) -> list[Run]:
     return [Run(max(0, mark - REACH), mark) for mark in marks if mark]
 
 
-def merged(recorded: Sequence[Run], more: Iterable[Run]) -> Changes:
-    """Return what recording more runs changes.
+def merged(recorded: Sequence[Run], more: Iterable[Run], less: Sequence[Run] = ()) -> Changes:
+    """Return what removing some ranges and then recording more runs changes.
 
     Args:
-        recorded: All that touch those that are added, in order, none touching another one.
+        recorded: All that touch those that are added or removed.
         more: In any order.
+        less: In any order.
     """
     known = {run.first: run.next for run in recorded}
     changes = Changes([], [], [])
-    joined: list[Run] = []
-    for run in sorted([*recorded, *more]):
-        if joined and run.first <= joined[-1].next:
-            joined[-1] = Run(joined[-1].first, max(joined[-1].next, run.next))
-        else:
-            joined.append(run)
+    joined = union([*(without(recorded, union(less)) if less else recorded), *more])
     kept = {run.first for run in joined}
     changes.gone.extend(first for first in known if first not in kept)
     for run in joined:

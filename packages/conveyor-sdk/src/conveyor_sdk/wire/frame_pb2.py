@@ -22,57 +22,64 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from conveyor_sdk.wire import progress_pb2 as conveyor__sdk_dot_wire_dot_progress__pb2
 from conveyor_sdk.wire import record_pb2 as conveyor__sdk_dot_wire_dot_record__pb2
 from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x63onveyor_sdk/wire/frame.proto\x12\x13\x63onveyor.service.v1\x1a\x1e\x63onveyor_sdk/wire/record.proto\x1a\x1egoogle/protobuf/duration.proto\"\xb9\x04\n\x0bLaneMessage\x12)\n\x05hello\x18\x01 \x01(\x0b\x32\x1a.conveyor.service.v1.Hello\x12\x30\n\thello_ack\x18\x02 \x01(\x0b\x32\x1d.conveyor.service.v1.HelloAck\x12\'\n\x04\x64\x61ta\x18\x03 \x03(\x0b\x32\x19.conveyor.service.v1.Data\x12\x30\n\x07\x63redits\x18\x04 \x03(\x0b\x32\x1f.conveyor.service.v1.LaneCredit\x12\'\n\x04\x64one\x18\x05 \x03(\x0b\x32\x19.conveyor.service.v1.Done\x12(\n\x05nacks\x18\x06 \x03(\x0b\x32\x19.conveyor.service.v1.Nack\x12/\n\x06stable\x18\x07 \x03(\x0b\x32\x1f.conveyor.service.v1.StableMark\x12&\n\x04\x65nds\x18\x08 \x03(\x0b\x32\x18.conveyor.service.v1.End\x12+\n\x06\x66\x65nced\x18\t \x03(\x0b\x32\x1b.conveyor.service.v1.Fenced\x12\x32\n\x08\x61\x63\x63ounts\x18\n \x03(\x0b\x32 .conveyor.service.v1.LaneAccount\x12\x36\n\nwatermarks\x18\x0b \x03(\x0b\x32\".conveyor.service.v1.LaneWatermark\x12-\n\x05taken\x18\x0c \x03(\x0b\x32\x1e.conveyor.service.v1.NackTaken\"\xa5\x01\n\x05Hello\x12\x10\n\x08protocol\x18\x01 \x01(\r\x12\x14\n\x0cprotocol_min\x18\x02 \x01(\r\x12\x0f\n\x07sidecar\x18\x03 \x01(\t\x12\x0f\n\x07\x62oot_id\x18\x04 \x01(\t\x12,\n\x05lanes\x18\x05 \x03(\x0b\x32\x1d.conveyor.service.v1.LaneOpen\x12\x10\n\x08\x63\x61rriers\x18\x06 \x03(\t\x12\x12\n\ncluster_id\x18\x07 \x01(\t\"\xba\x02\n\x08LaneOpen\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x10\n\x08pipeline\x18\x02 \x01(\t\x12\x18\n\x10pipeline_version\x18\x03 \x01(\x04\x12\x0c\n\x04\x65\x64ge\x18\x04 \x01(\t\x12\x34\n\x08producer\x18\x05 \x01(\x0b\x32\".conveyor.service.v1.StageInstance\x12\x34\n\x08\x63onsumer\x18\x06 \x01(\x0b\x32\".conveyor.service.v1.StageInstance\x12\x1b\n\x13\x66irst_open_sequence\x18\x07 \x01(\x04\x12\x15\n\rnext_sequence\x18\x08 \x01(\x04\x12\x31\n\x07\x61\x63\x63ount\x18\t \x01(\x0b\x32 .conveyor.service.v1.LaneAccount\x12\x13\n\x0btakes_nacks\x18\n \x01(\x08\";\n\rStageInstance\x12\r\n\x05stage\x18\x01 \x01(\t\x12\r\n\x05index\x18\x02 \x01(\r\x12\x0c\n\x04term\x18\x03 \x01(\x04\"\x80\x01\n\x08HelloAck\x12\x10\n\x08protocol\x18\x01 \x01(\r\x12\x0f\n\x07sidecar\x18\x02 \x01(\t\x12\x0f\n\x07\x62oot_id\x18\x03 \x01(\t\x12.\n\x05lanes\x18\x04 \x03(\x0b\x32\x1f.conveyor.service.v1.LaneAccept\x12\x10\n\x08\x63\x61rriers\x18\x05 \x03(\t\"\xcb\x02\n\nLaneAccept\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12/\n\x06status\x18\x02 \x01(\x0e\x32\x1f.conveyor.service.v1.LaneStatus\x12\x15\n\rnext_sequence\x18\x03 \x01(\x04\x12\'\n\x04\x64one\x18\x04 \x01(\x0b\x32\x19.conveyor.service.v1.Done\x12/\n\x06\x63redit\x18\x05 \x01(\x0b\x32\x1f.conveyor.service.v1.LaneCredit\x12\x12\n\nnewer_term\x18\x06 \x01(\x04\x12\x16\n\x0etable_revision\x18\x07 \x01(\x04\x12.\n\x0bretry_after\x18\x08 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x31\n\x07\x61\x63\x63ount\x18\t \x01(\x0b\x32 .conveyor.service.v1.LaneAccount\"\xee\x01\n\x04\x44\x61ta\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x10\n\x08sequence\x18\x02 \x01(\x04\x12\x15\n\rproducer_term\x18\x03 \x01(\x04\x12\r\n\x05\x63ount\x18\x04 \x01(\r\x12\x0f\n\x07lengths\x18\x05 \x01(\x0c\x12\x16\n\x0eorigin_indexes\x18\x06 \x01(\x0c\x12\x0f\n\x07offsets\x18\x07 \x01(\x0c\x12\r\n\x05paths\x18\x08 \x01(\x0c\x12\x12\n\nkey_hashes\x18\t \x01(\x0c\x12\x0f\n\x07origins\x18\n \x03(\x0c\x12\x0f\n\x07\x61ttempt\x18\x0b \x01(\r\x12\x13\n\x0btraceparent\x18\x0c \x01(\t\x12\x0c\n\x04\x62ody\x18\x0f \x01(\x0c\"]\n\x06Origin\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\t\x12\x11\n\treplay_id\x18\x04 \x01(\r\x12\x0c\n\x04term\x18\x05 \x01(\x04\"F\n\nLaneCredit\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x15\n\rrecords_limit\x18\x02 \x01(\x04\x12\x13\n\x0b\x62ytes_limit\x18\x03 \x01(\x04\"a\n\x04\x44one\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x0b\n\x03low\x18\x02 \x01(\x04\x12\x0e\n\x06ranges\x18\x03 \x03(\x04\x12.\n\x05parts\x18\x04 \x03(\x0b\x32\x1f.conveyor.service.v1.PartlyDone\".\n\nPartlyDone\x12\x10\n\x08sequence\x18\x01 \x01(\x04\x12\x0e\n\x06places\x18\x02 \x03(\r\"N\n\x0bLaneAccount\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x10\n\x08sequence\x18\x02 \x01(\x04\x12\x0f\n\x07records\x18\x03 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x04 \x01(\x07\"\xd8\x01\n\x04Nack\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x10\n\x08sequence\x18\x02 \x01(\x04\x12\x0f\n\x07indexes\x18\x03 \x03(\r\x12.\n\x04kind\x18\x04 \x01(\x0e\x32 .conveyor.service.v1.FailureKind\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x06 \x01(\t\x12.\n\x0bretry_after\x18\x07 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0f\n\x07\x61ttempt\x18\x08 \x01(\r\x12\x0e\n\x06number\x18\t \x01(\x04\")\n\tNackTaken\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x0e\n\x06number\x18\x02 \x01(\x04\"+\n\nStableMark\x12\x0e\n\x06origin\x18\x01 \x01(\x0c\x12\r\n\x05\x62\x65low\x18\x02 \x01(\x04\"\x81\x01\n\rLaneWatermark\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x1a\n\revent_time_us\x18\x02 \x01(\x03H\x00\x88\x01\x01\x12\x34\n\x06status\x18\x03 \x01(\x0e\x32$.conveyor.service.v1.WatermarkStatusB\x10\n\x0e_event_time_us\":\n\x03\x45nd\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x15\n\rlast_sequence\x18\x02 \x01(\x04\x12\x0e\n\x06reason\x18\x03 \x01(\t\"*\n\x06\x46\x65nced\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x12\n\nnewer_term\x18\x02 \x01(\x04*\x87\x01\n\nLaneStatus\x12\x1b\n\x17LANE_STATUS_UNSPECIFIED\x10\x00\x12\x14\n\x10LANE_STATUS_OPEN\x10\x01\x12\x16\n\x12LANE_STATUS_FENCED\x10\x02\x12\x18\n\x14LANE_STATUS_NOT_MINE\x10\x03\x12\x14\n\x10LANE_STATUS_BUSY\x10\x04*\x8a\x01\n\x0fWatermarkStatus\x12 \n\x1cWATERMARK_STATUS_UNSPECIFIED\x10\x00\x12\x1b\n\x17WATERMARK_STATUS_ACTIVE\x10\x01\x12\x19\n\x15WATERMARK_STATUS_IDLE\x10\x02\x12\x1d\n\x19WATERMARK_STATUS_FINISHED\x10\x03\x32\xa0\x01\n\tDataPlane\x12O\n\x05Lanes\x12 .conveyor.service.v1.LaneMessage\x1a .conveyor.service.v1.LaneMessage(\x01\x30\x01\x12\x42\n\x05Greet\x12\x1a.conveyor.service.v1.Hello\x1a\x1d.conveyor.service.v1.HelloAckb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x63onveyor_sdk/wire/frame.proto\x12\x13\x63onveyor.service.v1\x1a conveyor_sdk/wire/progress.proto\x1a\x1e\x63onveyor_sdk/wire/record.proto\x1a\x1egoogle/protobuf/duration.proto\"\xf4\x04\n\x0bLaneMessage\x12)\n\x05hello\x18\x01 \x01(\x0b\x32\x1a.conveyor.service.v1.Hello\x12\x30\n\thello_ack\x18\x02 \x01(\x0b\x32\x1d.conveyor.service.v1.HelloAck\x12\'\n\x04\x64\x61ta\x18\x03 \x03(\x0b\x32\x19.conveyor.service.v1.Data\x12\x30\n\x07\x63redits\x18\x04 \x03(\x0b\x32\x1f.conveyor.service.v1.LaneCredit\x12\'\n\x04\x64one\x18\x05 \x03(\x0b\x32\x19.conveyor.service.v1.Done\x12(\n\x05nacks\x18\x06 \x03(\x0b\x32\x19.conveyor.service.v1.Nack\x12/\n\x06stable\x18\x07 \x03(\x0b\x32\x1f.conveyor.service.v1.StableMark\x12&\n\x04\x65nds\x18\x08 \x03(\x0b\x32\x18.conveyor.service.v1.End\x12+\n\x06\x66\x65nced\x18\t \x03(\x0b\x32\x1b.conveyor.service.v1.Fenced\x12\x32\n\x08\x61\x63\x63ounts\x18\n \x03(\x0b\x32 .conveyor.service.v1.LaneAccount\x12\x36\n\nwatermarks\x18\x0b \x03(\x0b\x32\".conveyor.service.v1.LaneWatermark\x12-\n\x05taken\x18\x0c \x03(\x0b\x32\x1e.conveyor.service.v1.NackTaken\x12\x39\n\x0c\x63ommit_marks\x18\r \x03(\x0b\x32#.conveyor.service.v1.LaneCommitMark\"\xa5\x01\n\x05Hello\x12\x10\n\x08protocol\x18\x01 \x01(\r\x12\x14\n\x0cprotocol_min\x18\x02 \x01(\r\x12\x0f\n\x07sidecar\x18\x03 \x01(\t\x12\x0f\n\x07\x62oot_id\x18\x04 \x01(\t\x12,\n\x05lanes\x18\x05 \x03(\x0b\x32\x1d.conveyor.service.v1.LaneOpen\x12\x10\n\x08\x63\x61rriers\x18\x06 \x03(\t\x12\x12\n\ncluster_id\x18\x07 \x01(\t\"\xba\x02\n\x08LaneOpen\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x10\n\x08pipeline\x18\x02 \x01(\t\x12\x18\n\x10pipeline_version\x18\x03 \x01(\x04\x12\x0c\n\x04\x65\x64ge\x18\x04 \x01(\t\x12\x34\n\x08producer\x18\x05 \x01(\x0b\x32\".conveyor.service.v1.StageInstance\x12\x34\n\x08\x63onsumer\x18\x06 \x01(\x0b\x32\".conveyor.service.v1.StageInstance\x12\x1b\n\x13\x66irst_open_sequence\x18\x07 \x01(\x04\x12\x15\n\rnext_sequence\x18\x08 \x01(\x04\x12\x31\n\x07\x61\x63\x63ount\x18\t \x01(\x0b\x32 .conveyor.service.v1.LaneAccount\x12\x13\n\x0btakes_nacks\x18\n \x01(\x08\";\n\rStageInstance\x12\r\n\x05stage\x18\x01 \x01(\t\x12\r\n\x05index\x18\x02 \x01(\r\x12\x0c\n\x04term\x18\x03 \x01(\x04\"\x80\x01\n\x08HelloAck\x12\x10\n\x08protocol\x18\x01 \x01(\r\x12\x0f\n\x07sidecar\x18\x02 \x01(\t\x12\x0f\n\x07\x62oot_id\x18\x03 \x01(\t\x12.\n\x05lanes\x18\x04 \x03(\x0b\x32\x1f.conveyor.service.v1.LaneAccept\x12\x10\n\x08\x63\x61rriers\x18\x05 \x03(\t\"\xcb\x02\n\nLaneAccept\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12/\n\x06status\x18\x02 \x01(\x0e\x32\x1f.conveyor.service.v1.LaneStatus\x12\x15\n\rnext_sequence\x18\x03 \x01(\x04\x12\'\n\x04\x64one\x18\x04 \x01(\x0b\x32\x19.conveyor.service.v1.Done\x12/\n\x06\x63redit\x18\x05 \x01(\x0b\x32\x1f.conveyor.service.v1.LaneCredit\x12\x12\n\nnewer_term\x18\x06 \x01(\x04\x12\x16\n\x0etable_revision\x18\x07 \x01(\x04\x12.\n\x0bretry_after\x18\x08 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x31\n\x07\x61\x63\x63ount\x18\t \x01(\x0b\x32 .conveyor.service.v1.LaneAccount\"\xee\x01\n\x04\x44\x61ta\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x10\n\x08sequence\x18\x02 \x01(\x04\x12\x15\n\rproducer_term\x18\x03 \x01(\x04\x12\r\n\x05\x63ount\x18\x04 \x01(\r\x12\x0f\n\x07lengths\x18\x05 \x01(\x0c\x12\x16\n\x0eorigin_indexes\x18\x06 \x01(\x0c\x12\x0f\n\x07offsets\x18\x07 \x01(\x0c\x12\r\n\x05paths\x18\x08 \x01(\x0c\x12\x12\n\nkey_hashes\x18\t \x01(\x0c\x12\x0f\n\x07origins\x18\n \x03(\x0c\x12\x0f\n\x07\x61ttempt\x18\x0b \x01(\r\x12\x13\n\x0btraceparent\x18\x0c \x01(\t\x12\x0c\n\x04\x62ody\x18\x0f \x01(\x0c\"]\n\x06Origin\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\t\x12\x11\n\treplay_id\x18\x04 \x01(\r\x12\x0c\n\x04term\x18\x05 \x01(\x04\"F\n\nLaneCredit\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x15\n\rrecords_limit\x18\x02 \x01(\x04\x12\x13\n\x0b\x62ytes_limit\x18\x03 \x01(\x04\"\xc7\x01\n\x04\x44one\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x0b\n\x03low\x18\x02 \x01(\x04\x12\x0e\n\x06ranges\x18\x03 \x03(\x04\x12.\n\x05parts\x18\x04 \x03(\x0b\x32\x1f.conveyor.service.v1.PartlyDone\x12\x36\n\x07reports\x18\x05 \x03(\x0b\x32%.conveyor.service.v1.DeadLetterReport\x12\x1a\n\rreports_total\x18\x06 \x01(\x04H\x00\x88\x01\x01\x42\x10\n\x0e_reports_total\"o\n\x10\x44\x65\x61\x64LetterReport\x12\x10\n\x08sequence\x18\x01 \x01(\x04\x12\x38\n\x0c\x64\x65\x61\x64_letters\x18\x02 \x03(\x0b\x32\".conveyor.service.v1.OriginOffsets\x12\x0f\n\x07unknown\x18\x03 \x01(\x08\"0\n\rOriginOffsets\x12\x0e\n\x06origin\x18\x01 \x01(\x0c\x12\x0f\n\x07offsets\x18\x02 \x03(\x04\".\n\nPartlyDone\x12\x10\n\x08sequence\x18\x01 \x01(\x04\x12\x0e\n\x06places\x18\x02 \x03(\r\"N\n\x0bLaneAccount\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x10\n\x08sequence\x18\x02 \x01(\x04\x12\x0f\n\x07records\x18\x03 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x04 \x01(\x07\"\xd8\x01\n\x04Nack\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x10\n\x08sequence\x18\x02 \x01(\x04\x12\x0f\n\x07indexes\x18\x03 \x03(\r\x12.\n\x04kind\x18\x04 \x01(\x0e\x32 .conveyor.service.v1.FailureKind\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x06 \x01(\t\x12.\n\x0bretry_after\x18\x07 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0f\n\x07\x61ttempt\x18\x08 \x01(\r\x12\x0e\n\x06number\x18\t \x01(\x04\")\n\tNackTaken\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x0e\n\x06number\x18\x02 \x01(\x04\"+\n\nStableMark\x12\x0e\n\x06origin\x18\x01 \x01(\x0c\x12\r\n\x05\x62\x65low\x18\x02 \x01(\x04\"M\n\x0eLaneCommitMark\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12-\n\x04mark\x18\x02 \x01(\x0b\x32\x1f.conveyor.service.v1.CommitMark\"\x81\x01\n\rLaneWatermark\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x1a\n\revent_time_us\x18\x02 \x01(\x03H\x00\x88\x01\x01\x12\x34\n\x06status\x18\x03 \x01(\x0e\x32$.conveyor.service.v1.WatermarkStatusB\x10\n\x0e_event_time_us\":\n\x03\x45nd\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x15\n\rlast_sequence\x18\x02 \x01(\x04\x12\x0e\n\x06reason\x18\x03 \x01(\t\"*\n\x06\x46\x65nced\x12\x0c\n\x04lane\x18\x01 \x01(\r\x12\x12\n\nnewer_term\x18\x02 \x01(\x04*\x87\x01\n\nLaneStatus\x12\x1b\n\x17LANE_STATUS_UNSPECIFIED\x10\x00\x12\x14\n\x10LANE_STATUS_OPEN\x10\x01\x12\x16\n\x12LANE_STATUS_FENCED\x10\x02\x12\x18\n\x14LANE_STATUS_NOT_MINE\x10\x03\x12\x14\n\x10LANE_STATUS_BUSY\x10\x04*\x8a\x01\n\x0fWatermarkStatus\x12 \n\x1cWATERMARK_STATUS_UNSPECIFIED\x10\x00\x12\x1b\n\x17WATERMARK_STATUS_ACTIVE\x10\x01\x12\x19\n\x15WATERMARK_STATUS_IDLE\x10\x02\x12\x1d\n\x19WATERMARK_STATUS_FINISHED\x10\x03\x32\xa0\x01\n\tDataPlane\x12O\n\x05Lanes\x12 .conveyor.service.v1.LaneMessage\x1a .conveyor.service.v1.LaneMessage(\x01\x30\x01\x12\x42\n\x05Greet\x12\x1a.conveyor.service.v1.Hello\x1a\x1d.conveyor.service.v1.HelloAckb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'conveyor_sdk.wire.frame_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_LANESTATUS']._serialized_start=2880
-  _globals['_LANESTATUS']._serialized_end=3015
-  _globals['_WATERMARKSTATUS']._serialized_start=3018
-  _globals['_WATERMARKSTATUS']._serialized_end=3156
-  _globals['_LANEMESSAGE']._serialized_start=119
-  _globals['_LANEMESSAGE']._serialized_end=688
-  _globals['_HELLO']._serialized_start=691
-  _globals['_HELLO']._serialized_end=856
-  _globals['_LANEOPEN']._serialized_start=859
-  _globals['_LANEOPEN']._serialized_end=1173
-  _globals['_STAGEINSTANCE']._serialized_start=1175
-  _globals['_STAGEINSTANCE']._serialized_end=1234
-  _globals['_HELLOACK']._serialized_start=1237
-  _globals['_HELLOACK']._serialized_end=1365
-  _globals['_LANEACCEPT']._serialized_start=1368
-  _globals['_LANEACCEPT']._serialized_end=1699
-  _globals['_DATA']._serialized_start=1702
-  _globals['_DATA']._serialized_end=1940
-  _globals['_ORIGIN']._serialized_start=1942
-  _globals['_ORIGIN']._serialized_end=2035
-  _globals['_LANECREDIT']._serialized_start=2037
-  _globals['_LANECREDIT']._serialized_end=2107
-  _globals['_DONE']._serialized_start=2109
-  _globals['_DONE']._serialized_end=2206
-  _globals['_PARTLYDONE']._serialized_start=2208
-  _globals['_PARTLYDONE']._serialized_end=2254
-  _globals['_LANEACCOUNT']._serialized_start=2256
-  _globals['_LANEACCOUNT']._serialized_end=2334
-  _globals['_NACK']._serialized_start=2337
-  _globals['_NACK']._serialized_end=2553
-  _globals['_NACKTAKEN']._serialized_start=2555
-  _globals['_NACKTAKEN']._serialized_end=2596
-  _globals['_STABLEMARK']._serialized_start=2598
-  _globals['_STABLEMARK']._serialized_end=2641
-  _globals['_LANEWATERMARK']._serialized_start=2644
-  _globals['_LANEWATERMARK']._serialized_end=2773
-  _globals['_END']._serialized_start=2775
-  _globals['_END']._serialized_end=2833
-  _globals['_FENCED']._serialized_start=2835
-  _globals['_FENCED']._serialized_end=2877
-  _globals['_DATAPLANE']._serialized_start=3159
-  _globals['_DATAPLANE']._serialized_end=3319
+  _globals['_LANESTATUS']._serialized_start=3318
+  _globals['_LANESTATUS']._serialized_end=3453
+  _globals['_WATERMARKSTATUS']._serialized_start=3456
+  _globals['_WATERMARKSTATUS']._serialized_end=3594
+  _globals['_LANEMESSAGE']._serialized_start=153
+  _globals['_LANEMESSAGE']._serialized_end=781
+  _globals['_HELLO']._serialized_start=784
+  _globals['_HELLO']._serialized_end=949
+  _globals['_LANEOPEN']._serialized_start=952
+  _globals['_LANEOPEN']._serialized_end=1266
+  _globals['_STAGEINSTANCE']._serialized_start=1268
+  _globals['_STAGEINSTANCE']._serialized_end=1327
+  _globals['_HELLOACK']._serialized_start=1330
+  _globals['_HELLOACK']._serialized_end=1458
+  _globals['_LANEACCEPT']._serialized_start=1461
+  _globals['_LANEACCEPT']._serialized_end=1792
+  _globals['_DATA']._serialized_start=1795
+  _globals['_DATA']._serialized_end=2033
+  _globals['_ORIGIN']._serialized_start=2035
+  _globals['_ORIGIN']._serialized_end=2128
+  _globals['_LANECREDIT']._serialized_start=2130
+  _globals['_LANECREDIT']._serialized_end=2200
+  _globals['_DONE']._serialized_start=2203
+  _globals['_DONE']._serialized_end=2402
+  _globals['_DEADLETTERREPORT']._serialized_start=2404
+  _globals['_DEADLETTERREPORT']._serialized_end=2515
+  _globals['_ORIGINOFFSETS']._serialized_start=2517
+  _globals['_ORIGINOFFSETS']._serialized_end=2565
+  _globals['_PARTLYDONE']._serialized_start=2567
+  _globals['_PARTLYDONE']._serialized_end=2613
+  _globals['_LANEACCOUNT']._serialized_start=2615
+  _globals['_LANEACCOUNT']._serialized_end=2693
+  _globals['_NACK']._serialized_start=2696
+  _globals['_NACK']._serialized_end=2912
+  _globals['_NACKTAKEN']._serialized_start=2914
+  _globals['_NACKTAKEN']._serialized_end=2955
+  _globals['_STABLEMARK']._serialized_start=2957
+  _globals['_STABLEMARK']._serialized_end=3000
+  _globals['_LANECOMMITMARK']._serialized_start=3002
+  _globals['_LANECOMMITMARK']._serialized_end=3079
+  _globals['_LANEWATERMARK']._serialized_start=3082
+  _globals['_LANEWATERMARK']._serialized_end=3211
+  _globals['_END']._serialized_start=3213
+  _globals['_END']._serialized_end=3271
+  _globals['_FENCED']._serialized_start=3273
+  _globals['_FENCED']._serialized_end=3315
+  _globals['_DATAPLANE']._serialized_start=3597
+  _globals['_DATAPLANE']._serialized_end=3757
 # @@protoc_insertion_point(module_scope)

@@ -4,6 +4,7 @@ isort:skip_file
 Sidecar to sidecar: frames of records on lanes, and what comes back for them. Users' services never see this file."""
 
 from collections import abc as _abc
+from conveyor_sdk.wire import progress_pb2 as _progress_pb2
 from conveyor_sdk.wire import record_pb2 as _record_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import duration_pb2 as _duration_pb2
@@ -74,8 +75,8 @@ Global___WatermarkStatus: _TypeAlias = WatermarkStatus  # noqa: Y015
 @_typing.final
 class LaneMessage(_message.Message):
     """A bundle: many small parts ride in one message, because a message costs the same whatever its size. The parts are handled in
-    the order: hello, hello_ack, fenced, credits, accounts, done, nacks, taken, stable, watermarks, data, ends; equal parts in their own
-    order.
+    the order: hello, hello_ack, fenced, credits, accounts, done, nacks, taken, stable, commit_marks, watermarks, data, ends; equal parts in
+    their own order.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -92,6 +93,7 @@ class LaneMessage(_message.Message):
     ACCOUNTS_FIELD_NUMBER: _builtins.int
     WATERMARKS_FIELD_NUMBER: _builtins.int
     TAKEN_FIELD_NUMBER: _builtins.int
+    COMMIT_MARKS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def hello(self) -> Global___Hello:
         """producer, first on the stream, and again when lanes are added"""
@@ -140,6 +142,10 @@ class LaneMessage(_message.Message):
     def taken(self) -> _containers.RepeatedCompositeFieldContainer[Global___NackTaken]:
         """producer, one per nack"""
 
+    @_builtins.property
+    def commit_marks(self) -> _containers.RepeatedCompositeFieldContainer[Global___LaneCommitMark]:
+        """producer"""
+
     def __init__(
         self,
         *,
@@ -155,10 +161,11 @@ class LaneMessage(_message.Message):
         accounts: _abc.Iterable[Global___LaneAccount] | None = ...,
         watermarks: _abc.Iterable[Global___LaneWatermark] | None = ...,
         taken: _abc.Iterable[Global___NackTaken] | None = ...,
+        commit_marks: _abc.Iterable[Global___LaneCommitMark] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "hello_ack", b"hello_ack"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accounts", b"accounts", "credits", b"credits", "data", b"data", "done", b"done", "ends", b"ends", "fenced", b"fenced", "hello", b"hello", "hello_ack", b"hello_ack", "nacks", b"nacks", "stable", b"stable", "taken", b"taken", "watermarks", b"watermarks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accounts", b"accounts", "commit_marks", b"commit_marks", "credits", b"credits", "data", b"data", "done", b"done", "ends", b"ends", "fenced", b"fenced", "hello", b"hello", "hello_ack", b"hello_ack", "nacks", b"nacks", "stable", b"stable", "taken", b"taken", "watermarks", b"watermarks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -531,9 +538,13 @@ class Done(_message.Message):
     LOW_FIELD_NUMBER: _builtins.int
     RANGES_FIELD_NUMBER: _builtins.int
     PARTS_FIELD_NUMBER: _builtins.int
+    REPORTS_FIELD_NUMBER: _builtins.int
+    REPORTS_TOTAL_FIELD_NUMBER: _builtins.int
     lane: _builtins.int
     low: _builtins.int
     """all sequences up to and including this one"""
+    reports_total: _builtins.int
+    """on this lane, these included. If it is unset or shows a lost report, the outcome of all"""
     @_builtins.property
     def ranges(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """and these above it: first, last, first, last ..."""
@@ -542,6 +553,10 @@ class Done(_message.Message):
     def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartlyDone]:
         """what has ended of others; only those of which more has than was said before"""
 
+    @_builtins.property
+    def reports(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeadLetterReport]:
+        """new since the previous Done, and never repeated; handled before the rest"""
+
     def __init__(
         self,
         *,
@@ -549,14 +564,70 @@ class Done(_message.Message):
         low: _builtins.int = ...,
         ranges: _abc.Iterable[_builtins.int] | None = ...,
         parts: _abc.Iterable[Global___PartlyDone] | None = ...,
+        reports: _abc.Iterable[Global___DeadLetterReport] | None = ...,
+        reports_total: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_reports_total", b"_reports_total", "reports_total", b"reports_total"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_reports_total", b"_reports_total", "lane", b"lane", "low", b"low", "parts", b"parts", "ranges", b"ranges", "reports", b"reports", "reports_total", b"reports_total"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__reports_total: _TypeAlias = _typing.Literal["reports_total"]  # noqa: Y015
+    _WhichOneofArgType__reports_total: _TypeAlias = _typing.Literal["_reports_total", b"_reports_total"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__reports_total) -> _WhichOneofReturnType__reports_total | None: ...
+
+Global___Done: _TypeAlias = Done  # noqa: Y015
+
+@_typing.final
+class DeadLetterReport(_message.Message):
+    """The source records of a frame that were dead-lettered, or whose outputs were, at the consumer or downstream of it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    DEAD_LETTERS_FIELD_NUMBER: _builtins.int
+    UNKNOWN_FIELD_NUMBER: _builtins.int
+    sequence: _builtins.int
+    unknown: _builtins.bool
+    """other records of the frame may not have been written either"""
+    @_builtins.property
+    def dead_letters(self) -> _containers.RepeatedCompositeFieldContainer[Global___OriginOffsets]: ...
+    def __init__(
+        self,
+        *,
+        sequence: _builtins.int = ...,
+        dead_letters: _abc.Iterable[Global___OriginOffsets] | None = ...,
+        unknown: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lane", b"lane", "low", b"low", "parts", b"parts", "ranges", b"ranges"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead_letters", b"dead_letters", "sequence", b"sequence", "unknown", b"unknown"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___Done: _TypeAlias = Done  # noqa: Y015
+Global___DeadLetterReport: _TypeAlias = DeadLetterReport  # noqa: Y015
+
+@_typing.final
+class OriginOffsets(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    OFFSETS_FIELD_NUMBER: _builtins.int
+    origin: _builtins.bytes
+    @_builtins.property
+    def offsets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        origin: _builtins.bytes = ...,
+        offsets: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offsets", b"offsets", "origin", b"origin"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OriginOffsets: _TypeAlias = OriginOffsets  # noqa: Y015
 
 @_typing.final
 class PartlyDone(_message.Message):
@@ -720,6 +791,29 @@ class StableMark(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StableMark: _TypeAlias = StableMark  # noqa: Y015
+
+@_typing.final
+class LaneCommitMark(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LANE_FIELD_NUMBER: _builtins.int
+    MARK_FIELD_NUMBER: _builtins.int
+    lane: _builtins.int
+    @_builtins.property
+    def mark(self) -> _progress_pb2.CommitMark: ...
+    def __init__(
+        self,
+        *,
+        lane: _builtins.int = ...,
+        mark: _progress_pb2.CommitMark | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["mark", b"mark"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lane", b"lane", "mark", b"mark"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LaneCommitMark: _TypeAlias = LaneCommitMark  # noqa: Y015
 
 @_typing.final
 class LaneWatermark(_message.Message):

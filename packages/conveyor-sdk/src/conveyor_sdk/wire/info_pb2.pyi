@@ -138,6 +138,7 @@ class ServiceDescription(_message.Message):
     HEARS_OF_END_FIELD_NUMBER: _builtins.int
     PREPARED_TIMEOUT_FIELD_NUMBER: _builtins.int
     DATABASE_FIELD_NUMBER: _builtins.int
+    COMMIT_MARKS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """what manifests refer to"""
     kind: Global___Kind.ValueType
@@ -162,6 +163,11 @@ class ServiceDescription(_message.Message):
     database: _builtins.str
     """long; unset: never
     transactional: names where its notes and states are, the same for all who share them, and
+    """
+    commit_marks: _builtins.bool
+    """another one when they are lost. At most 256 characters; behind an `@` which copy of a
+    file it is. `?`: not reached yet; empty: it does not say
+    transactional: it reads `progress` in requests, and gets redriven records under their
     """
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
@@ -199,10 +205,11 @@ class ServiceDescription(_message.Message):
         hears_of_end: _builtins.bool = ...,
         prepared_timeout: _duration_pb2.Duration | None = ...,
         database: _builtins.str = ...,
+        commit_marks: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["call_timeout", b"call_timeout", "prepared_timeout", b"prepared_timeout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "concurrency_max", b"concurrency_max", "database", b"database", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "push", b"push", "stable_offsets", b"stable_offsets", "transactional", b"transactional", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "commit_marks", b"commit_marks", "concurrency_max", b"concurrency_max", "database", b"database", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "push", b"push", "stable_offsets", b"stable_offsets", "transactional", b"transactional", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

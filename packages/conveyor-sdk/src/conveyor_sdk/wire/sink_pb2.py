@@ -22,20 +22,21 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from conveyor_sdk.wire import progress_pb2 as conveyor__sdk_dot_wire_dot_progress__pb2
 from conveyor_sdk.wire import record_pb2 as conveyor__sdk_dot_wire_dot_record__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1c\x63onveyor_sdk/wire/sink.proto\x12\x13\x63onveyor.service.v1\x1a\x1e\x63onveyor_sdk/wire/record.proto\"\xa5\x01\n\x0bSinkRequest\x12\'\n\x04\x63\x61ll\x18\x01 \x01(\x0b\x32\x19.conveyor.service.v1.Call\x12,\n\x07records\x18\x02 \x03(\x0b\x32\x1b.conveyor.service.v1.Record\x12\x0f\n\x07lineage\x18\x03 \x01(\x0c\x12\x10\n\x08\x62\x61tch_id\x18\x04 \x01(\x04\x12\r\n\x05turns\x18\x05 \x03(\x06\x12\r\n\x05\x65nded\x18\x06 \x01(\x0c\"P\n\x0cSinkResponse\x12.\n\x08\x66\x61ilures\x18\x05 \x03(\x0b\x32\x1c.conveyor.service.v1.Failure\x12\x10\n\x08\x62\x61tch_id\x18\x06 \x01(\x04\x32\xac\x01\n\x04Sink\x12L\n\x05Write\x12 .conveyor.service.v1.SinkRequest\x1a!.conveyor.service.v1.SinkResponse\x12V\n\x0bWriteStream\x12 .conveyor.service.v1.SinkRequest\x1a!.conveyor.service.v1.SinkResponse(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1c\x63onveyor_sdk/wire/sink.proto\x12\x13\x63onveyor.service.v1\x1a conveyor_sdk/wire/progress.proto\x1a\x1e\x63onveyor_sdk/wire/record.proto\"\xda\x01\n\x0bSinkRequest\x12\'\n\x04\x63\x61ll\x18\x01 \x01(\x0b\x32\x19.conveyor.service.v1.Call\x12,\n\x07records\x18\x02 \x03(\x0b\x32\x1b.conveyor.service.v1.Record\x12\x0f\n\x07lineage\x18\x03 \x01(\x0c\x12\x10\n\x08\x62\x61tch_id\x18\x04 \x01(\x04\x12\r\n\x05turns\x18\x05 \x03(\x06\x12\r\n\x05\x65nded\x18\x06 \x01(\x0c\x12\x33\n\x08progress\x18\x07 \x01(\x0b\x32!.conveyor.service.v1.CallProgress\"P\n\x0cSinkResponse\x12.\n\x08\x66\x61ilures\x18\x05 \x03(\x0b\x32\x1c.conveyor.service.v1.Failure\x12\x10\n\x08\x62\x61tch_id\x18\x06 \x01(\x04\x32\xac\x01\n\x04Sink\x12L\n\x05Write\x12 .conveyor.service.v1.SinkRequest\x1a!.conveyor.service.v1.SinkResponse\x12V\n\x0bWriteStream\x12 .conveyor.service.v1.SinkRequest\x1a!.conveyor.service.v1.SinkResponse(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'conveyor_sdk.wire.sink_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_SINKREQUEST']._serialized_start=86
-  _globals['_SINKREQUEST']._serialized_end=251
-  _globals['_SINKRESPONSE']._serialized_start=253
-  _globals['_SINKRESPONSE']._serialized_end=333
-  _globals['_SINK']._serialized_start=336
-  _globals['_SINK']._serialized_end=508
+  _globals['_SINKREQUEST']._serialized_start=120
+  _globals['_SINKREQUEST']._serialized_end=338
+  _globals['_SINKRESPONSE']._serialized_start=340
+  _globals['_SINKRESPONSE']._serialized_end=420
+  _globals['_SINK']._serialized_start=423
+  _globals['_SINK']._serialized_end=595
 # @@protoc_insertion_point(module_scope)

@@ -4,6 +4,7 @@ isort:skip_file
 A sink: records leave Conveyor."""
 
 from collections import abc as _abc
+from conveyor_sdk.wire import progress_pb2 as _progress_pb2
 from conveyor_sdk.wire import record_pb2 as _record_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -29,6 +30,7 @@ class SinkRequest(_message.Message):
     BATCH_ID_FIELD_NUMBER: _builtins.int
     TURNS_FIELD_NUMBER: _builtins.int
     ENDED_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
     lineage: _builtins.bytes
     """16 bytes per record: the idempotency key"""
     batch_id: _builtins.int
@@ -44,6 +46,12 @@ class SinkRequest(_message.Message):
     def turns(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """on an ordered edge one per record: when a record fails and is to come again, later"""
 
+    @_builtins.property
+    def progress(self) -> _progress_pb2.CallProgress:
+        """whose lineage, as a big-endian number, is less than 2^63 below is to be written any more
+        to sinks that declare commit_marks; it replaces `ended` for the origins that it marks
+        """
+
     def __init__(
         self,
         *,
@@ -53,10 +61,11 @@ class SinkRequest(_message.Message):
         batch_id: _builtins.int = ...,
         turns: _abc.Iterable[_builtins.int] | None = ...,
         ended: _builtins.bytes = ...,
+        progress: _progress_pb2.CallProgress | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["call", b"call"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["call", b"call", "progress", b"progress"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_id", b"batch_id", "call", b"call", "ended", b"ended", "lineage", b"lineage", "records", b"records", "turns", b"turns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_id", b"batch_id", "call", b"call", "ended", b"ended", "lineage", b"lineage", "progress", b"progress", "records", b"records", "turns", b"turns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

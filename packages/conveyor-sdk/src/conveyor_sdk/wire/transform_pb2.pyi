@@ -4,6 +4,7 @@ isort:skip_file
 A transform: records in, records out."""
 
 from collections import abc as _abc
+from conveyor_sdk.wire import progress_pb2 as _progress_pb2
 from conveyor_sdk.wire import record_pb2 as _record_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -29,6 +30,7 @@ class TransformRequest(_message.Message):
     LINEAGE_FIELD_NUMBER: _builtins.int
     BATCH_ID_FIELD_NUMBER: _builtins.int
     ENDED_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
     lineage: _builtins.bytes
     """16 bytes per record, in order"""
     batch_id: _builtins.int
@@ -38,6 +40,10 @@ class TransformRequest(_message.Message):
     def call(self) -> _record_pb2.Call: ...
     @_builtins.property
     def records(self) -> _containers.RepeatedCompositeFieldContainer[_record_pb2.Record]: ...
+    @_builtins.property
+    def progress(self) -> _progress_pb2.CallProgress:
+        """as in SinkRequest"""
+
     def __init__(
         self,
         *,
@@ -46,10 +52,11 @@ class TransformRequest(_message.Message):
         lineage: _builtins.bytes = ...,
         batch_id: _builtins.int = ...,
         ended: _builtins.bytes = ...,
+        progress: _progress_pb2.CallProgress | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["call", b"call"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["call", b"call", "progress", b"progress"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_id", b"batch_id", "call", b"call", "ended", b"ended", "lineage", b"lineage", "records", b"records"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_id", b"batch_id", "call", b"call", "ended", b"ended", "lineage", b"lineage", "progress", b"progress", "records", b"records"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from conveyor_sdk.carrier.frame import Frame
+from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.events import Failure, Oversize
 from conveyor_sidecar.core.messages import LaneMessage
 from conveyor_sidecar.core.table import InstanceKey, PartitionKey, StageKind
@@ -68,7 +69,8 @@ class CallService:
         deadline_ms: The engine gives up after it (`CancelCall`); the shell sets it on the call
             as well.
         stable: For a transactional service, for each origin of the frame the offset below which
-            everything has ended; else empty.
+            it ignores all records, or 0; else empty.
+        commit_marks: For a service that reads them; else None. With them `frame` may be empty.
     """
 
     call_id: int
@@ -83,6 +85,7 @@ class CallService:
     watermark_us: int | None = None
     deadline_ms: int = 0
     stable: Sequence[int] = ()
+    commit_marks: Sequence[CommitMark] | None = None
 
 
 @dataclass(slots=True)

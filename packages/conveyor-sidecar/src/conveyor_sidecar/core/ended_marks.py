@@ -9,6 +9,13 @@ from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import lineage
 
 
+def paths_of(frame: Frame) -> set[tuple[int, int]]:
+    """Return each origin index and path that occurs in a frame."""
+    if frame.count and len(frame.origins) == 1 and is_uniform(frame.paths_column):
+        return {(0, int.from_bytes(frame.paths_column[:8], "little"))}
+    return set(zip(frame.origin_indexes, frame.paths, strict=True))
+
+
 def ended_marks(frame: Frame, stable: Sequence[int]) -> bytes:
     """Return the marks that go with a call: one for each origin and path that occurs in it.
 
@@ -18,12 +25,8 @@ def ended_marks(frame: Frame, stable: Sequence[int]) -> bytes:
     """
     if not any(stable):
         return b""
-    if len(frame.origins) == 1 and is_uniform(frame.paths_column):
-        ways = {(0, frame.paths[0] if frame.paths_column else 0)}
-    else:
-        ways = set(zip(frame.origin_indexes, frame.paths, strict=True))
     return b"".join(
         lineage(frame.origins[index], stable[index], path)
-        for index, path in sorted(ways)
+        for index, path in sorted(paths_of(frame))
         if stable[index]
     )

@@ -373,6 +373,8 @@ class Engine:
             self._lane_acceptor.on_taken(link, taken)
         for mark in message.stable:
             self._lane_acceptor.on_stable(link, mark)
+        for commit_mark in message.commit_marks:
+            self._lane_acceptor.on_commit_mark(link, commit_mark)
         for said in message.watermarks:
             self._watermarks.hear(link, said)
         for frame in message.data:
@@ -408,6 +410,7 @@ class Engine:
         if (reader := self._reader_of(partition)) is not None:
             reader.committed(partition, commit)
         elif (runner := self._runners.get(partition.instance)) is not None:
+            runner.take_commit_mark(partition.commit_mark())
             self._context.touch(runner)  # it may leave when that was all
 
     def _position_refused(self, partition: Partition, newer_term: int) -> None:

@@ -143,6 +143,7 @@ class ServiceUp:
         service_id: As the table names it.
         process: Which process it lives in, by whatever name; empty: in one of its own.
         transactional: It remembers what it has done, and wants to know what it may forget.
+        commit_marks: It learns that from commit marks.
         concurrency_max: Calls it takes at a time.
         batch_records_max: Records in one call, 0 for no limit of its own.
         batch_bytes_max: Bytes in one call, 0 for no limit of its own.
@@ -154,6 +155,7 @@ class ServiceUp:
     batch_bytes_max: int = 0
     process: str = ""
     transactional: bool = False
+    commit_marks: bool = False
 
 
 @dataclass(slots=True)

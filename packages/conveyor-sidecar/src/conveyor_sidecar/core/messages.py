@@ -12,15 +12,17 @@ another incarnation begins anew with it.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
 
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
+from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.account.ledger import NOTHING, Account
 from conveyor_sidecar.core.event_time.watermark import Watermark
+from conveyor_sidecar.core.lanes.record_index import SourceRecord
 
 
 class LaneStatus(Enum):
@@ -104,6 +106,14 @@ class PartlyDone(NamedTuple):
     places: list[tuple[int, int]]
 
 
+class DeadLetterReport(NamedTuple):
+    """Records of a frame that were not written; see `custody.PendingAck.report`."""
+
+    sequence: int
+    dead_letters: Set[SourceRecord]
+    unknown: bool = False
+
+
 @dataclass(slots=True)
 class Done:
     """Frames that have ended with everything derived from them.
@@ -114,12 +124,17 @@ class Done:
         ranges: Those above it, as [first, last].
         parts: What has ended of others, where that has changed; each takes the place of what was
             said of its frame before.
+        reports: New since the previous message. Unlike the rest, they are not repeated.
+        reports_total: How many the lane has carried, these included, so that the producer notices
+            a lost one. None: the consumer is of a release that sends no reports.
     """
 
     lane: int
     low: int
     ranges: list[tuple[int, int]] = field(default_factory=list)
     parts: tuple[PartlyDone, ...] = ()
+    reports: tuple[DeadLetterReport, ...] = ()
+    reports_total: int | None = 0
 
 
 @dataclass(slots=True)
@@ -214,6 +229,13 @@ class StableMark:
     below: int
 
 
+class LaneCommitMark(NamedTuple):
+    """A commit mark for the consumer of a lane."""
+
+    lane: int
+    mark: CommitMark
+
+
 @dataclass(slots=True)
 class LaneWatermark:
     """How far the lane's producer has come in event time; the latest word counts."""
@@ -248,6 +270,7 @@ class LaneMessage:
     nacks: list[Nack] = field(default_factory=list)
     taken: list[NackTaken] = field(default_factory=list)
     stable: list[StableMark] = field(default_factory=list)
+    commit_marks: list[LaneCommitMark] = field(default_factory=list)
     watermarks: list[LaneWatermark] = field(default_factory=list)
     data: list[Frame] = field(default_factory=list)
     ends: list[End] = field(default_factory=list)

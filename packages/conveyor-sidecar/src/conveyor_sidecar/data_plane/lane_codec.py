@@ -8,12 +8,14 @@ ranges that run backwards, all are refused as a whole, and the stream they came 
 
 from __future__ import annotations
 
-from itertools import pairwise
+from itertools import groupby, pairwise
+from operator import itemgetter
 
 from google.protobuf.message import DecodeError
 
 from conveyor_sdk.carrier import MalformedFrame, Origin, lane_message
 from conveyor_sdk.carrier.framing import Received
+from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sdk.wire import frame_pb2 as wire
 from conveyor_sidecar.core import messages as core
 from conveyor_sidecar.core.account.ledger import Account
@@ -52,7 +54,7 @@ def encode_parts(message: core.LaneMessage) -> list[bytes]:
     """The bytes of a bundle in parts, the bodies of its frames as they are."""
     control = message.hello or message.hello_ack or message.fenced or message.credits
     said = message.accounts or message.done or message.stable or message.watermarks
-    if control or said or message.ends or message.nacks or message.taken:
+    if control or said or message.ends or message.nacks or message.taken or message.commit_marks:
         return lane_message(_control(message), message.data)
     return lane_message(None, message.data)
 
@@ -101,6 +103,14 @@ def decode(data: Received) -> core.LaneMessage:
             ]
         except MalformedFrame as error:
             raise ProtocolError(f"a peer's stable mark is malformed: {error}") from error
+    if parsed.commit_marks:
+        try:
+            message.commit_marks = [
+                core.LaneCommitMark(item.lane, CommitMark.from_wire(item.mark))
+                for item in parsed.commit_marks
+            ]
+        except ValueError as error:
+            raise ProtocolError(f"a peer's commit mark is malformed: {error}") from error
     if parsed.watermarks:
         message.watermarks = [_watermark(item) for item in parsed.watermarks]
     if parsed.ends:
@@ -111,7 +121,7 @@ def decode(data: Received) -> core.LaneMessage:
 def _control(message: core.LaneMessage) -> wire.LaneMessage:
     """Everything of a bundle but its frames."""
     rare = message.hello or message.hello_ack or message.fenced or message.nacks
-    if not (rare or message.taken or message.watermarks or message.ends):
+    if not (rare or message.taken or message.watermarks or message.ends or message.commit_marks):
         return _answers(message)
     return wire.LaneMessage(
         hello=None if message.hello is None else _hello_out(message.hello),
@@ -133,6 +143,10 @@ def _control(message: core.LaneMessage) -> wire.LaneMessage:
         ],
         taken=[wire.NackTaken(lane=item.lane, number=item.number) for item in message.taken],
         stable=[wire.StableMark(origin=s.origin.encode(), below=s.below) for s in message.stable],
+        commit_marks=[
+            wire.LaneCommitMark(lane=lane, mark=mark.to_wire())
+            for lane, mark in message.commit_marks
+        ],
         watermarks=[
             wire.LaneWatermark(
                 lane=said.lane,
@@ -304,8 +318,15 @@ def _credit(credit: wire.LaneCredit) -> core.LaneCredit:
 
 def _done_out(done: core.Done) -> wire.Done:
     said = wire.Done(
-        lane=done.lane, low=done.low, ranges=[edge for pair in done.ranges for edge in pair]
+        lane=done.lane,
+        low=done.low,
+        ranges=[edge for pair in done.ranges for edge in pair],
+        reports_total=done.reports_total,
     )
+    for sequence, dead_letters, unknown in done.reports:
+        report = said.reports.add(sequence=sequence, unknown=unknown)
+        for origin, records in groupby(sorted(dead_letters), itemgetter(0)):
+            report.dead_letters.add(origin=origin.encode(), offsets=map(itemgetter(1), records))
     for sequence, places in done.parts:
         said.parts.add(sequence=sequence, places=[edge for pair in places for edge in pair])
     return said
@@ -318,7 +339,22 @@ def _done(done: wire.Done) -> core.Done:
             core.PartlyDone(part.sequence, _ranges(part.places[:], done.lane))
             for part in done.parts
         )
+    found.reports_total = done.reports_total if done.HasField("reports_total") else None
+    if done.reports:
+        found.reports = tuple(map(_report, done.reports))
     return found
+
+
+def _report(report: wire.DeadLetterReport) -> core.DeadLetterReport:
+    try:
+        dead_letters = {
+            (Origin.decode(some.origin), offset)
+            for some in report.dead_letters
+            for offset in some.offsets
+        }
+    except MalformedFrame as error:
+        raise ProtocolError(f"a peer's dead-letter report is malformed: {error}") from error
+    return core.DeadLetterReport(report.sequence, dead_letters, report.unknown)
 
 
 def _nack(nack: wire.Nack) -> core.Nack:

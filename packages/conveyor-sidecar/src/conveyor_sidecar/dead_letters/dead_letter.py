@@ -33,7 +33,11 @@ _DETAIL_CHARACTERS_MAX = 16 * 1024
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """One record and why it went no further. ``at_ms`` is wall time in Unix milliseconds."""
+    """One record and why it went no further. ``at_ms`` is wall time in Unix milliseconds.
+
+    ``incarnation`` is that of its pipeline if it may be redriven under its original ID. Letters of
+    release 0.2.0 and earlier have none: transactional services have their IDs marked as written.
+    """
 
     pipeline: str
     stage: str
@@ -54,6 +58,7 @@ class DeadLetter:
     service: str = ""
     traceparent: str = ""
     record: bytes = field(default=b"", repr=False)
+    incarnation: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,20 +10,22 @@ import asyncio
 import itertools
 import zlib
 from collections.abc import Callable
+from dataclasses import replace
 from typing import NamedTuple
 
 from conveyor_grpc.errors import BusyError, InvalidRequestError, NotReadyError
 from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_sdk.carrier import record_field
-from conveyor_sdk.carrier.columns import write_u32
+from conveyor_sdk.carrier.columns import write_u32, write_u64
 from conveyor_sdk.carrier.frame import RECORD_BYTES_MAX, from_records
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.effects import Redelivered
 from conveyor_sidecar.core.events import Event, Redeliver
+from conveyor_sidecar.core.redrive_ids import wrapped
 from conveyor_sidecar.routing.routing_table import RoutingTable
 
 ORIGIN_STAGE = "dead-letters"
-"""In the place of a source stage, in the origin of records that were redriven."""
+"""In the place of a source stage, in the origin of records that are redriven under a new ID."""
 RETURNS_MAX = 1_024
 RETURNS_BYTES_MAX = 64 * 1024 * 1024
 """Of their records: no lane has given credit for them."""
@@ -94,15 +96,29 @@ class RedeliveryRequests:
         self._bytes += size
         number = next(self._numbers)
         self._by_number[number] = letter
-        body = record_field(request.record)
-        replay_id = zlib.crc32(letter.replay.encode()) | 1  # 0 is live
-        origin = Origin(letter.pipeline, ORIGIN_STAGE, letter.holder, replay_id)
-        frame = from_records(
-            body,
-            write_u32([len(body)]),
-            origin,
-            [letter.number],
-            traceparent=request.traceparent,
-        )
-        self._post(Redeliver(number, letter.pipeline, letter.stage, frame, request.ended_below))
+        self._post(self._event(number, request))
         return found
+
+    def _event(self, number: int, request: wire.RedeliverRequest) -> Redeliver:
+        """Give the record its original ID if that still holds, and a new one otherwise."""
+        pipeline, original = request.pipeline, request.original
+        facts = self._table.routes.stages.get((pipeline, request.stage))
+        if request.HasField("original") and facts and facts.incarnation == original.incarnation:
+            source = Origin(pipeline, original.source_stage, original.partition, term=original.term)
+            origin = wrapped(source, _replay_id(request.replay, request.holder, request.number))
+            offset, path, ended_below = original.offset, original.path, 0
+        else:
+            origin = Origin(pipeline, ORIGIN_STAGE, request.holder, _replay_id(request.replay))
+            offset, path, ended_below = request.number, 0, request.ended_below
+        body = record_field(request.record)
+        frame = from_records(
+            body, write_u32([len(body)]), origin, [offset], traceparent=request.traceparent
+        )
+        if path:
+            frame = replace(frame, paths_column=write_u64([path]))
+        return Redeliver(number, pipeline, request.stage, frame, ended_below)
+
+
+def _replay_id(*names: object) -> int:
+    """Return an odd number: 0 stands for live records."""
+    return zlib.crc32(" ".join(map(str, names)).encode()) | 1

@@ -23,6 +23,7 @@ from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_grpc.wire.dead_letters_pb2_grpc import DeadLettersStub
 from conveyor_sdk.carrier import record_field
 from conveyor_sidecar.core.stage.quarantine import fingerprints
+from conveyor_sidecar.dead_letters.dead_letter import DeadLetter
 from conveyor_sidecar.dead_letters.selection import Selection
 from conveyor_sidecar.dead_letters.store import DeadLetterStore, KeptLetter
 from conveyor_sidecar.errors import DeadLetterError
@@ -184,6 +185,7 @@ class Redrive:
             ended_below=ended_below,
             record=letter.record,
             traceparent=letter.traceparent,
+            original=_original_id(letter) if stage == letter.stage else None,
         )
         attempt, questions, pause_s, reason = 0, 0, _PAUSE_MIN_S, ""
         while attempt < ATTEMPTS:
@@ -217,6 +219,19 @@ class Redrive:
             for instance in self._request.instances
             if instance.stage == stage
         ]
+
+
+def _original_id(letter: DeadLetter) -> wire.OriginalId | None:
+    if letter.incarnation is None:
+        return None
+    return wire.OriginalId(
+        incarnation=letter.incarnation,
+        source_stage=letter.source_stage,
+        partition=letter.partition,
+        term=letter.origin_term,
+        offset=letter.ordinal,
+        path=letter.path,
+    )
 
 
 def _places(kept: KeptLetter) -> int:

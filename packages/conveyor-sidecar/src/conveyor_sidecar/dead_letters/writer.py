@@ -26,6 +26,7 @@ from conveyor_sidecar.core.events import (
     Failure,
     Oversize,
 )
+from conveyor_sidecar.core.redrive_ids import unwrapped
 from conveyor_sidecar.dead_letters import DeadLetter, DeadLetterStore
 from conveyor_sidecar.errors import DeadLetterError
 from conveyor_sidecar.owned_tasks import OwnedTasks
@@ -65,8 +66,9 @@ class DeadLetterWriter:
     async def _run(self, effect: StoreDeadLetter) -> None:
         pipeline = effect.instance.pipeline
         limits = self._table.routes.dead_letters.get(pipeline)
-        letters = letters_of(effect, time.time_ns() // 1_000_000)
         facts = self._table.routes.stages.get((pipeline, effect.instance.stage))
+        incarnation = None if facts is None else facts.incarnation
+        letters = letters_of(effect, time.time_ns() // 1_000_000, incarnation)
         if facts is not None and facts.identity:  # `Selection` maps it to the stage's current ID
             letters = [replace(letter, stage=facts.identity) for letter in letters]
         try:
@@ -117,9 +119,11 @@ def _kind_of(tombstone: Oversize | None, failure: Failure | None) -> str:
     return failure.kind.value if failure else "reject"
 
 
-def letters_of(effect: StoreDeadLetter, now_ms: int) -> list[DeadLetter]:
+def letters_of(
+    effect: StoreDeadLetter, now_ms: int, incarnation: int | None = None
+) -> list[DeadLetter]:
     """One letter per record of the effect's frame; one without a record for a tombstone."""
-    frame = effect.frame
+    frame = replace(effect.frame, origins=tuple(map(unwrapped, effect.frame.origins)))
     records = closed_pb2.ClosedRequest.FromString(frame.body).records
     lineage = frame.lineage()
     failures = {failure.index: failure for failure in effect.failures}
@@ -153,6 +157,7 @@ def letters_of(effect: StoreDeadLetter, now_ms: int) -> list[DeadLetter]:
                 service=effect.service_id,
                 traceparent=frame.traceparent,
                 record=bytes(records[place]) if known and not tombstone else b"",
+                incarnation=incarnation if origin and not origin.replay_id else None,
             )
         )
     return letters

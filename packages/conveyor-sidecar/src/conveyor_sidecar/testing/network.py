@@ -184,6 +184,7 @@ def _copy(message: LaneMessage) -> LaneMessage:
         accounts=list(message.accounts),
         done=list(message.done),
         stable=list(message.stable),
+        commit_marks=list(message.commit_marks),
         watermarks=list(message.watermarks),
         data=list(message.data),
         ends=list(message.ends),

@@ -11,18 +11,20 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 
-from conveyor_sdk.carrier.frame import Frame, write_u64
-from conveyor_sdk.carrier.lineage import Origin
+from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.effects import Redelivered, StoreDeadLetter
 from conveyor_sidecar.core.events import Redeliver
+from conveyor_sidecar.core.redrive_ids import wrapped
 from conveyor_sidecar.testing.ledger import Ledger
-from conveyor_sidecar.testing.records import End, checksum, is_large
+from conveyor_sidecar.testing.records import checksum, is_large
 from conveyor_sidecar.testing.router import PIPELINE, Router
 from conveyor_sidecar.testing.sidecar import SimSidecar
 from conveyor_sidecar.testing.world import World
 
 _PAUSE_MS = 100
 _PATIENCE_MS = 3_000
+_DELAYS_MS = (10, _PAUSE_MS, 2_000)
+"""Until a redrive: before the record is committed or replayed, or long after."""
 
 
 @dataclass(slots=True)
@@ -48,7 +50,6 @@ class Redriver:
         self._letters = 0
         self._asked: dict[int, _Letter] = {}
         self._sent: list[_Letter] = []
-        self._chosen: set[End] = set()
 
     @property
     def busy(self) -> bool:
@@ -56,27 +57,24 @@ class Redriver:
         return any(not letter.gone for letter in self._sent)
 
     def stored(self, effect: StoreDeadLetter, names: list[str]) -> None:
-        """Letters came to the disk; every third record is redriven, once."""
+        """Letters came to the disk; those of every third record are redriven, once each."""
         frame = effect.frame
-        if effect.tombstone is not None or frame.origins[0].replay_id:
+        if effect.tombstone is not None:
             return
         for place, name in enumerate(names):
-            known = (effect.instance.stage, name)
-            if is_large(name) or checksum(name, "redrive") % 3 or known in self._chosen:
+            origin = frame.origins[frame.origin_indexes[place]]
+            if is_large(name) or checksum(name, "redrive") % 3 or origin.replay_id:
                 continue
-            self._chosen.add(known)
             self._letters += 1
             again = replace(
                 frame.select([place]),
-                origins=(Origin(PIPELINE, "dead-letters", "disk", replay_id=1),),
+                origins=(wrapped(origin, 2 * self._letters + 1),),
                 origin_indexes_column=b"",
-                offsets_column=write_u64([self._letters]),
-                paths_column=b"",
                 key_hashes_column=b"",
             )
             letter = _Letter(self._letters, effect.instance.stage, name, again)
             self._sent.append(letter)
-            self._world.after(_PAUSE_MS, partial(self._send, letter))
+            self._world.after(self._world.chance.choice(_DELAYS_MS), partial(self._send, letter))
 
     def answered(self, effect: Redelivered) -> None:
         """A sidecar says what became of a letter."""

@@ -6,10 +6,13 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
-from conveyor_sdk.databases.database import AnswerTransaction, HandledRecords, WrittenRecords
+from conveyor_sdk.carrier.progress import NO_PROGRESS, CallProgress
+from conveyor_sdk.databases.database import AnswerTransaction
+from conveyor_sdk.databases.deduplication import HandledRecords, WrittenRecords
 from conveyor_sdk.databases.written_runs import Changes, Run
 from conveyor_sidecar.core.effects import CallService
 from conveyor_sidecar.core.ended_marks import ended_marks
+from conveyor_sidecar.core.redrive_ids import call_progress, service_frame
 
 
 class TransactionalTables:
@@ -27,13 +30,11 @@ class TransactionalTables:
 
     def write(self, call: CallService, names: Sequence[str], places: Sequence[int]) -> None:
         """Write those records of a call that stand at `places`, and that are not written yet."""
-        stage, frame = call.instance.stage, call.frame
-        lineage = frame.lineage()
+        stage, lineage, marks, progress = _request(call)
         for place in places:
             of_record = lineage[16 * place : 16 * place + 16]
             self.lineages[stage, names[place]].add(of_record)
-        marks = ended_marks(frame, call.stable)
-        records = WrittenRecords(self._transaction, stage, lineage, marks)
+        records = WrittenRecords(self._transaction, stage, lineage, marks, progress)
         wanted = set(records.unwritten()).intersection(places)
         self.rows.update((stage, names[place]) for place in wanted)
         records.note(sorted(wanted))
@@ -44,12 +45,16 @@ class TransactionalTables:
         Returns:
             The places of records that are known to have ended: nothing is to come of them.
         """
-        stage, frame = call.instance.stage, call.frame
-        marks = ended_marks(frame, call.stable)
-        records = HandledRecords(self._transaction, stage, frame.lineage(), marks)
+        records = HandledRecords(self._transaction, *_request(call))
         answers = records.answers()
         records.note_answers({place: b"outputs" for place in places if place not in answers})
         return {place for place, answer in answers.items() if not answer}
+
+
+def _request(call: CallService) -> tuple[str, bytes, bytes, CallProgress]:
+    """Return the stage, record IDs, marks and progress that a service gets with a call."""
+    marks, progress = ended_marks(call.frame, call.stable), call_progress(call)
+    return call.instance.stage, service_frame(call).lineage(), marks, progress or NO_PROGRESS
 
 
 class _MemoryTransaction(AnswerTransaction):
@@ -79,14 +84,14 @@ class _MemoryTransaction(AnswerTransaction):
         runs.update(changes.longer)
         runs.update(changes.new)
 
-    def answers(self, stage: str, lineages: Sequence[int]) -> Mapping[int, bytes]:
+    def answers(self, stage: str, lineages: Sequence[int], start: int = 0) -> Mapping[int, bytes]:
         known = self._answers[stage]
         return {one: known[one] for one in lineages if one in known}
 
     def keep(self, stage: str, answers: Mapping[int, bytes]) -> None:
         self._answers[stage].update(answers)
 
-    def forget(self, stage: str, within: Run) -> None:
+    def forget(self, stage: str, *areas: Run) -> None:
         known = self._answers[stage]
-        for one in [one for one in known if within.first <= one < within.next]:
+        for one in [one for one in known if any(first <= one < end for first, end in areas)]:
             del known[one]

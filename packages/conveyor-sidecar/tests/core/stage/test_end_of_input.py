@@ -63,7 +63,7 @@ def test_it_is_asked_until_nothing_comes_and_then_the_end_is_committed() -> None
     bench.do(PositionsCommitted(commit.request_id))
     bench.do(CallFinished(second.call_id, NOTHING))
     last = bench.one(CallService)
-    assert (list(last.frame.offsets), last.stable) == ([2], [2])
+    assert (list(last.frame.offsets), last.stable) == ([2], [1])  # as far as it is committed
     bench.do(CallFinished(last.call_id, NOTHING))
     assert bench.one(CommitPositions).positions[0].finished
     assert not bench.got(CallService)

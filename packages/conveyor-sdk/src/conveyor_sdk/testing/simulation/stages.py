@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from conveyor_sdk.calls import CalledService, run_unwaiting
 from conveyor_sdk.carrier import Origin, lineage
+from conveyor_sdk.carrier.progress import CallProgress, CommitMark
 from conveyor_sdk.record_requests import RecordsRequest
 from conveyor_sdk.testing.simulation.laws import Source
 from conveyor_sdk.testing.simulation.processes import Died, FailingSqlite, Process
@@ -24,6 +25,8 @@ class Delivery:
 
     source: Source
     open: int = 1
+    is_redrive: bool = False
+    has_dead_letter: bool = False
 
 
 class Parcel(NamedTuple):
@@ -34,31 +37,50 @@ class Parcel(NamedTuple):
     payload: bytes
 
 
-def request_of(stage: str, parcels: Sequence[Parcel], marks: dict[str, int], seconds: int) -> bytes:
+def origin_of(partition: str) -> Origin:
+    """Return the origin of a partition's records."""
+    return Origin(PIPELINE, "in", partition)
+
+
+def request_of(
+    stage: str,
+    parcels: Sequence[Parcel],
+    marks: dict[str, int] | list[CommitMark],
+    seconds: int,
+) -> bytes:
     """Return a call.
 
     Args:
         stage: Its id.
         parcels: Its records.
-        marks: By partition, the offset below which all has ended.
+        marks: Commit marks; or, as older sidecars send them, the acknowledged offset by partition.
         seconds: The watermark, in Unix time; 0: there is none.
     """
     call = record_pb2.Call(pipeline=PIPELINE, stage=stage)
     if seconds:
         call.watermark.FromSeconds(seconds)
     ways = sorted({(one.delivery.source[0], one.path) for one in parcels})
-    return sink_pb2.SinkRequest(
+    request = sink_pb2.SinkRequest(
         call=call,
         records=[record_pb2.Record(payload=one.payload) for one in parcels],
         lineage=_lineages((*one.delivery.source, one.path) for one in parcels),
-        ended=_lineages((part, marks[part], path) for part, path in ways if marks[part]),
-    ).SerializeToString()
+    )
+    if isinstance(marks, dict):
+        request.ended = _lineages((part, marks[part], path) for part, path in ways if marks[part])
+    else:
+        paths = {origin_of(one): [path for part, path in ways if part == one] for one, _ in ways}
+        redriven = {
+            int.from_bytes(_lineages([(*one.delivery.source, one.path)]))
+            for one in parcels
+            if one.delivery.is_redrive
+        }
+        request.progress.CopyFrom(CallProgress(marks, paths, redriven).to_wire())
+    return request.SerializeToString()
 
 
 def _lineages(places: Iterable[tuple[str, int, int]]) -> bytes:
     return b"".join(
-        lineage(Origin(PIPELINE, "in", partition), offset, path)
-        for partition, offset, path in places
+        lineage(origin_of(partition), offset, path) for partition, offset, path in places
     )
 
 

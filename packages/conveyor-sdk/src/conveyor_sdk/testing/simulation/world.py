@@ -3,7 +3,9 @@
 It plays the sidecars, as badly as they may behave: records come again from the committed position,
 in other calls and another order, twice in one call, to either instance; answers are lost; calls
 arrive long after their sender has gone; one instance goes on while the other stands still at a
-step. Then the storm ends, and everything has to come to its end.
+step. Records are dead-lettered at either stage, and redriven before, during or after a replay. Then
+the storm ends, and everything has to come to its end. One world in four has the sidecars of release
+0.2.0, which send no commit marks.
 """
 
 from __future__ import annotations
@@ -17,10 +19,12 @@ from contextlib import closing
 from pathlib import Path
 
 from conveyor_sdk.calls import CalledService
+from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sdk.databases import SqliteDatabase, TwoPhaseDatabase
 from conveyor_sdk.databases.database import ANSWERS, TABLE, SqlTransaction
 from conveyor_sdk.record_requests import SinkRequest, TransformRequest
 from conveyor_sdk.state import State
+from conveyor_sdk.testing.simulation.dead_letters import DeadLetters, Letter
 from conveyor_sdk.testing.simulation.laws import Laws, Source, Violated
 from conveyor_sdk.testing.simulation.processes import FailingSqlite, Process
 from conveyor_sdk.testing.simulation.services import (
@@ -30,7 +34,14 @@ from conveyor_sdk.testing.simulation.services import (
     Handlers,
     reckoned,
 )
-from conveyor_sdk.testing.simulation.stages import PIPELINE, Delivery, Instance, Parcel, request_of
+from conveyor_sdk.testing.simulation.stages import (
+    PIPELINE,
+    Delivery,
+    Instance,
+    Parcel,
+    origin_of,
+    request_of,
+)
 from conveyor_sdk.testing.simulation.target import ForgetfulTarget, Target, Warehouse
 from conveyor_sdk.wire import record_pb2, sink_pb2, transform_pb2
 
@@ -53,6 +64,9 @@ FAULTS = {
     "a call arrives late": 0.1,
     "records are read again": 0.05,
     "and their former sender lives": 0.5,
+    "a record is dead-lettered": 0.15,
+    "although it is delivered": 0.3,
+    "a dead letter is redriven": 0.1,
     "a process is calm": 0.05,
     "a process dies between calls": 0.03,
 }
@@ -62,6 +76,8 @@ _CALM_TURNS_MAX = 2_000
 _PARTITIONS = ("a", "b")
 _WORDS = ("tea", "tea", "tea", "milk", "milk", "rum", "salt", "flour", BAD_WORD)
 _STAGES = ("count", "out")
+_ROWS_FOR_A_LETTER = 6
+"""At most: a complete range, the size of the history, and a run and an index row for two paths."""
 _MIDNIGHT_S = 1_700_006_400
 
 
@@ -90,6 +106,8 @@ class World:
         self._next = dict.fromkeys(_PARTITIONS, 0)
         self._committed, self._marked = dict(self._next), dict(self._next)
         self._ended: set[Source] = set()
+        self._has_commit_marks = seed % 4 != 3
+        self._letters = DeadLetters()
         self._waiting: dict[str, list[Parcel]] = {stage: [] for stage in _STAGES}
         self._sent: list[tuple[str, Sequence[Parcel], bytes]] = []
         self._violated: Violated | None = None
@@ -119,8 +137,10 @@ class World:
                 self._turn()
             self._is_stormy = False
             for _ in range(_CALM_TURNS_MAX):
-                if len(self._ended) == len(_PARTITIONS) * self._length:
+                if len(self._ended) == len(_PARTITIONS) * self._length and not self._letters.stored:
                     break
+                if self._letters.stored and not any(self._waiting.values()):
+                    self._redrive(self._letters.stored[0])
                 self._turn()
             else:
                 raise Violated("everything ends: some records do not")
@@ -183,10 +203,36 @@ class World:
                 instance.flush()
             if self._happens("a process dies between calls"):
                 instance.kill()
+        if self._letters.stored and self._happens("a dead letter is redriven"):
+            self._redrive(chance.choice(self._letters.stored))
+        if self._waiting[stage] and self._has_commit_marks:
+            self._dead_letter(stage, chance.choice(self._waiting[stage]))
         if self._waiting[stage]:
             self._send(stage)
         if self._violated is not None:
             raise self._violated
+
+    def _dead_letter(self, stage: str, parcel: Parcel) -> None:
+        """Perhaps dead-letter a record, as when a stateless stage fails or all calls time out."""
+        if not self._happens("a record is dead-lettered"):
+            return
+        self._letters.add(stage, parcel)
+        self._finish(stage, parcel, ())
+        if self._happens("although it is delivered"):
+            self._call(stage, [parcel], request_of(stage, [parcel], [], 0))
+
+    def _redrive(self, letter: Letter) -> None:
+        self._waiting[letter.stage].append(self._letters.redrive(letter))
+
+    def _marks(self, offsets: dict[str, int]) -> dict[str, int] | list[CommitMark]:
+        self._marked = {one: max(self._marked[one], offsets[one]) for one in _PARTITIONS}
+        if not self._has_commit_marks:
+            return offsets
+        return [
+            CommitMark(origin_of(one), offset, self._letters.complete(one, offset))
+            for one, offset in offsets.items()
+            if offset
+        ]
 
     def _parcel(self, partition: str, offset: int) -> Parcel:
         value = {"partition": partition, "offset": offset, "word": self._words[partition][offset]}
@@ -221,8 +267,8 @@ class World:
         parcels = waiting[: chance.randint(1, 8)]
         if stage == "out":  # the sidecar of a sink holds back what it has seen before
             parcels = list({(one.delivery.source, one.path): one for one in parcels}.values())
-        marks = {one: chance.choice([0, self._low_mark(one)]) for one in _PARTITIONS}
-        self._marked = {one: max(self._marked[one], marks[one]) for one in _PARTITIONS}
+        mark = self._committed.__getitem__ if self._has_commit_marks else self._low_mark
+        marks = self._marks({one: chance.choice([0, mark(one)]) for one in _PARTITIONS})
         seconds = chance.choice([0, _MIDNIGHT_S + len(self._ended)])
         self._sent.append((stage, parcels, request_of(stage, parcels, marks, seconds)))
         self._call(*self._sent[-1], is_heard=not self._happens("an answer is lost"))
@@ -237,14 +283,20 @@ class World:
             return
         made = self._made(parcels, answer) if stage == "count" else self._written(parcels, answer)
         for place, outputs in made.items() if is_heard else ():
-            parcel = parcels[place]
-            if parcel in self._waiting[stage]:
-                self._waiting[stage].remove(parcel)
-                delivery = parcel.delivery
-                self._waiting["out"] += [Parcel(delivery, *one) for one in enumerate(outputs, 1)]
-                delivery.open += len(outputs) - 1
-                if not delivery.open:
-                    self._ended.add(delivery.source)
+            self._finish(stage, parcels[place], outputs)
+
+    def _finish(self, stage: str, parcel: Parcel, outputs: Sequence[bytes]) -> None:
+        """A stage is done with a record."""
+        if parcel not in self._waiting[stage]:
+            return
+        self._waiting[stage].remove(parcel)
+        delivery = parcel.delivery
+        self._waiting["out"] += [Parcel(delivery, *one) for one in enumerate(outputs, 1)]
+        delivery.open += len(outputs) - 1
+        if not delivery.open:
+            self._letters.acknowledged(delivery)
+            if not delivery.is_redrive:
+                self._ended.add(delivery.source)
 
     def _made(self, parcels: Sequence[Parcel], answer: bytes) -> dict[int, list[bytes]]:
         """Return the outputs of the records that need not come again, by place."""
@@ -267,6 +319,11 @@ class World:
         again = {one.index for one in failures if one.kind != record_pb2.FAILURE_KIND_REJECT}
         done = [place for place in range(len(parcels)) if place not in again]
         for place in done:
+            delivery = parcels[place].delivery
+            partition, offset = delivery.source
+            is_stale = offset < self._marked[partition] and not delivery.is_redrive
+            if is_stale and delivery.source in self._letters.sources:
+                continue  # Its sender is gone, and the record waits for its redrive.
             if json.loads(parcels[place].payload)["rank"] != BAD_RANK:
                 self._laws.written(parcels[place].payload)
         return {place: [] for place in done}
@@ -274,13 +331,16 @@ class World:
     def _judge(self) -> None:
         """Send all once more with the last marks; then only a few notes may be left."""
         self._warehouse.catch_up()
-        self._marked = dict.fromkeys(_PARTITIONS, self._length)
+        marks = self._marks(dict.fromkeys(_PARTITIONS, self._length))
         for stage in _STAGES:
             sent = [one for name, some, _ in self._sent if name == stage for one in some]
             parcels = list({(one.delivery.source, one.path): one for one in sent}.values())
-            self._call(stage, parcels, request_of(stage, parcels, self._marked, 0))
-            ways = len({(one.delivery.source[0], one.path) for one in parcels})
-            if self._count(stage, TABLE) != ways or self._count(stage, ANSWERS):
+            self._call(stage, parcels, request_of(stage, parcels, marks, 0))
+            rows = len({(one.delivery.source[0], one.path) for one in parcels})
+            letters = len(self._letters.sources)
+            if self._has_commit_marks:
+                rows = len(_PARTITIONS) + letters * _ROWS_FOR_A_LETTER
+            if self._count(stage, TABLE) > rows or self._count(stage, ANSWERS) > letters:
                 raise Violated(f"what has ended is forgotten: the stage {stage} remembers more")
         if self._warehouse.staged:
             raise Violated("what has ended is forgotten: some rows stay prepared")

@@ -21,6 +21,7 @@ from typing import Protocol
 
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
+from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.callbacks import Part
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.edge_queue import EdgeQueue, EdgeQueues
@@ -32,8 +33,9 @@ from conveyor_sidecar.core.edges.slow_consumer_policy import SlowConsumerPolicy
 from conveyor_sidecar.core.lanes.custody import TrackedFrame, merge_tracked, split_tracked
 from conveyor_sidecar.core.lanes.deduplication import REPLAYS_MAX
 from conveyor_sidecar.core.lanes.lane import MARKS_MS, LaneName, LaneProducer, least_loaded
+from conveyor_sidecar.core.lanes.latest_marks import LatestMarks
 from conveyor_sidecar.core.lanes.partial_ends import still_open
-from conveyor_sidecar.core.messages import Done, Nack, StableMark
+from conveyor_sidecar.core.messages import Done, LaneCommitMark, Nack, StableMark
 from conveyor_sidecar.core.table import Edge, Instance, InstanceKey, Order
 from conveyor_sidecar.core.timers import Timer
 
@@ -96,6 +98,7 @@ class EdgeSender:
         self._term = term
         self._queues = EdgeQueues()
         self._stable: dict[tuple[str, str, int], tuple[Origin, int]] = {}
+        self._commit_marks = LatestMarks()
         self._linger: Timer | None = None
         self._counters = context.counters(producer)
         self._starved_since_ms: int | None = None
@@ -189,6 +192,17 @@ class EdgeSender:
         self._stable[place] = (origin, below)
         for lane in self.lanes.values():
             lane.stale[origin] = below
+
+    def send_commit_mark(self, mark: CommitMark) -> None:
+        """Send a new mark now, and again ahead of the frames whenever a lane is accepted."""
+        if self._commit_marks.update(mark):
+            for lane in self.lanes.values():
+                if lane.ready:
+                    self._send_mark(lane, mark)
+
+    def _send_mark(self, lane: LaneProducer, mark: CommitMark) -> None:
+        bundle = self._context.bundle(self._carrier.link_of(lane))
+        bundle.commit_marks.append(LaneCommitMark(lane.number, mark))
 
     def pump(self) -> None:
         """Send what may be sent."""
@@ -307,6 +321,8 @@ class EdgeSender:
         lane.ready = True
         lane.expired = False
         link = self._carrier.link_of(lane)
+        for mark in self._commit_marks:
+            self._send_mark(lane, mark)
         for tracked in missing:
             self._context.send_frame(link, tracked.frame)
         self._context.touch(self._owner)

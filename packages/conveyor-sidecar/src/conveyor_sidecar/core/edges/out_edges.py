@@ -13,6 +13,7 @@ from typing import Protocol
 
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
+from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.edge_sender import EdgeSender, LaneCarrier
 from conveyor_sidecar.core.edges.order import in_order
@@ -140,6 +141,11 @@ class OutEdges:
         """Everything of `origin` below `below` has ended: pass it on."""
         for sender in self._senders:
             sender.raise_stable(origin, below)
+
+    def send_commit_mark(self, mark: CommitMark) -> None:
+        """Pass a commit mark downstream."""
+        for sender in self._senders:
+            sender.send_commit_mark(mark)
 
     def send(self, tracked: TrackedFrame, frame: Frame, outputs: Outputs) -> None:
         """Send what a call made of `tracked`."""

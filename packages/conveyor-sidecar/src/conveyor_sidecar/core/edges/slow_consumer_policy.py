@@ -80,6 +80,7 @@ class SlowConsumerPolicy:
         count = tracked.frame.count
         if self._edge.slow is Slow.DROP:
             self._context.counters(self._owner.key).dropped += count
+            tracked.report(unknown=True)
             return
         reason = f"stage {self._edge.consumer!r} did not take it in time"
         failures = tuple([Failure(place, FailureKind.BUSY, reason) for place in range(count)])

@@ -17,27 +17,40 @@ per record; only of frames that end in parts it is told which records have (`par
 An *abandoned* pending ack is one whose end nobody waits for any more: its lane was given up by the
 producer, or its partition has another owner. What is abandoned altogether need not be carried on,
 except into a sink, where another frame may already wait for it.
+
+Before a pending ack ends, it is told which of its source records led to a dead letter, at any stage
+downstream (`PendingAck.report`). Transactional services rely on this: they treat a record without
+a report as fully processed, and ignore a redrive of it. So any code that ends records without
+knowing their outcome must report the outcome as unknown.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence, Set
 from itertools import accumulate
 
 from conveyor_sdk.carrier.frame import Frame, merge_frames
-from conveyor_sidecar.core.lanes.record_index import RecordIndex
+from conveyor_sidecar.core.lanes.record_index import RecordIndex, SourceRecord
 from conveyor_sidecar.core.stage.suspects import Suspicion
+
+_NONE: frozenset[SourceRecord] = frozenset()
 
 
 class PendingAck:
     """Records whose end somebody outside this sidecar waits for.
 
     It begins with one hold, that of its maker, who lets go when every first tracked frame is made.
+
+    Attributes:
+        dead_letters: The source records that were dead-lettered, or whose outputs were.
+        outcome_unknown: Other records may not have been written either.
     """
 
-    __slots__ = ("abandoned", "ended", "pending", "waiters")
+    __slots__ = ("abandoned", "dead_letters", "ended", "outcome_unknown", "pending", "waiters")
 
     def __init__(self) -> None:
+        self.dead_letters: Set[SourceRecord] = _NONE
+        self.outcome_unknown = False
         self.pending = 1
         self.ended = False
         self.abandoned = False
@@ -56,7 +69,21 @@ class PendingAck:
         self.on_end()
         waiters, self.waiters = self.waiters, []
         for waiter in waiters:
+            waiter.share_outcome(self)
             waiter.release()
+
+    def report(self, dead_letters: Set[SourceRecord] = _NONE, *, unknown: bool = False) -> None:
+        """Record that some records were not written; the caller still holds the ack."""
+        self.outcome_unknown |= unknown
+        if isinstance(self.dead_letters, set):
+            self.dead_letters.update(dead_letters)
+        else:
+            self.dead_letters = set(dead_letters)
+
+    def share_outcome(self, first: PendingAck) -> None:
+        """Take the outcome of an earlier delivery of the same records."""
+        if first.dead_letters or first.outcome_unknown:
+            self.report(first.dead_letters, unknown=first.outcome_unknown)
 
     def wait_for(self, other: PendingAck) -> None:
         """Do not end before `other`: it carries the same records, and it came first."""
@@ -134,6 +161,11 @@ class TrackedFrame:
         made = TrackedFrame(frame, self.acks, attempt, refusals)
         made.since_ms, made.tried = self.since_ms, self.tried
         return made
+
+    def report(self, dead_letters: Set[SourceRecord] = _NONE, *, unknown: bool = False) -> None:
+        """See `PendingAck.report`."""
+        for ack in self.acks:
+            ack.report(dead_letters, unknown=unknown)
 
     def release(self) -> None:
         """Its records have ended, or other tracked frames carry them."""

@@ -178,14 +178,18 @@ class SeenRecords:
         memories = [self._memory(origin) for origin in frame.origins]
         sighting = Sighting()
         fresh = list(range(begin))
+        ended: dict[PendingAck, None] = {}
+        forgotten = False
         columns = zip(frame.origin_indexes, frame.offsets, frame.paths, strict=True)
         for place, (index, offset, path) in islice(enumerate(columns), begin, None):
             memory = memories[index]
             if memory is None:
                 sighting.superseded += 1
+                forgotten = True
                 continue
             if offset < memory.stable:
                 sighting.duplicates += 1
+                forgotten = True
                 continue
             runs = memory.paths[path]
             first = runs.find(offset)
@@ -194,8 +198,12 @@ class SeenRecords:
                 fresh.append(place)
                 continue
             sighting.duplicates += 1
-            if not first.ended and first is not ack:
-                sighting.waits_on[first] = None
+            if first is not ack:
+                (ended if first.ended else sighting.waits_on)[first] = None
+        for first in ended:
+            ack.share_outcome(first)
+        if forgotten:
+            ack.report(unknown=True)
         if len(fresh) != frame.count:
             sighting.fresh = fresh
         return sighting

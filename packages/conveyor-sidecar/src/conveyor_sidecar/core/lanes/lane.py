@@ -14,7 +14,7 @@ incarnation: what was kept is framed again, under new sequences, with the same l
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Set
 from dataclasses import dataclass, replace
 from typing import Protocol
 
@@ -24,8 +24,9 @@ from conveyor_sidecar.core.account.ledger import NOTHING, Account, LaneBook
 from conveyor_sidecar.core.lanes.credit import Credit
 from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
 from conveyor_sidecar.core.lanes.partial_ends import EndedRecords, Ranges, ranges_of
-from conveyor_sidecar.core.lanes.record_index import RecordIndex, index_of
+from conveyor_sidecar.core.lanes.record_index import RecordIndex, SourceRecord, index_of
 from conveyor_sidecar.core.messages import (
+    DeadLetterReport,
     Done,
     LaneCredit,
     LaneOpen,
@@ -80,6 +81,7 @@ class LaneProducer:
     """
 
     __slots__ = (
+        "_reports_total",
         "book",
         "bytes_limit",
         "consumer_boot",
@@ -133,6 +135,7 @@ class LaneProducer:
         self.ended: dict[int, Ranges] = {}
         self.taken_back: dict[int, set[int]] = {}
         self.takes_nacks = False
+        self._reports_total = 0
 
     @property
     def may_send(self) -> bool:
@@ -205,6 +208,8 @@ class LaneProducer:
         retained = self.retained
         if max([done.low, *[last for _, last in done.ranges]]) >= self.next_sequence:
             return []
+        if done.reports or done.reports_total != self._reports_total:
+            self._take_reports(done)
         for part in done.parts:
             kept = retained.get(part.sequence)
             if kept is not None and part.places and part.places[-1][1] < kept.frame.count:
@@ -230,6 +235,16 @@ class LaneProducer:
         if tracked_frames:
             self.book.before(self.first_open)
         return tracked_frames
+
+    def _take_reports(self, done: Done) -> None:
+        """Pass reports upstream. A missing one may have been about any retained frame."""
+        if done.reports_total != self._reports_total + len(done.reports):
+            for tracked in self.retained.values():
+                tracked.report(unknown=True)
+        self._reports_total = done.reports_total or 0
+        for report in done.reports:
+            if (kept := self.retained.get(report.sequence)) is not None:
+                kept.report(report.dead_letters, unknown=report.unknown)
 
     @property
     def given_back(self) -> int:
@@ -343,6 +358,7 @@ class Receipt(PendingAck):
     __slots__ = (
         "_ended",
         "_index",
+        "_source_records",
         "lane",
         "records",
         "sequence",
@@ -363,6 +379,19 @@ class Receipt(PendingAck):
         self.waiting_bytes = self.size
         self._index = index_of(frame)
         self._ended: EndedRecords | None = None
+        self._source_records: Set[SourceRecord] | None = None
+
+    def report(
+        self, dead_letters: Set[SourceRecord] = frozenset(), *, unknown: bool = False
+    ) -> None:
+        """Tell the producer what concerns this frame; a merged frame reports to all its parts."""
+        if dead_letters:
+            if self._source_records is None:
+                self._source_records = self._index.source_records()
+            dead_letters = dead_letters & self._source_records
+        if dead_letters or (unknown and not self.outcome_unknown):
+            super().report(dead_letters, unknown=unknown)
+            self.lane.reports.append(DeadLetterReport(self.sequence, dead_letters, unknown))
 
     def part_ended(self, index: RecordIndex, open_places: Collection[int]) -> None:
         """See `custody.PendingAck`."""
@@ -413,12 +442,14 @@ class LaneConsumer:
         unsaid: Frames, or parts of them, that ended since DONE was last said.
         unsaid_since_ms: When the first of them did.
         repeat: What was said may not have been heard: it is all said again.
+        reports: Dead-letter reports for the next DONE.
     """
 
     __slots__ = (
         "_ended_above",
         "_ended_low",
         "_partly",
+        "_reports_total",
         "account",
         "boot_id",
         "closed",
@@ -432,6 +463,7 @@ class LaneConsumer:
         "owner",
         "producer_term",
         "repeat",
+        "reports",
         "takes_nacks",
         "told",
         "unsaid",
@@ -472,6 +504,8 @@ class LaneConsumer:
         self.unsaid_since_ms = 0
         self.repeat = False
         self.takes_nacks = False
+        self.reports: list[DeadLetterReport] = []
+        self._reports_total = 0
 
     def resume(self, first_open: int, before: Account = NOTHING) -> list[Receipt]:
         """Take the producer's word for what it still keeps; return what it gave up."""
@@ -522,6 +556,10 @@ class LaneConsumer:
             everything: Of open frames, too, say more than what is new since the last time.
         """
         done = Done(self.number, self._ended_low, ranges_of(sorted(self._ended_above)))
+        if self.reports:
+            done.reports, self.reports = tuple(self.reports), []
+            self._reports_total += len(done.reports)
+        done.reports_total = self._reports_total
         if self._partly or everything:
             done.parts = tuple(
                 PartlyDone(receipt.sequence, places)

@@ -22,6 +22,7 @@ from conveyor_sidecar.core.messages import (
     Hello,
     HelloAck,
     LaneAccept,
+    LaneCommitMark,
     LaneOpen,
     LaneStatus,
     NackTaken,
@@ -109,6 +110,12 @@ class LaneAcceptor:
         for key, runner in runners.items():
             if key.pipeline == mark.origin.pipeline and self._runners.get(key) is runner:
                 runner.raise_stable(mark.origin, mark.below)
+
+    def on_commit_mark(self, link: str, said: LaneCommitMark) -> None:
+        """A source partition is committed further."""
+        _, runner = self._links.get(link, {}).get(said.lane, (None, None))
+        if runner is not None and self._runners.get(runner.key) is runner:
+            runner.take_commit_mark(said.mark)
 
     def lane(self, link: str, number: int) -> LaneConsumer | None:
         """A lane that is heard on a link, if its producer is still the present one."""

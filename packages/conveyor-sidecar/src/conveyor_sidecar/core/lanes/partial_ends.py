@@ -15,12 +15,17 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
 
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
-from conveyor_sidecar.core.lanes.record_index import NeighbourRun, RecordIndex, index_of
+from conveyor_sidecar.core.lanes.record_index import (
+    NeighbourRun,
+    RecordIndex,
+    SourceRecord,
+    index_of,
+)
 
 Ranges = list[tuple[int, int]]
 """Numbers in order, as the first and the last of each run."""
@@ -132,6 +137,13 @@ class Portion(PendingAck):
     def over(self) -> bool:
         """The frames have ended, too."""
         return all(ack.over for ack in self._whole)
+
+    def report(
+        self, dead_letters: Set[SourceRecord] = frozenset(), *, unknown: bool = False
+    ) -> None:
+        """Pass the report on to the frames."""
+        for ack in self._whole:
+            ack.report(dead_letters, unknown=unknown)
 
     def on_end(self) -> None:
         """Tell those who wait for frames that stay open."""

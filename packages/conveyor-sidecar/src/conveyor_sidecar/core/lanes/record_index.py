@@ -13,6 +13,9 @@ from conveyor_sdk.carrier.lineage import Origin
 _WORTH_RECORDS = 4
 """A run or a stretch costs about as much as so many records one by one."""
 
+SourceRecord = tuple[Origin, int]
+"""A record as its source emitted it: origin and offset. It also stands for all its outputs."""
+
 
 class NeighbourRun(NamedTuple):
     """Records of one origin and path whose offsets follow each other.
@@ -94,6 +97,10 @@ class RecordIndex(NamedTuple):
             for one in stretches
             for start, end in zip(one.starts, one.ends, strict=True)
         ]
+
+    def source_records(self) -> set[SourceRecord]:
+        """Return the source records that these records are derived from."""
+        return {(self.origins[origin], offset) for origin, offset, _ in self.rows()}
 
     def rows(self) -> Iterator[tuple[int, int, int]]:
         """For each record the place of its origin, its offset and its path."""

@@ -18,9 +18,11 @@ from dataclasses import dataclass, replace
 from enum import Enum
 
 from conveyor_sdk.carrier.lineage import Origin
+from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.effects import PositionCommit
 from conveyor_sidecar.core.event_time.watermark import PartitionClock
 from conveyor_sidecar.core.lanes.custody import PendingAck
+from conveyor_sidecar.core.source.commit_marks import MarkBuilder
 from conveyor_sidecar.core.table import InstanceKey, PartitionKey, SourcePartition
 
 
@@ -84,15 +86,19 @@ class LeftOff:
     Another reading under the same term begins at the low mark, and it may meet other records than
     the first did; so ordinals, and with them identities, are never given twice. Stable offsets are
     the source's own and name the same records again.
+
+    Attributes:
+        replays_from: The first ordinal whose record the source sends again under a new one.
     """
 
     term: int
     next_ordinal: int
     low_ordinal: int
     low_position: bytes
+    replays_from: int = 0
 
     def resume(self, assigned: SourcePartition, stable_offsets: bool) -> SourcePartition:
-        """Return the assignment, going on from here if it is the same one."""
+        """Return the assignment, resuming here if it is of the same term."""
         if assigned.term != self.term:
             return assigned
         return replace(
@@ -139,6 +145,7 @@ class Partition:
         stable_offsets: Records keep their identity when the owner changes.
         on_ended: Called when a batch has ended, with the records that the low mark passed.
         custody: Of the instance that reads it.
+        left_off: Where this process stopped reading it before, if it did.
 
     Attributes:
         instance: Which instance of the source reads it.
@@ -161,7 +168,15 @@ class Partition:
         stable_offsets: bool,
         on_ended: Callable[[Partition, Reading, int], None],
         custody: Custody | None = None,
+        *,
+        left_off: LeftOff | None = None,
     ) -> None:
+        replays_from = assigned.next_ordinal
+        if left_off is not None and left_off.term == assigned.term:
+            assigned, replays_from = (
+                left_off.resume(assigned, stable_offsets),
+                left_off.replays_from,
+            )
         self.key = key
         self.instance = InstanceKey(key.pipeline, key.stage, assigned.index)
         self.term = assigned.term
@@ -188,6 +203,9 @@ class Partition:
         self.committed_ordinal = assigned.next_ordinal
         self.committed_end = False
         self.released = False
+        self._marks = MarkBuilder(
+            self.origin, assigned.next_ordinal, None if stable_offsets else replays_from
+        )
         self._on_ended = on_ended
         self._custody = custody or Custody()
         self._readings: deque[Reading] = deque()
@@ -265,6 +283,7 @@ class Partition:
         held, held_bytes, low_ordinal = self.held, self.held_bytes, self.low_ordinal
         while readings and readings[0].ended:
             passed = readings.popleft()
+            self._marks.acknowledged(self.low_ordinal, passed.end_ordinal, passed)
             self.low_ordinal = passed.end_ordinal
             self.low_position = passed.end_position
             self.clock.ended(passed.event_time_us)
@@ -289,6 +308,7 @@ class Partition:
 
     def committed(self, commit: PositionCommit) -> None:
         """A commit of this owner was taken."""
+        self._marks.committed = max(self._marks.committed, commit.ordinal)
         if commit.ordinal > self.committed_ordinal:
             self._custody.uncommitted -= commit.ordinal - self.committed_ordinal
             self.committed_ordinal = commit.ordinal
@@ -296,9 +316,19 @@ class Partition:
             self._custody.ends -= 1
             self.committed_end = True
 
+    def commit_mark(self, *, stops: bool = False) -> CommitMark:
+        """Return what is committed, for transactional services; `stops`: the reader is stopping."""
+        is_done = self.empty and not self.due and (stops or self.draining or self.read_out)
+        return self._marks.mark(is_last=is_done)
+
     def left_off(self) -> LeftOff:
         """Where another reading under the same term goes on."""
-        return LeftOff(self.term, self.next_ordinal, self.low_ordinal, self.low_position)
+        replays_from = self._marks.replays_from
+        if replays_from is None or self.low_ordinal > self._marks.first_offset:
+            replays_from = self.low_ordinal
+        return LeftOff(
+            self.term, self.next_ordinal, self.low_ordinal, self.low_position, replays_from
+        )
 
     def drop(self) -> int:
         """Another owner has it, or will: forget it; return the records that were held."""

@@ -103,6 +103,7 @@ class Reader:
         self._failed: dict[Partition, None] = {}
         self._released: dict[Partition, None] = {}
         self._opening: Timer | None = None
+        self._marking: Timer | None = None
         self._stream: int | None = None
         self._credit: Credit | None = None
         self._revoking: set[str] = set()
@@ -171,12 +172,11 @@ class Reader:
                 known.draining = assigned.draining
             elif not assigned.finished and assigned.term > self._fenced.get(name, -1):
                 key = PartitionKey(self.key.pipeline, self.key.stage, name)
-                stable = self.stage.stable_offsets
-                if (left := self._context.left_off.get(key)) is not None:
-                    assigned = left.resume(assigned, stable)  # noqa: PLW2901
+                stable, left_off = self.stage.stable_offsets, self._context.left_off.get(key)
                 self.partitions[name] = Partition(
-                    key, assigned, stable, self._reading_ended, self._custody
+                    key, assigned, stable, self._reading_ended, self._custody, left_off=left_off
                 )
+                self._send_mark(self.partitions[name])  # It says which records are replays.
         self.look_at_all()
 
     def look_at_all(self) -> None:
@@ -190,6 +190,8 @@ class Reader:
         if self.partitions.get(partition.key.partition) is not partition:
             return
         del self.partitions[partition.key.partition]
+        if partition.pushed:
+            self._send_mark(partition, stops=True)
         self._revoke(partition)
         for known in (self._wanted, self._failed, self._released):
             known.pop(partition, None)
@@ -209,7 +211,7 @@ class Reader:
         for partition in list(self.partitions.values()):
             self.drop(partition)
         self._close_stream()
-        for timer in (self._reopen, self._opening):
+        for timer in (self._reopen, self._opening, self._marking):
             if timer is not None:
                 timer.cancel()
         self.out_edges.close(reason)
@@ -344,6 +346,7 @@ class Reader:
             self._context.emit(
                 EndedUpTo(self.key, self._stream, partition.key.partition, commit.position)
             )
+        self._send_mark(partition)
         if commit.finished:
             self._context.emit(PartitionCompleted(partition.key))
         if partition.draining:
@@ -386,10 +389,29 @@ class Reader:
         if partition.due:
             self.out_edges.raise_stable(partition.origin, partition.low_ordinal)
             self._commits.add(partition)
+            if partition.pushed:
+                self._mark_pushed(partition)
         self.watermark.changed[partition] = None
         if partition.draining:
             self._changed[partition] = None
         self._context.touch(self)
+
+    def _send_mark(self, partition: Partition, *, stops: bool = False) -> None:
+        stops = stops or self._context.reads_no_more
+        self.out_edges.send_commit_mark(partition.commit_mark(stops=stops))
+
+    def _mark_pushed(self, partition: Partition) -> None:
+        """Pushed records are committed batch by batch; send marks only as often as for others."""
+
+        def send() -> None:
+            self._marking = None
+            self._send_mark(partition)
+
+        if not self._wants(partition):
+            self._send_mark(partition)
+        elif self._marking is None:
+            due_ms = self._context.now_ms + self._context.options.commit_interval_ms
+            self._marking = self._context.timers.at(due_ms, send)
 
     def _current(self, stream: int, name: str) -> Partition | None:
         """The partition that a source speaks of, if it is being read."""
@@ -412,6 +434,7 @@ class Reader:
             wanted = self._wants(partition)
             if partition.reading and not wanted:
                 self._revoke(partition)
+                self._send_mark(partition)
             if partition.release():
                 self._context.emit(PartitionReleased(partition.key))
             closed = partition.state is PartitionState.CLOSED

@@ -13,7 +13,8 @@ from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.effects import StoreDeadLetter
 from conveyor_sidecar.core.events import Failure, Oversize
-from conveyor_sidecar.core.lanes.custody import TrackedFrame
+from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
+from conveyor_sidecar.core.lanes.record_index import index_of
 from conveyor_sidecar.core.stage.stored_dead_letters import StoredDeadLetters
 from conveyor_sidecar.core.table import InstanceKey
 
@@ -87,6 +88,9 @@ class PendingDeadLetters:
         records = tracked.frame.count if letter.tombstone is None else 1
         self._context.counters(letter.instance).dead += records
         self._context.budget.bytes -= len(tracked.frame.body)
+        tracked.report(index_of(tracked.frame).source_records())
+        if letter.tombstone is not None:
+            tracked.report({(tracked.frame.origins[0], letter.tombstone.ordinal)})
         tracked.release()
         self._stored.remember(letter.instance, tracked, self._context.now_ms)
 
@@ -94,12 +98,15 @@ class PendingDeadLetters:
         """Whether `without_stored` may leave records of this stage out."""
         return self._stored.has_some(instance)
 
-    def without_stored(self, instance: InstanceKey, frame: Frame) -> Frame:
+    def without_stored(
+        self, instance: InstanceKey, frame: Frame, ack: PendingAck | TrackedFrame
+    ) -> Frame:
         """Leave out records that came again though their letter is stored: they have ended."""
         places = self._stored.places(instance, frame, self._context.now_ms)
         if not places:
             return frame
         self._context.counters(instance).duplicates += len(places)
+        ack.report(index_of(frame.select(places)).source_records())
         return frame.select(sorted(set(range(frame.count)).difference(places)))
 
     def on_failed(self, letter_id: int, reason: str) -> None:

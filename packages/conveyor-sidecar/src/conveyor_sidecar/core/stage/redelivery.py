@@ -7,8 +7,9 @@ closed before, the record is reported as *not ended*, and comes again, to whoeve
 
 Redriven records have an origin of their own, with a replay id, so that a sink which has seen the
 record before does not take it for a repetition; and a letter that is sent twice under one replay id
-is recognised like any other repetition. Everything of that origin below the event's stable mark
-has ended, so that nobody has to remember it.
+is recognised like any other repetition. Services see the original ID where it is known
+(`redrive_ids`). Otherwise everything of that origin below the event's stable mark is acknowledged,
+so that no service has to keep its ID.
 """
 
 from __future__ import annotations
@@ -52,7 +53,8 @@ class Redeliveries:
         redelivery = _Redelivery(self, event.request_id, runner.key, event.frame.count)
         self._open[event.request_id] = redelivery
         self._context.budget.records += event.frame.count
-        runner.raise_stable(event.frame.origins[0], event.stable_below)
+        if event.stable_below:
+            runner.raise_stable(event.frame.origins[0], event.stable_below)
         runner.take(event.frame, redelivery)
 
     def _full(self) -> bool:

@@ -19,6 +19,7 @@ from conveyor_sdk.carrier.errors import MalformedFrame
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sdk.carrier.outputs import derive, derive_one
+from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.account.statistics import OpenRecords
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.edge_sender import LaneCarrier
@@ -40,7 +41,6 @@ from conveyor_sidecar.core.lanes.deduplication import SeenRecords
 from conveyor_sidecar.core.lanes.incoming_lanes import IncomingLanes
 from conveyor_sidecar.core.lanes.lane import LaneConsumer, Receipt
 from conveyor_sidecar.core.lanes.partial_ends import apart
-from conveyor_sidecar.core.lanes.stable_marks import StableMarks
 from conveyor_sidecar.core.source.commits import Commits
 from conveyor_sidecar.core.stage.answer_checks import failures_problem, outputs_problem
 from conveyor_sidecar.core.stage.calls import Calls
@@ -48,6 +48,7 @@ from conveyor_sidecar.core.stage.dead_letters import PendingDeadLetters
 from conveyor_sidecar.core.stage.dead_outputs import dead_outputs, live_outputs
 from conveyor_sidecar.core.stage.end_of_input import EndOfInput
 from conveyor_sidecar.core.stage.nacks import Nacks
+from conveyor_sidecar.core.stage.service_marks import ServiceMarks
 from conveyor_sidecar.core.table import Instance, InstanceKey, Pipeline, Stage, StageKind
 
 
@@ -90,13 +91,14 @@ class Runner:
         self.end_of_input = EndOfInput(context, commits, self)
         self.given_out = GivenOut()
         self._seen = SeenRecords() if self.stage.kind is StageKind.SINK else None
-        self._marks = StableMarks()
+        self.marks = ServiceMarks(context, self)
         self._alone = True
 
     @property
     def empty(self) -> bool:
         """Nothing of anybody's is in custody here."""
-        return not self.incoming_lanes.records and self.calls.empty and self.out_edges.empty
+        has_records = self.incoming_lanes.records or not (self.calls.empty and self.out_edges.empty)
+        return not has_records and not self.marks.is_busy
 
     @property
     def done_here(self) -> bool:
@@ -109,6 +111,7 @@ class Runner:
         """The service has calls, or what came of its calls is still held, or not said, here."""
         return (
             not self.rests
+            or self.marks.is_busy
             or self._letters.pending(self.key)
             or self.incoming_lanes.owes_word
             or bool(self.end_of_input.custody.uncommitted or self.end_of_input.custody.ends)
@@ -167,6 +170,7 @@ class Runner:
         self.end_of_input.close()
         self.nacks.close()
         self.calls.close()
+        self.marks.close()
         self.out_edges.close(reason)
         self._context.budget.records -= self.incoming_lanes.records
         self.incoming_lanes.close()
@@ -190,7 +194,7 @@ class Runner:
         self._counters.received += frame.count
         if self._seen is not None:
             frame = self._unseen(self._seen, frame, ack)
-        frame = self._letters.without_stored(self.key, frame)
+        frame = self._letters.without_stored(self.key, frame, ack)
         if frame.count:
             attempt = min(frame.attempt, self.stage.retry.attempts)
             self.calls.add(TrackedFrame(frame, (ack,), attempt))
@@ -208,9 +212,7 @@ class Runner:
 
     def stable_below(self, frame: Frame) -> Sequence[int]:
         """See `calls.CallOwner`."""
-        if self.service is None or not self.service.transactional:
-            return ()
-        return self._marks.below(frame.origins)
+        return self.marks.below(frame.origins)
 
     def try_here(self, tracked: TrackedFrame) -> None:
         """See `nacks.NackOwner`."""
@@ -227,12 +229,18 @@ class Runner:
         if self._seen is not None:
             self._seen.raise_stable(origin, below)
         if self.service is not None and self.service.transactional:
-            self._marks.rise(origin, below)
+            self.marks.stable.rise(origin, below)
         self.out_edges.raise_stable(origin, below)
+
+    def take_commit_mark(self, mark: CommitMark) -> None:
+        """Pass a commit mark to the service and downstream."""
+        self.marks.update(mark)
+        self.out_edges.send_commit_mark(mark)
 
     def finished(self, event: CallFinished) -> None:
         """The service answered a call."""
         self.given_out.answered(event.given_out_us)
+        self.marks.answered(event)
         if not event.failures and self.stage.kind is StageKind.TRANSFORM:
             self._all_handled(event)
             return
@@ -360,6 +368,8 @@ class Runner:
             self._context.records_first()
         else:
             self.calls.pause()
+        if not (over or self.calls.open):
+            self.marks.settle()
         self.incoming_lanes.settle()
         before, self._released = self._released, self.leaves and not self.in_use
         if self._released and not before:
@@ -406,7 +416,7 @@ class Runner:
         """Store outputs as dead letters, unless an earlier delivery of their input has."""
         for output, failure in dead_outputs(frame, routes):
             tracked = parent.fork(output, parent.attempt)
-            if self._letters.without_stored(self.key, output).count:
+            if self._letters.without_stored(self.key, output, tracked).count:
                 self._letters.add(self, tracked, (failure,))
             else:
                 tracked.release()

@@ -51,6 +51,7 @@ from conveyor_sidecar.core.events import (
     Failure,
     Outputs,
 )
+from conveyor_sidecar.core.redrive_ids import call_progress, service_frame
 from conveyor_sidecar.core.stage.call_pace import late_reason
 from conveyor_sidecar.core.table import InstanceKey
 from conveyor_sidecar.errors import ProtocolError
@@ -285,7 +286,7 @@ class ServiceCalls:
                 event = CallFailed(call_id, CallFailureKind.GARBAGE, str(error))
             self._end(effect, event, INVALID_SPAN)
 
-        request = self._request(effect, service, effect.frame.lineage())
+        request = self._request(effect, service, service_frame(effect).lineage())
         self._on_streams[call_id] = stream, effect.instance
         stream.begin(call_id, request, ended)
         return True
@@ -343,7 +344,7 @@ class ServiceCalls:
             WRITE_METHOD if sink else PROCESS_METHOD,
             *request,
             answered=answered,
-            index=index_of(effect.frame),
+            index=index_of(service_frame(effect)),
             traceparent=traceparent,
         )
         self._on_lines[effect.call_id] = (line, number, span, effect.instance)
@@ -422,7 +423,6 @@ class ServiceCalls:
         channel = self._pool.channel(service.endpoint)
         timeout_s = effect.deadline_ms / 1000
         metadata = (("traceparent", traceparent),) if traceparent else None
-        frame = effect.frame
         if service.kind is ServiceKind.LOOKUP:
             facts = self._table.routes.stages[effect.instance.pipeline, effect.instance.stage]
             call = self._call_message(effect, service)
@@ -444,7 +444,7 @@ class ServiceCalls:
             return found
         sink = service.kind is ServiceKind.SINK
         path = WRITE_METHOD if sink else PROCESS_METHOD
-        request = b"".join(self._request(effect, service, frame.lineage()))
+        request = b"".join(self._request(effect, service, service_frame(effect).lineage()))
         data = None
         if broke is not None:
             await self._streams.note_end(service.endpoint, path, broke)
@@ -494,7 +494,11 @@ class ServiceCalls:
         turns = frame.key_hashes_column if service.kind is ServiceKind.SINK else b""
         header = self._header(effect, service)
         ended = ended_marks(frame, effect.stable) if effect.stable else b""
-        return request_parts(header, [frame.body], lineage, effect.call_id, turns, ended=ended)
+        said = call_progress(effect)
+        progress = b"" if said is None else said.to_wire().SerializeToString()
+        return request_parts(
+            header, [frame.body], lineage, effect.call_id, turns, ended=ended, progress=progress
+        )
 
     def _header(self, effect: CallService, service: LocalService) -> bytes:
         """The call as the first field of a request; the same until the watermark moves."""

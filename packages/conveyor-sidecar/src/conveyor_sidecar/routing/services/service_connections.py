@@ -191,10 +191,15 @@ async def _unused_before_closed(line: ServiceConnection, stream: MessageStream) 
 
 async def _describe(channel: grpc.aio.Channel) -> Iterable[str]:
     """Ask a process for the carriers that it takes."""
+    return (await describe(channel)).carriers
+
+
+async def describe(channel: grpc.aio.Channel) -> info_pb2.DescribeResponse:
+    """Ask a process what it offers."""
     method: grpc.aio.UnaryUnaryMultiCallable[info_pb2.DescribeRequest, info_pb2.DescribeResponse]
     method = channel.unary_unary(
         DESCRIBE_METHOD,
         request_serializer=info_pb2.DescribeRequest.SerializeToString,
         response_deserializer=info_pb2.DescribeResponse.FromString,
     )
-    return (await method(info_pb2.DescribeRequest(), timeout=_DESCRIBE_TIMEOUT_S)).carriers
+    return await method(info_pb2.DescribeRequest(), timeout=_DESCRIBE_TIMEOUT_S)

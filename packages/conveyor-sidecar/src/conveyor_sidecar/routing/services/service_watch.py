@@ -27,7 +27,7 @@ from grpc_health.v1 import health_pb2
 from conveyor_sidecar.core.events import Event, ServiceDown, ServiceUp
 from conveyor_sidecar.routing.client_pool import ClientPool
 from conveyor_sidecar.routing.routing_table import LocalService
-from conveyor_sidecar.routing.services.service_connections import ServiceConnections
+from conveyor_sidecar.routing.services.service_connections import ServiceConnections, describe
 
 logger = logging.getLogger(__name__)
 
@@ -71,6 +71,7 @@ class ServiceWatch:
         self._watched: dict[str, tuple[LocalService, asyncio.Task[None]]] = {}
         self._withdrawn: dict[str, LocalService] = {}
         self._up: set[str] = set()
+        self._commit_marks: dict[str, bool] = {}
         self._is_read = is_read
         self._on_down = on_down
         self._stopping: dict[str, tuple[LocalService, asyncio.TimerHandle]] = {}
@@ -124,6 +125,7 @@ class ServiceWatch:
     def _drop(self, service_id: str, reason: str) -> None:
         service, task = self._watched.pop(service_id)
         task.cancel()
+        self._commit_marks.pop(service_id, None)
         self._report(service, reason)
 
     def _report(self, service: LocalService, reason: str) -> None:
@@ -184,6 +186,8 @@ class ServiceWatch:
     async def _follow_health(self, service: LocalService, channel: grpc.aio.Channel) -> None:
         """Believe what the process says of itself, if it says anything."""
         await self._lines.open(service.endpoint)
+        if service.transactional:
+            self._commit_marks[service.service_id] = await _reads_commit_marks(service, channel)
         said = True
         while said:
             said = await self._hear_health(service, channel)
@@ -229,6 +233,7 @@ class ServiceWatch:
                 batch_bytes_max=service.batch_bytes_max,
                 process=service.endpoint,
                 transactional=service.transactional,
+                commit_marks=self._commit_marks.get(service.service_id, False),
             )
         )
 
@@ -236,6 +241,18 @@ class ServiceWatch:
         if service.service_id in self._up:
             _say_down(service, reason)
             self._report(service, reason)
+
+
+async def _reads_commit_marks(service: LocalService, channel: grpc.aio.Channel) -> bool:
+    """Ask the process behind this connection: an upgrade does not change the routing table.
+
+    In doubt the answer is no, because every transactional service understands the older marks.
+    """
+    try:
+        described = await describe(channel)
+    except grpc.aio.AioRpcError:
+        return False
+    return any(one.commit_marks for one in described.services if one.name == service.name)
 
 
 def _say_down(service: LocalService, reason: str) -> None:
