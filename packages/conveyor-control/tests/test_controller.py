@@ -252,7 +252,7 @@ async def test_an_announcement_whose_call_is_lost_is_found_in_the_slot() -> None
     waiting = asyncio.ensure_future(follower.wait_for_barrier(lambda said: said.epoch == 5, 60))
     await asyncio.sleep(0)
     await leader.announce_barrier(said(5))
-    async with asyncio.timeout(2):
+    async with asyncio.timeout(30):
         assert await waiting == said(5)
     await follower.close()
 

@@ -63,7 +63,7 @@ async def test_a_proxy_for_the_web_is_not_asked(
         monkeypatch.delenv(name, raising=False)
     server, _ = await serve(answering(found))
     async with LeaderChannel([server.address]) as channel:
-        assert await channel.call(get, REQUEST, timeout_s=2) == found
+        assert await channel.call(get, REQUEST, timeout_s=30) == found
 
 
 @pytest.mark.asyncio

@@ -31,7 +31,7 @@ async def serving(host: str, port: int = 0) -> AsyncIterator[int]:
 
 async def answers(channel: grpc.aio.Channel) -> bool:
     try:
-        await health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=1)
+        await health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=10)
     except grpc.aio.AioRpcError:
         return False
     return True

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 
 import grpc
 import pytest
 
 from conveyor_sdk import Record, Server, sink, transform
-from conveyor_sdk.late_answers import LateAnswers
+from conveyor_sdk.late_answers import LateAnswers, ThreadCall
 from conveyor_sdk.wire import (
     record_pb2,
     sink_pb2,
@@ -27,23 +26,33 @@ def request_of(*numbers, kind=sink_pb2.SinkRequest):
     )
 
 
-async def gives_up(method, request):
-    with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await method(request, timeout=0.3)
-    assert caught.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
-    await asyncio.sleep(0.2)  # the server hears of it, too
+@pytest.fixture
+def abandoned(monkeypatch):
+    """An event that is set when the server has noticed that a call was cancelled."""
+    event, give_up = threading.Event(), ThreadCall.give_up
+    monkeypatch.setattr(ThreadCall, "give_up", lambda self: give_up(self) or event.set())
+    return event
+
+
+async def gives_up(call, has_started, abandoned):
+    """Cancel a call once its handlers have started; return when the server has noticed."""
+    while not has_started():
+        await asyncio.sleep(0.01)
+    assert call.cancel()
+    assert await asyncio.to_thread(abandoned.wait, 60)
 
 
 @pytest.mark.parametrize("concurrency", [1, 4])
 @pytest.mark.parametrize("ends", ["before", "after"])
 @pytest.mark.asyncio
-async def test_what_was_written_late_is_not_written_again(concurrency, ends):
+async def test_what_was_written_late_is_not_written_again(concurrency, ends, abandoned):
     """It comes again before the handler has returned, or after it, and in other company."""
-    release = threading.Event()
+    entered, release = threading.Event(), threading.Event()
     written = []
 
     @sink(concurrency=concurrency)
     def slow(value: int):
+        entered.set()
         release.wait(20)
         written.append(value)
 
@@ -52,7 +61,7 @@ async def test_what_was_written_late_is_not_written_again(concurrency, ends):
         grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel,
     ):
         stub = sink_pb2_grpc.SinkStub(channel)
-        await gives_up(stub.Write, request_of(1, 2))
+        await gives_up(stub.Write(request_of(1, 2)), entered.is_set, abandoned)
         if ends == "before":
             release.set()
             while server.workers.busy:
@@ -65,15 +74,15 @@ async def test_what_was_written_late_is_not_written_again(concurrency, ends):
 
 
 @pytest.mark.asyncio
-async def test_what_failed_late_is_tried_again():
+async def test_what_failed_late_is_tried_again(abandoned):
     """And the places of failures are those of the call that is answered."""
     calls = []
 
     @sink(concurrency=2)
     def flaky(value: int):
         calls.append(value)
-        if calls == [value]:
-            time.sleep(0.6)
+        if value == 1:
+            abandoned.wait(60)
         if value == 2 and calls.count(2) < 3:
             raise ValueError("not yet")
 
@@ -83,7 +92,7 @@ async def test_what_failed_late_is_tried_again():
     ):
         stub = sink_pb2_grpc.SinkStub(channel)
         whole = request_of(1, 2)
-        await gives_up(stub.Write, whole)
+        await gives_up(stub.Write(whole), lambda: len(calls) == 2, abandoned)
         while server.workers.busy:
             await asyncio.sleep(0.01)
         assert [one.index for one in (await stub.Write(whole, timeout=20)).failures] == [1]
@@ -92,7 +101,7 @@ async def test_what_failed_late_is_tried_again():
 
 
 @pytest.mark.asyncio
-async def test_late_outputs_of_a_transform_are_sent_when_their_records_come_again():
+async def test_late_outputs_of_a_transform_are_sent_when_their_records_come_again(abandoned):
     """Several of one record, none of another; among those of a record that is new."""
     calls = []
 
@@ -100,7 +109,7 @@ async def test_late_outputs_of_a_transform_are_sent_when_their_records_come_agai
     def spread(value: int):
         calls.append(value)
         if value == 1:
-            time.sleep(0.6)
+            abandoned.wait(60)
         for number in range(value % 3):
             yield Record(f"{value}.{number}", type="part").to("errors" if number else "")
 
@@ -110,7 +119,7 @@ async def test_late_outputs_of_a_transform_are_sent_when_their_records_come_agai
     ):
         stub = transform_pb2_grpc.TransformStub(channel)
         kind = transform_pb2.TransformRequest
-        await gives_up(stub.Process, request_of(1, 2, 3, kind=kind))
+        await gives_up(stub.Process(request_of(1, 2, 3, kind=kind)), lambda: calls, abandoned)
         while server.workers.busy:
             await asyncio.sleep(0.01)
         answer = await stub.Process(request_of(2, 5, 3, 1, kind=kind), timeout=20)

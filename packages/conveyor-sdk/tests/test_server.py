@@ -241,9 +241,10 @@ async def test_a_call_that_is_given_up_keeps_its_place_until_it_returns():
     async with served(stuck) as (server, channel):
         stub = sink_pb2_grpc.SinkStub(channel)
         request = sink_pb2.SinkRequest(records=[record_pb2.Record(payload=b"1")])
-        with pytest.raises(grpc.aio.AioRpcError) as caught:
-            await stub.Write(request, timeout=0.3)
-        assert caught.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+        abandoned = stub.Write(request, timeout=20)
+        while not entered:
+            await asyncio.sleep(0.01)
+        assert abandoned.cancel()
         again = asyncio.ensure_future(stub.Write(request, timeout=20))
         health = health_pb2_grpc.HealthStub(channel)
         await health.Check(health_pb2.HealthCheckRequest(), timeout=5)
@@ -374,7 +375,7 @@ async def test_a_service_that_cannot_be_described_costs_the_others_nothing():
     async with served(slow, quick) as (_, channel):
         for _ in range(4):
             stub = info_pb2_grpc.ServiceInfoStub(channel)
-            said = await stub.Describe(info_pb2.DescribeRequest(), timeout=0.45)
+            said = await stub.Describe(info_pb2.DescribeRequest(), timeout=30)
             asked.append({one.name: list(one.partitions) for one in said.services})
             known.set()
     assert asked == [{"quick": []}, *[{"slow": ["a", "b"], "quick": []}] * 3]

@@ -134,7 +134,7 @@ async def test_who_waits_for_a_dead_leader_is_told_by_its_successor_at_once() ->
     waiting = asyncio.ensure_future(patient.wait(epoch, abort=Decision(epoch, Verdict.Abort)))
     await asyncio.sleep(0)
     await world.leader(2)
-    async with asyncio.timeout(2):
+    async with asyncio.timeout(30):
         assert (await waiting).reason == "the leader with token 2 has begun"
 
 

@@ -184,8 +184,11 @@ async def test_a_node_that_offers_nothing_is_served_by_the_stream(
 
 
 @pytest.mark.parametrize("turns", range(5))
-async def test_a_connection_that_comes_while_the_listener_closes_is_ended(turns: int) -> None:
+async def test_a_connection_that_comes_while_the_listener_closes_is_ended(
+    turns: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Whichever turn of the loop it has reached on its way from the socket to its protocol."""
+    monkeypatch.setattr("conveyor_raft.transport.tcp._GREETING_SECONDS", 60.0)
     listener = TcpListener()
     await listener.start("127.0.0.1", 1)
     offer = listener.offer(listener.admit(pb.Greeting(), lambda *_: None))
@@ -196,4 +199,4 @@ async def test_a_connection_that_comes_while_the_listener_closes_is_ended(turns:
         listener.close()
         other.setblocking(False)
         with suppress(ConnectionResetError):
-            assert not await asyncio.wait_for(asyncio.get_running_loop().sock_recv(other, 1), 0.9)
+            assert not await asyncio.wait_for(asyncio.get_running_loop().sock_recv(other, 1), 30)

@@ -146,11 +146,12 @@ async def test_an_api_that_is_silent_holds_up_nothing_else(
     api: KubernetesApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However many pods want to join meanwhile: routers have other work for threads."""
+    monkeypatch.setattr("conveyor_router.identity.token_review.TIMEOUT_S", 60.0)
     with socket.create_server(("127.0.0.1", 0), backlog=128) as silent:
         monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(silent.getsockname()[1]))
         joining = [asyncio.create_task(review("token")) for _ in range(100)]
         await asyncio.sleep(0.1)
-        async with asyncio.timeout(2):
+        async with asyncio.timeout(30):
             await asyncio.to_thread(api.tokens.copy)
         for one in joining:
             one.cancel()

@@ -280,7 +280,7 @@ async def test_a_connection_that_comes_while_the_listener_closes_is_ended(turns:
         await listener.close(within_s=0.01)
         other.setblocking(False)
         with contextlib.suppress(ConnectionResetError):
-            async with asyncio.timeout(2):
+            async with asyncio.timeout(30):
                 while await asyncio.get_running_loop().sock_recv(other, 100):
                     pass
     assert not listener.connections

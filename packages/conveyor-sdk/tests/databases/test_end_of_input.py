@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -167,8 +167,12 @@ async def test_what_is_left_is_as_old_as_its_windows(target: Any) -> None:
 
 
 @pytest.mark.asyncio
-async def test_windows_that_give_out_nothing_may_take_several_calls(target: Any) -> None:
+async def test_windows_that_give_out_nothing_may_take_several_calls(
+    target: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """One call would go on beyond its time-out, and all that it did would be done anew."""
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr("conveyor_sdk.call_time.time", clock)
 
     @transform(database=target.database)
     def count(record: Record[object], state: State) -> None:
@@ -177,7 +181,7 @@ async def test_windows_that_give_out_nothing_may_take_several_calls(target: Any)
 
     @count.at_end
     def last(state: State) -> str | None:
-        time.sleep(0.01)
+        clock.now += 0.01
         (window,) = state.windows(tumbling("1h")).closed(1)
         return "last" if window.start.hour == 23 else None
 
