@@ -150,6 +150,14 @@ def test_exactly_once_needs_sinks_that_remember_what_they_have_written(
     assert validate(pipeline, offers, []) == []
 
 
+def test_state_behind_a_source_without_stable_offsets_gets_a_warning(pipeline: Pipeline) -> None:
+    stateful = [one._replace(transactional=one.name == "enrich") for one in OFFERS]
+    assert validate(pipeline, stateful, []) == []
+    (problem,) = validate(pipeline, [one._replace(stable_offsets=False) for one in stateful], [])
+    assert (problem.severity, problem.where) == (Severity.WARNING, "spec.stages[0].source")
+    assert "'enrich' can count a record twice" in problem.message
+
+
 def test_what_is_prepared_outlasts_the_longest_outage(flights: dict[str, Any]) -> None:
     """By the shortest time of all instances. A pipeline that promises less is not asked."""
     offers = [one._replace(transactional=one.kind is ServiceKind.SINK) for one in OFFERS]

@@ -218,8 +218,8 @@ def redrive(
 
     A letter is removed when its record has ended: written, filtered, or a dead letter once more.
     Interrupt it whenever you like: what was sent is seen through, the rest stays, and the same
-    command goes on. Redriven records have a replay id, and with it another lineage than the first
-    time; letters whose redrive broke off keep theirs, so that an idempotent sink has them once.
+    command resumes. A redriven record keeps its ID, so a sink or transform with a database ignores
+    it if a replay has already processed it. With --to it gets a new ID.
     """
     wanted = _wanted(f"{namespace}/{pipeline}", stage, group, predicate, letters)
     replay = f"redrive-{secrets.token_hex(4)}"

@@ -133,6 +133,8 @@ def check_services(
         if not known.has(stage):
             problems.append(_absence(pipeline.namespace, stage, index, names))
         problems += _check_promise(pipeline, stage, index, known)
+    if pipeline.delivery is Delivery.AT_LEAST_ONCE:
+        problems += _check_replayed_state(pipeline, known)
     return problems
 
 
@@ -373,6 +375,28 @@ def _check_promise(
         )
     elif delivery is Delivery.EXACTLY_ONCE:
         yield from _check_timeout(pipeline, stage, path, offers)
+
+
+def _check_replayed_state(pipeline: Pipeline, known: _Known) -> Iterable[Problem]:
+    """Warn of state downstream of a source whose replayed records get new IDs."""
+    stateful = {
+        stage.id
+        for stage in pipeline.stages
+        if stage.kind is ServiceKind.TRANSFORM
+        and any(offer.transactional for offer in known.offered(stage.kind, stage.service))
+    }
+    for index, stage in enumerate(pipeline.stages if stateful else ()):
+        offers = known.offered(stage.kind, stage.service)
+        if stage.kind is not ServiceKind.SOURCE or all(one.stable_offsets for one in offers):
+            continue
+        if reached := sorted(stateful.intersection(Graph.of(pipeline).descendants([stage.id]))):
+            yield Problem.warning(
+                _service_path(stage, index),
+                f"the source {stage.service!r} has no stable offsets, so after a crash the state of"
+                f" {', '.join(map(repr, reached))} can count a record twice, and a stateful filter"
+                " can lose a record that is replayed through another partition; declare"
+                " stable_offsets if the source can",
+            )
 
 
 def _check_timeout(
