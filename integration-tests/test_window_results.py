@@ -44,6 +44,30 @@ EXPECTED = [
 ]
 
 
+COUNTING = """
+apiVersion: conveyor/v1
+kind: Pipeline
+metadata: {name: shop}
+spec:
+  delivery: exactly-once
+  stages:
+    - {id: shop, source: shop}
+    - {id: counted, transform: counted}
+    - {id: results, sink: results}
+"""
+
+
+def table_at(path):
+    """Create the sink's table, and return a function that reads it."""
+
+    def query(statement):
+        with closing(sqlite3.connect(path, timeout=30)) as db:
+            return db.execute(statement).fetchall()
+
+    query("CREATE TABLE results (row)")
+    return lambda: sorted(json.loads(row) for (row,) in query("SELECT * FROM results"))
+
+
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("kills", [False, pytest.param(True, marks=pytest.mark.long)])
 async def test_each_result_is_right_and_written_once(tmp_path, kills):
@@ -56,14 +80,7 @@ async def test_each_result_is_right_and_written_once(tmp_path, kills):
         "HEARTBEAT_INTERVAL_SECS": "1",
     }
 
-    def query(statement):
-        with closing(sqlite3.connect(path, timeout=30)) as db:
-            return db.execute(statement).fetchall()
-
-    def written():
-        return sorted(json.loads(row) for (row,) in query("SELECT * FROM results"))
-
-    query("CREATE TABLE results (row)")
+    written = table_at(path)
     async with deployed(tmp_path, routers=1, environment=environment) as running:
         running.cluster.add_service("others", app("window_services", *OTHERS))
         running.cluster.add_service("shares", app("window_services", "shares"))
@@ -87,3 +104,32 @@ async def test_each_result_is_right_and_written_once(tmp_path, kills):
         await running.conveyor("dlq", "redrive", "shop")
         assert written() == EXPECTED
         assert "no dead letters" in await running.conveyor("dlq", "ls", "shop")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(240)
+async def test_a_changed_kind_of_state_stops_the_stage_and_loses_nothing(tmp_path):
+    """`why` gives the reason, and the former code continues the count."""
+    kind, path = tmp_path / "kind", tmp_path / "results.sqlite"
+    kind.touch()
+    written = table_at(path)
+    environment = {"KIND": str(kind), "RESULTS": str(path), "CONVEYOR_STATE": str(tmp_path)}
+
+    def deploy(version):
+        kind.write_text(version)
+        running.cluster.processes["counted"].kill()
+        running.cluster.processes["counted"].start()
+
+    async with deployed(tmp_path, routers=1, environment=environment) as running:
+        running.cluster.add_service("others", app("window_services", "shop", "results"))
+        running.cluster.add_service("counted", app("window_services", "counted"))
+        running.cluster.start()
+        await running.wait_for_services(3)
+        await running.apply(COUNTING)
+        await wait_until(lambda: len(written()) == 3, "the orders", timeout_seconds=60)
+        deploy("maps")
+        said = await running.tells('state.maps("seen") would read as empty', "why", "shop")
+        assert "conveyor reset shop --stage counted" in said
+        deploy("values")
+        await running.wait_for_phase("shop", "Completed", timeout_seconds=120)
+        assert written() == [[count] for count in range(1, 76)]

@@ -11,12 +11,13 @@ from collections.abc import AsyncGenerator, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from conveyor_sdk import Record, run, sink, source, transform
+from conveyor_sdk import Busy, Record, run, sink, source, transform
 from conveyor_sdk.databases import SqliteDatabase
 from conveyor_sdk.state import State, tumbling
 
 START, HOURS, EMPTY_HOUR = datetime(2020, 1, 1, tzinfo=UTC), 72, 5
 BINARY_KEY = (128).to_bytes(4)
+KIND = Path(os.environ["KIND"]).read_text() if "KIND" in os.environ else ""
 
 
 def at(hour: float, value: object, key: bytes | str, kind: str) -> Record[object]:
@@ -83,6 +84,16 @@ def closed_shares(state: State) -> Iterator[list[object]]:
     for window in state.windows(tumbling("1h"), of=int).closed(2):
         divisor = window.value or int(Path(os.environ["FIXED"]).exists())
         yield ["share", (window.start - START) // timedelta(hours=1), 100 // divisor]
+
+
+@transform
+def counted(record: Record[object], state: State) -> list[int]:
+    """The file that `KIND` names has the kind of its state; at first it stops after the orders."""
+    if record.type == "sale" and not KIND:
+        raise Busy("waiting for the next version", after=0.2)
+    seen = state.maps("seen", of=int)["all"] if KIND == "maps" else state.values("seen", of=int)
+    seen["count"] = seen.get("count", 0) + 1
+    return [seen["count"]]
 
 
 @sink(database=SqliteDatabase(os.environ["RESULTS"]))
