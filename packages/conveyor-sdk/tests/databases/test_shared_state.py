@@ -127,6 +127,7 @@ class Instance(PostgresDatabase):
         records = [record_pb2.Record(payload=json.dumps(one).encode()) for one in events]
         body = b"".join([record_field(one.SerializeToString()) for one in records])
         call = record_pb2.Call(pipeline=self._stage.pipeline, stage="count")
+        call.dead_letter_routes = True
         if watermark is not None:
             call.watermark.FromDatetime(at(watermark))
         known = b"".join([lineage(ORIGIN, one["offset"], 0) for one in events])
@@ -433,7 +434,8 @@ def test_a_call_with_nothing_new_takes_no_note_away_from_another_one(stage: Stag
 def test_a_key_that_is_refused_costs_its_own_record_only(stage: Stage) -> None:
     """Though the changes of all are written together."""
     one, _ = stage.instances(2, counted)
-    answer = one.call([stage.event(key=key) for key in ("tea", token_hex(10_000), "cup")])
+    stage.sql.execute("ALTER TABLE conveyor_state ADD CHECK (key NOT LIKE '%rejected%')")
+    answer = one.call([stage.event(key=key) for key in ("tea", "rejected", "cup")])
     assert [failure.index for failure in answer.failures] == [1]
     assert stage.stored("counts") == {"tea": 1, "cup": 1}
 
@@ -807,3 +809,28 @@ def test_all_is_exact_with_zombies_and_lost_connections(
     closed = sorted(window for one in outputs for window in one["closed"])
     assert closed == sorted([*window, total] for window, total in windows.items())
     assert sorted(key for one in outputs for key in one["due"]) == list(range(600))
+
+
+def test_a_window_that_fails_is_one_dead_letter_for_all_instances(stage: Stage) -> None:
+    """The attempts that isolate it are rolled back without losing the turn."""
+
+    def shares(event: Event, state: State) -> list[int] | None:
+        windows = state.windows(tumbling("10s"))
+        for window in windows.of(event["key"], at(event["second"])):
+            window.value = event["n"]
+        return [10 // window.value for window in windows.closed()] or None
+
+    one, other = stage.instances(2, shares)
+    one.outputs(1, key="tea", second=1, n=0)
+    other.outputs(1, key="cup", second=2, n=5)
+    answers = [
+        instance.call([stage.event(key=key, second=30, n=1) for key in ("a", "b")], 20)
+        for instance in (one, other)
+    ]
+    assert not any(answer.failures for answer in answers)
+    assert (answers[0].records[0].payload, len(answers[1].records)) == (b"[2]", 0)
+    assert [route[:36] for route in answers[0].routes] == [
+        "",
+        "!cannot emit the window of key 'tea'",
+    ]
+    assert len(stage.stored("unemitted windows")) == 1

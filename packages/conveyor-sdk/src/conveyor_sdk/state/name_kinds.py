@@ -81,11 +81,10 @@ class NameKinds:
         opened = self._opened[name]
         if unread := former - opened:
             old, new = f'state.{min(unread)}("{name}")', f'state.{kind}("{name}")'
-            raise KindChanged(
-                f"{new} would read as empty: this stage stored that name as {old}. The stage is"
-                f" stopped and no record is lost. Restore the former code; or also open {old} in"
-                " the handler, to copy its entries or to use both; or discard all state of the"
-                f" stage with `{self._reset_command}`.",
+            raise KindChanged(  # `conveyor why` shows 256 characters
+                f"{new} would read as empty: it was stored as {old}. No record is lost. Restore"
+                " the former code, open both in the handler, or discard the state with"
+                f" `{self._reset_command}`.",
                 after=RETRY_AFTER_S,
             )
         self._accepted.add((kind, name))
