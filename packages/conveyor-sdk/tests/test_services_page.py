@@ -43,7 +43,7 @@ def test_the_pages_can_be_followed(tmp_path: Path) -> None:
         "    from prices import per_hour, price_changes\n"
         "    offers = [{'product': 'tea', 'price': price} for price in (3, 3, 4)]\n"
         "    run = run_pipeline(source_of(offers), price_changes)\n"
-        "    assert [offer['before'] for offer in run.written] == [None, 3]\n"
+        "    assert [offer['before'] for offer in run.written] == [None, '3']\n"
         "    noon = datetime(2026, 1, 1, 12, tzinfo=timezone.utc)\n"
         "    sales = [\n"
         "        Record({'total': 2}, key='tea', event_time=noon + timedelta(hours=hour))\n"

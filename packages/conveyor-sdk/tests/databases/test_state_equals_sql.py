@@ -55,7 +55,14 @@ def streamed(rows, seed, *stages):
 
 
 @pytest.mark.parametrize("composite", [False, True])
-@pytest.mark.parametrize(("seed", "outer"), list(enumerate([None, "left", "right", "full"])))
+@pytest.mark.parametrize(
+    ("seed", "outer"),
+    [
+        (0, None),
+        (3, "full"),
+        *[pytest.param(*one, marks=pytest.mark.long) for one in [(1, "left"), (2, "right")]],
+    ],
+)
 def test_a_join_equals_sql(target, seed, outer, composite):
     def join(state):
         return state.join("l", "r", within=("20s", "40s"), outer=outer)
@@ -114,7 +121,7 @@ def as_row(row: dict):
     return list(row.values())
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_windows_of_windows_equal_sql(target, seed):
     rows = rows_of(seed)
     stages = [grouped(size, tumbling(size), target.database) for size in ("20s", "1m")]
