@@ -95,3 +95,47 @@ def test_a_new_project_runs_changes_and_goes_on(tmp_path: Path) -> None:
         orders.write_text("order,product,quantity,price\n8,eggs,6,0.30\n")
         wait_for(lambda: "is another file than before" in (project / "dev.log").read_text())
     assert rows(project) == sorted(expected)
+
+
+INBOX = """
+from pathlib import Path
+from conveyor_sdk import run, sink, source
+from conveyor_sdk.databases import SqliteDatabase
+
+HERE = Path(__file__).parent
+
+def files():
+    return sorted(file.name for file in (HERE / "inbox").iterdir())
+
+@source(partitions=files, bounded=True, stable_offsets=True)
+async def inbox(partition, resume):
+    for number, line in enumerate((HERE / "inbox" / partition).read_text().split()):
+        if number >= (resume or 0):
+            yield line, number
+
+@sink(database=SqliteDatabase(HERE / "sales.sqlite"))
+def sales(product: str, db):
+    db.execute("CREATE TABLE IF NOT EXISTS sales (product, total)")
+    db.execute("INSERT INTO sales VALUES (?, 1.0)", (product,))
+
+run()
+"""
+
+
+@pytest.mark.timeout(120)
+def test_an_exactly_once_pipeline_waits_for_the_first_file(tmp_path: Path) -> None:
+    """An empty inbox is valid: the pipeline is neither rejected nor completed."""
+    (tmp_path / "inbox").mkdir()
+    (tmp_path / "services.py").write_text(INBOX)
+    (tmp_path / "pipeline.yaml").write_text(
+        "apiVersion: conveyor/v1\nkind: Pipeline\nmetadata: {name: shop}\n"
+        "spec: {delivery: exactly-once, source: inbox, sink: sales}\n"
+    )
+    log = tmp_path / "dev.log"
+    with running(tmp_path, signal.SIGINT) as wait_for:
+        wait_for(lambda: "running" in log.read_text().lower())
+        (tmp_path / "arriving").write_text("tea\nbread\n")
+        (tmp_path / "arriving").rename(tmp_path / "inbox" / "monday")
+        wait_for(lambda: "completed" in log.read_text().lower())
+    assert rows(tmp_path) == [("bread", 1.0), ("tea", 1.0)]
+    assert "error" not in log.read_text()

@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 
+from conveyor_grpc.convert.services import NO_PARTITIONS
 from conveyor_grpc.errors import RefusedError
 from conveyor_grpc.wire import sidecar_pb2
-from conveyor_raft.router import RouterCommand, clearing_part, levels
+from conveyor_grpc.wire.registry_pb2 import SERVICE_HEALTH_UNHEALTHY
+from conveyor_raft.router import RouterCommand, ServiceHealth, clearing_part, levels
 
 pytestmark = pytest.mark.asyncio
 NEW = clearing_part("b1")
@@ -117,6 +119,24 @@ async def test_what_not_all_can_read_of_a_service_is_recorded_later(
         assert answer.incomplete == (not level)
         (record,) = (await three.leader.state()).services.values()
         assert (record.prepared_timeout_ms, record.database) == recorded
+
+
+async def test_older_routers_record_a_source_without_partitions_as_unhealthy(
+    three: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They would assign it a partition "0". The rest of the registration is kept."""
+    monkeypatch.setattr("conveyor_router.common_log.FRESH_S", -1.0)
+    inbox = three.local("a", "source", "inbox")
+    inbox.description.no_partitions, inbox.description.database = True, "db-a"
+    inbox.health, inbox.reason = SERVICE_HEALTH_UNHEALTHY, NO_PARTITIONS
+    request = sidecar_pb2.RegisterSidecarRequest(
+        sidecar_id="a", boot_id="b", endpoint="a:9091", services=[inbox]
+    )
+    for level, health in ((2, ServiceHealth.UNHEALTHY), (levels.NEWEST, ServiceHealth.HEALTHY)):
+        monkeypatch.setattr(levels, "NEWEST", level)
+        assert (await three.sidecars.register_sidecar(request)).incomplete == (level == 2)
+        (record,) = (await three.leader.state()).services.values()
+        assert (record.no_partitions, record.health, record.database) == (level > 2, health, "db-a")
 
 
 async def test_a_router_that_was_never_heard_knows_what_the_state_has(

@@ -276,8 +276,8 @@ async def test_partitions_that_turn_out_wrong_are_named():
     async def reads(partition, resume):
         yield 1, 1
 
-    wrong = source(name="wrong", partitions=lambda: [])(reads)
-    with pytest.raises(SdkError, match="has no partitions"):
+    wrong = source(name="wrong", partitions=lambda: ["a", "a"])(reads)
+    with pytest.raises(SdkError, match="names a partition twice"):
         await wrong.partition_names()
 
 

@@ -121,7 +121,7 @@ async def test_what_a_slow_pipeline_does_not_take_in_time_was_never_sent() -> No
         async with PushClient("orders", sidecar=f"127.0.0.1:{port}", patience=4) as orders:
             pushes = [orders.push(number) for number in range(400)]
             for number, error in enumerate(await asyncio.gather(*pushes, return_exceptions=True)):
-                if error is not None:
+                if isinstance(error, BaseException):
                     assert isinstance(error, PushError)
                     failed.append((number, error.sent))
     finally:

@@ -15,6 +15,7 @@ from .errors import (
 )
 from .lookups import Lookup, lookup
 from .push_client import PushClient
+from .push_outcome import PushOutcome
 from .record import Record
 from .server import Server, run, serve
 from .sinks import Sink, sink
@@ -31,6 +32,7 @@ __all__ = [
     "Partial",
     "PushClient",
     "PushError",
+    "PushOutcome",
     "Record",
     "Reject",
     "Retry",

@@ -1,7 +1,7 @@
 """Pushing: an application hands records to the sidecar beside it and hears when they have ended.
 
     async with PushClient("orders") as orders:
-        await orders.push({"id": 17, "qty": 3})  # returns when it is written
+        outcome = await orders.push({"id": 17, "qty": 3})  # written, or dead-lettered
 
 Records that are pushed side by side travel in batches. The client keeps each until the sidecar says
 that it has ended (written, filtered, or a dead letter, with everything made of it). When the
@@ -40,6 +40,7 @@ from conveyor_sdk.failures import handler_errors, kind_of, too_large
 from conveyor_sdk.forks import own_connection
 from conveyor_sdk.local_token import bearer, local_token, token_for
 from conveyor_sdk.ports import port_or_default
+from conveyor_sdk.push_outcome import PushOutcome, outcomes_of
 from conveyor_sdk.record import to_wire
 from conveyor_sdk.wire import ingress_pb2, record_pb2
 
@@ -82,7 +83,7 @@ class _Item:
         self.record = record
         self.size = size
         self.sent = False
-        self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.ended: asyncio.Future[PushOutcome] = asyncio.get_running_loop().create_future()
 
 
 class PushClient:
@@ -153,8 +154,11 @@ class PushClient:
                     item.ended.set_exception(PushError("the client was closed before its end"))
                     item.ended.exception()  # seen, if nobody waits for it
 
-    async def push(self, value: object) -> None:
-        """Push a value or a `Record`, and return when it has ended.
+    async def push(self, value: object) -> PushOutcome:
+        """Push a value or a `Record`, and wait until it is acknowledged.
+
+        Returns:
+            Whether the record was written or dead-lettered, at any stage of any pipeline.
 
         Raises:
             Reject: The sidecar refuses the record, for instance because it is too large.
@@ -174,7 +178,7 @@ class PushClient:
                     await self._changed.wait()
                 item = self._add(_Item(record, size))
                 try:
-                    await item.ended
+                    return await item.ended
                 finally:
                     self._leave(item)
         except TimeoutError:
@@ -309,6 +313,7 @@ class PushClient:
         items = self._sent.pop(response.sequence, ())
         if items:
             self._learn(len(items), time.monotonic() - self._sent_at.pop(response.sequence))
+        outcomes = outcomes_of(response, len(items))
         for index, item in enumerate(items):
             self._keep(item, -1)
             if item.ended.done():
@@ -316,7 +321,7 @@ class PushClient:
             if index in failures:
                 item.ended.set_exception(Reject(failures[index]))
             else:
-                item.ended.set_result(None)
+                item.ended.set_result(outcomes[index])
         self._notify()
 
     def _learn(self, records: int, took_s: float) -> None:

@@ -5,8 +5,8 @@
     @source.push
     async def orders(ctx):
         async def post(request):
-            await ctx.emit(await request.json())  # returns when it is written
-            return web.Response(status=204)
+            outcome = await ctx.emit(await request.json())
+            return web.Response(status=422 if outcome is PushOutcome.DEAD_LETTERED else 204)
         ...
 
 What it emits goes to the sidecar that found this process (`push_client.py` says how), and from
@@ -25,6 +25,7 @@ from typing import Any
 from conveyor_sdk.definition import Options, Service, Shape, parameters
 from conveyor_sdk.failures import handler_errors
 from conveyor_sdk.push_client import PushClient, sidecar_address
+from conveyor_sdk.push_outcome import PushOutcome
 from conveyor_sdk.wire import info_pb2
 
 RESTART_MIN_S, RESTART_MAX_S = 1.0, 30.0
@@ -38,10 +39,10 @@ class PushContext:
     """What the function of a push source works with.
 
     Attributes:
-        emit: Pushes a value or a `Record` and returns when it has ended; see `PushClient.push`.
+        emit: Pushes a value or a `Record` and returns its outcome; see `PushClient.push`.
     """
 
-    emit: Callable[[object], Awaitable[None]]
+    emit: Callable[[object], Awaitable[PushOutcome]]
 
 
 class PushSource(Service):

@@ -52,7 +52,7 @@ STREAMED_CALLS_MAX = 64
 """Calls of one stream that are handled or wait at the same time."""
 SHUTTING_DOWN = "the service is shutting down"
 DESCRIBED_IN_S = 0.25
-"""Sidecars wait for half a second until a process says what it is."""
+"""A sidecar's scan waits half a second for the description of a process."""
 _log = logging.getLogger(__name__)
 
 ServicerContext = grpc.aio.ServicerContext[Any, Any]
@@ -293,6 +293,8 @@ class InfoServicer(info_pb2_grpc.ServiceInfoServicer):
             boot=self._boot,
         )
         found = await asyncio.gather(*(one.description() for one in self._described))
+        if not request.accepts_no_partitions:  # an empty list would mean one partition, "0"
+            found = [one.last_with_partitions for one in self._described]
         answer.services.extend(one for one in found if one is not None)
         return answer
 
@@ -309,6 +311,8 @@ class ServiceDescribed:
         self._last: info_pb2.ServiceDescription | None = None
         self._said = ""
         self._was_late = False
+        self.last_with_partitions: info_pb2.ServiceDescription | None = None
+        """The newest description that a sidecar before 0.3.0 understands."""
 
     async def description(self) -> info_pb2.ServiceDescription | None:
         """Return the newest description, or the last one; None: there was none yet."""
@@ -319,6 +323,8 @@ class ServiceDescribed:
             self._asking = None
             try:
                 self._last, self._said, self._was_late = asking.result(), "", False
+                if not self._last.no_partitions:
+                    self.last_with_partitions = self._last
                 return self._last
             except handler_errors() as error:
                 problem = kind_of(error)[1]

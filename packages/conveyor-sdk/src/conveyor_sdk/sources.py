@@ -71,6 +71,11 @@ class Source(Service):
             raise self.refused("has partitions but does not take partition: each would be the same")
         self.asked = asked
         self.partitions = partitions if callable(partitions) else self._checked(partitions)
+        if self.partitions == []:
+            raise self.refused(
+                "has no partitions, and a list never changes. Give at least one name, or a "
+                "function that lists them: then the source waits for its first partition"
+            )
         self.bounded = bounded
         self.stable_offsets = stable_offsets
         self.offsets_have_gaps = bool(getattr(partitions, "offsets_have_gaps", False))
@@ -92,7 +97,7 @@ class Source(Service):
         return function
 
     async def partition_names(self) -> list[str]:
-        """Return the partitions that there are now.
+        """Return the partitions that there are now; there may be none yet.
 
         Raises:
             SdkError: The function for partitions gave something else.
@@ -121,6 +126,7 @@ class Source(Service):
         """Return what `Describe` says of it."""
         description = await super().describe()
         description.partitions.extend(await self.partition_names())
+        description.no_partitions = not description.partitions
         description.stable_offsets = self.stable_offsets
         description.bounded = self.bounded
         return description
@@ -131,8 +137,6 @@ class Source(Service):
         if isinstance(names, str):
             raise self.refused(f"partitions={names!r}: give a list of names")
         listed = list(names)
-        if not listed:
-            raise self.refused("has no partitions; give at least one name")
         if len(listed) > PARTITIONS_MAX:
             raise self.refused(f"has {len(listed)} partitions; at most {PARTITIONS_MAX}")
         for name in listed:

@@ -11,7 +11,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from conveyor_sdk import PushClient, PushError, Reject, Server, sink, source
+from conveyor_sdk import PushClient, PushError, PushOutcome, Reject, Server, sink, source
 from conveyor_sdk.wire import ingress_pb2, record_pb2
 from conveyor_sidecar.data_plane import ingress
 from conveyor_sidecar.dead_letters import read_dead_letters
@@ -167,8 +167,12 @@ async def test_a_dead_letter_is_an_end_too(router, sidecar, free_port, tmp_path)
         await router.apply(SPEC)
         await router.until(lambda: "a" in router.sidecars)
         async with PushClient("orders", sidecar=f"127.0.0.1:{free_port}") as orders:
-            await orders.push(1)
-    (letter,) = read_dead_letters(tmp_path / "a" / "dead-letters" / "default~p")
+            assert await orders.push(1) is PushOutcome.DEAD_LETTERED
+        for _ in range(2):  # the response to a repeated batch is the same
+            async with stream_to(free_port) as stream:
+                await stream.push(1, "no number")
+                assert (await stream.answer()).dead_lettered == [0]
+    (letter, _) = read_dead_letters(tmp_path / "a" / "dead-letters" / "default~p")
     assert letter.reason == "never"
 
 
@@ -326,7 +330,7 @@ async def test_a_push_source_needs_no_address(router, sidecar, free_port, collec
 
     @source.push
     async def orders(ctx) -> None:
-        await ctx.emit(1)
+        assert await ctx.emit(1) is PushOutcome.WRITTEN
         emitted.set()
         try:
             await asyncio.Event().wait()

@@ -3,6 +3,7 @@
 import asyncio
 import sys
 import time
+from collections import Counter
 from typing import IO
 
 import click
@@ -12,11 +13,11 @@ from conveyor_cli.options import OutputFormat, Shared
 from conveyor_cli.output import print_data
 from conveyor_cli.pushed_lines import NoRecordError, read, record_of
 from conveyor_raft.cli.lazy_group import examples
-from conveyor_sdk import PushClient, PushError, Record, Reject, SdkError
+from conveyor_sdk import PushClient, PushError, PushOutcome, Record, Reject, SdkError
 
 UNDER_WAY_MAX = 2_000
 SAID_MAX = 5
-"""Refused lines that are named."""
+"""Rejected lines that are named, and as many dead-lettered ones."""
 
 
 @click.command(
@@ -33,6 +34,11 @@ SAID_MAX = 5
 @click.option("--time", "moment", default="", metavar="FIELD", help="That with the event time.")
 @click.option("--pipeline", default="", help="Only to this one, of those that read the source.")
 @click.option(
+    "--require-written",
+    is_flag=True,
+    help="Exit with 1 if a record is dead-lettered, and with 5 if an outcome is unknown.",
+)
+@click.option(
     "--sidecar", metavar="HOST:PORT", help="[env SIDECAR_ENDPOINT; default the one beside you]"
 )
 @click.option(
@@ -48,13 +54,14 @@ def push(
     key: str,
     moment: str,
     pipeline: str,
+    require_written: bool,
     sidecar: str | None,
     output: OutputFormat | None,
 ) -> None:
     """Send each line of a file, or of standard input, into a source.
 
-    A source is there as soon as somebody pushes to it. The command ends when every record has
-    ended: it is written, filtered, or a dead letter.
+    Pushing to a source registers it. The command waits until every record is acknowledged, and
+    reports how many were written (or filtered) and how many were dead-lettered.
     """
     shared = Shared(None, output, None).over(ctx.obj if isinstance(ctx.obj, Shared) else Shared())
     pushing = _Pushing()
@@ -82,7 +89,7 @@ def push(
     try:
         asyncio.run(run())
     except (CommandFailed, NoRecordError, OSError, SdkError) as error:
-        click.echo(f"{pushing.ended} records have ended", err=True)
+        click.echo(pushing.summary(), err=True)
         if isinstance(error, CommandFailed):
             raise
         raise CommandFailed(str(error)) from None
@@ -90,23 +97,47 @@ def push(
         click.echo(f"interrupted after {pushing.ended} records had ended", err=True)
         raise click.exceptions.Exit(int(ExitCode.INTERRUPTED)) from None
     if shared.output in (None, "table"):
-        click.echo(f"{pushing.ended} records have ended")
+        click.echo(pushing.summary())
     else:
         data = {"kind": "PushResult", "source": source, "ended": pushing.ended}
-        print_data({**data, "refused": pushing.refused}, shared.output)
+        counts = {one.name.lower(): pushing.outcomes[one] for one in PushOutcome}
+        print_data({**data, "refused": pushing.refused, **counts}, shared.output)
+    dead, unknown = (pushing.outcomes[o] for o in (PushOutcome.DEAD_LETTERED, PushOutcome.UNKNOWN))
+    if dead:
+        name = pipeline or "PIPELINE"
+        click.echo(f"`conveyor dlq ls {name}` shows the dead letters and their reasons", err=True)
     if pushing.refused:
         raise CommandFailed(f"{pushing.refused} lines did not become records", ExitCode.REFUSED)
+    if require_written and dead:
+        raise CommandFailed(f"{dead} records were dead-lettered", ExitCode.REFUSED)
+    if require_written and unknown:
+        hint = "upgrade all sidecars to 0.3.0, and check whether an edge has `slow: drop`"
+        raise CommandFailed(f"the outcome of {unknown} records is unknown", ExitCode.UNKNOWN, hint)
 
 
 class _Pushing:
     """What became of the lines."""
 
     def __init__(self) -> None:
-        self.ended = self.refused = 0
+        self.refused = 0
+        self.outcomes: Counter[PushOutcome] = Counter()
         self._room = asyncio.Semaphore(UNDER_WAY_MAX)
         self._under_way: set[asyncio.Task[None]] = set()
         self._failed: BaseException | None = None
         self._told_s = time.monotonic()
+
+    @property
+    def ended(self) -> int:
+        """Records that are acknowledged."""
+        return self.outcomes.total()
+
+    def summary(self) -> str:
+        """The number of acknowledged records and, unless all were written, their outcomes."""
+        text = f"{self.ended} records have ended"
+        written, dead, unknown = (self.outcomes[one] for one in PushOutcome)
+        if dead or unknown:
+            text += f"\n{written} written or filtered, {dead} dead-lettered"
+        return f"{text}, {unknown} with unknown outcome" if unknown else text
 
     def refuse(self, number: int, error: Exception) -> None:
         """Name a line that is no record, unless there were many."""
@@ -134,8 +165,10 @@ class _Pushing:
 
     async def _push(self, client: PushClient, number: int, record: Record[object]) -> None:
         try:
-            await client.push(record)
-            self.ended += 1
+            outcome = await client.push(record)
+            self.outcomes[outcome] += 1
+            if outcome is PushOutcome.DEAD_LETTERED and self.outcomes[outcome] <= SAID_MAX:
+                click.echo(f"line {number}: dead-lettered", err=True)
         except Reject as error:
             self.refuse(number, error)
         except PushError as error:

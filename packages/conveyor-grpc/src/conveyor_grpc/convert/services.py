@@ -13,6 +13,10 @@ from conveyor_registry import model
 from conveyor_registry.model.addresses import check_address
 from conveyor_sdk.wire import info_pb2
 
+NO_PARTITIONS = "the source has no partitions yet"
+"""A sidecar registers such a source as unhealthy, for this reason. Routers before 0.3.0 would
+otherwise assign it a partition "0"; later ones know `no_partitions`, and record it as healthy."""
+
 TYPE_OF_KIND = {
     info_pb2.KIND_SOURCE: ServiceType.SOURCE,
     info_pb2.KIND_TRANSFORM: ServiceType.TRANSFORM,
@@ -88,6 +92,8 @@ def offer_of(
             f"service {service_id!r} says no kind (or one this release does not know):"
             " its description must be a source, transform, sink or lookup"
         )
+    if description.no_partitions and health_reason == NO_PARTITIONS:
+        health, health_reason = wire.SERVICE_HEALTH_HEALTHY, ""
     return ServiceOffer(
         service_id=service_id,
         service_type=service_type,
@@ -105,6 +111,7 @@ def offer_of(
         transactional=description.transactional,
         database=description.database,
         prepared_timeout_ms=description.prepared_timeout.ToMilliseconds(),
+        no_partitions=description.no_partitions,
         push=description.push,
         concurrency_max=description.concurrency_max,
         batch_records_max=description.batch_records_max,
@@ -155,6 +162,7 @@ def description_message(record: ServiceRecord) -> info_pb2.ServiceDescription:
         idempotent=record.idempotent,
         transactional=record.transactional,
         database=record.database,
+        no_partitions=record.no_partitions,
         push=record.push,
     )
     if record.call_timeout_ms:

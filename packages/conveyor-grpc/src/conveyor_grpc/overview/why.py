@@ -276,7 +276,10 @@ def _set_aside(edge: EdgeAccount) -> Finding:
     return Finding(
         consumer,
         f"an instance of stage {consumer} fails far more than the others: {first}",
-        (*others, "it gets single records until one ends; the others do its work"),
+        (
+            *others,
+            "it is ejected until a probe succeeds; the other instances take over its records",
+        ),
     )
 
 

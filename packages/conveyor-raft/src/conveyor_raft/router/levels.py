@@ -76,6 +76,8 @@ COMMAND_FIELDS: Mapping[str, int] = {
     "register_service.prepared_timeout_ms": 2,
     "register_sidecar.services.database": 2,
     "register_service.database": 2,
+    "register_sidecar.services.no_partitions": 3,
+    "register_service.no_partitions": 3,
     "put_manifest.document_kind=Namespace": 2,
     "delete_manifest.document_kind=Namespace": 2,
 }
@@ -108,6 +110,7 @@ RECORD_FIELDS: Mapping[str, int] = {
     "manifests.kind=Namespace": 2,
     "services.prepared_timeout_ms": 2,
     "services.database": 2,
+    "services.no_partitions": 3,
     "pipelines.databases": 2,
     "pipelines.storage_ids": 3,
 }

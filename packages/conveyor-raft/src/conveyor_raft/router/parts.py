@@ -104,6 +104,7 @@ class ServiceOffer(Part):
     transactional: bool = False
     prepared_timeout_ms: Count = 0
     database: Text = ""
+    no_partitions: bool = False
     push: bool = False
     concurrency_max: Count = 0
     batch_records_max: Count = 0

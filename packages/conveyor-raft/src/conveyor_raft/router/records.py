@@ -93,6 +93,8 @@ class ServiceRecord:
     grpc_services: tuple[str, ...] = ()
     partitions: Annotated[tuple[str, ...], ONE_OBJECT] = ()
     """Sources: the names that Describe gave; empty means one, named "0"."""
+    no_partitions: bool = False
+    """Sources: there are none at the moment, not even "0"."""
     stable_offsets: bool = False
     bounded: bool = False
     idempotent: bool = False

@@ -62,6 +62,7 @@ def record_of(
         transactional=offer.transactional,
         prepared_timeout_ms=offer.prepared_timeout_ms,
         database=offer.database,
+        no_partitions=offer.no_partitions,
         push=offer.push,
         concurrency_max=offer.concurrency_max,
         batch_records_max=offer.batch_records_max,

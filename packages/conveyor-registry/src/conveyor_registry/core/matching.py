@@ -134,7 +134,7 @@ class Candidate:
 
         A pushed source has none to give out: each instance takes what its own sidecar is handed.
         """
-        if self.service.push:
+        if self.service.push or self.service.no_partitions:
             return ()
         return self.service.partitions or ("0",)
 
@@ -405,7 +405,7 @@ def _offer(record: ServiceRecord, stage: Stage) -> ServiceTraits:
         name=stage.service,
         namespace=record.namespace,
         labels=record.labels,
-        partitions=record.partitions or ("0",),
+        partitions=() if record.no_partitions else record.partitions or ("0",),
         stable_offsets=record.stable_offsets,
         bounded=record.bounded,
         idempotent=record.idempotent,

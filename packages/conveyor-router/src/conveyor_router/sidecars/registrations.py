@@ -18,15 +18,17 @@ and the sidecar is told to repeat it later.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
+from conveyor_grpc.convert.services import NO_PARTITIONS
 from conveyor_grpc.convert.sidecars import register_command
 from conveyor_grpc.errors import BusyError, ConflictError, RefusedError
 from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_raft.errors import CommandRejected
-from conveyor_raft.router import Outcome, RouterCommand, RouterState
+from conveyor_raft.router import Outcome, RouterCommand, RouterState, ServiceHealth
 from conveyor_raft.router.commands import RegisterSidecar
 from conveyor_raft.router.outcome import Refusal, RefusalCode
 from conveyor_raft.router.sidecars import check_registration
@@ -175,13 +177,12 @@ class Registrations:
 
     async def _propose_alone(self, one: _Waiting) -> None:
         try:
-            try:
-                one.end(await self._plane.propose(one.command))
-            except RefusedError:
-                plain = _without_later_fields(one.command)
-                if plain == one.command:
-                    raise
-                one.end(await self._plane.propose(plain))
+            *newer, oldest = _for_each_release(one.command)
+            for command in newer:
+                with contextlib.suppress(RefusedError):
+                    one.end(await self._plane.propose(command))
+                    return
+            one.end(await self._plane.propose(oldest))
         except Exception as error:
             _fail([one], error)
 
@@ -198,18 +199,28 @@ def is_incomplete(request: wire.RegisterSidecarRequest, state: RouterState) -> b
     """Whether a registration was recorded without some of what its services say."""
     return any(
         record.sidecar_id == request.sidecar_id
-        and (one.description.database, one.description.prepared_timeout.ToMilliseconds())
-        != (record.database, record.prepared_timeout_ms)
+        and (said.database, said.prepared_timeout.ToMilliseconds(), said.no_partitions)
+        != (record.database, record.prepared_timeout_ms, record.no_partitions)
         for one in request.services
+        for said in [one.description]
         if (record := state.services.get(one.service_id)) is not None
     )
 
 
-def _without_later_fields(command: RegisterSidecar) -> RegisterSidecar:
-    """Return a registration without what routers of the first release do not know of services."""
-    unsaid = {"database": "", "prepared_timeout_ms": 0}
-    services = tuple(one.model_copy(update=unsaid) for one in command.services)
-    return command.model_copy(update={"services": services})
+def _for_each_release(command: RegisterSidecar) -> list[RegisterSidecar]:
+    """Return a registration, followed by the versions of it that older routers can read."""
+    waiting = {
+        "no_partitions": False,
+        "health": ServiceHealth.UNHEALTHY,
+        "health_reason": NO_PARTITIONS,
+    }
+    second = [s.model_copy(update=waiting) if s.no_partitions else s for s in command.services]
+    first = [s.model_copy(update={"database": "", "prepared_timeout_ms": 0}) for s in second]
+    versions = [command]
+    for services in map(tuple, (second, first)):
+        if services != versions[-1].services:
+            versions.append(command.model_copy(update={"services": services}))
+    return versions
 
 
 def _has_room(quotas: Quotas, state: RouterState, one: _Waiting) -> bool:

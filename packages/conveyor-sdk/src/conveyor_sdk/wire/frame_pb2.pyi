@@ -232,6 +232,7 @@ class LaneOpen(_message.Message):
     NEXT_SEQUENCE_FIELD_NUMBER: _builtins.int
     ACCOUNT_FIELD_NUMBER: _builtins.int
     TAKES_NACKS_FIELD_NUMBER: _builtins.int
+    TAKES_ORDERED_NACKS_FIELD_NUMBER: _builtins.int
     lane: _builtins.int
     """the number that stands for the lane on this stream"""
     pipeline: _builtins.str
@@ -244,6 +245,8 @@ class LaneOpen(_message.Message):
     """the first that the producer has not used"""
     takes_nacks: _builtins.bool
     """records that fail may be given back: another instance gets them"""
+    takes_ordered_nacks: _builtins.bool
+    """the same on an ordered edge: a failed record comes back with all later ones of the lane, in"""
     @_builtins.property
     def producer(self) -> Global___StageInstance: ...
     @_builtins.property
@@ -265,10 +268,11 @@ class LaneOpen(_message.Message):
         next_sequence: _builtins.int = ...,
         account: Global___LaneAccount | None = ...,
         takes_nacks: _builtins.bool = ...,
+        takes_ordered_nacks: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "consumer", b"consumer", "producer", b"producer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "consumer", b"consumer", "edge", b"edge", "first_open_sequence", b"first_open_sequence", "lane", b"lane", "next_sequence", b"next_sequence", "pipeline", b"pipeline", "pipeline_version", b"pipeline_version", "producer", b"producer", "takes_nacks", b"takes_nacks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["account", b"account", "consumer", b"consumer", "edge", b"edge", "first_open_sequence", b"first_open_sequence", "lane", b"lane", "next_sequence", b"next_sequence", "pipeline", b"pipeline", "pipeline_version", b"pipeline_version", "producer", b"producer", "takes_nacks", b"takes_nacks", "takes_ordered_nacks", b"takes_ordered_nacks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -752,17 +756,21 @@ class NackTaken(_message.Message):
 
     LANE_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
+    PAUSED_AT_FIELD_NUMBER: _builtins.int
     lane: _builtins.int
     number: _builtins.int
+    paused_at: _builtins.int
+    """ordered edges: the consumer returns every frame below this sequence that still arrives"""
     def __init__(
         self,
         *,
         lane: _builtins.int = ...,
         number: _builtins.int = ...,
+        paused_at: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lane", b"lane", "number", b"number"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lane", b"lane", "number", b"number", "paused_at", b"paused_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -46,16 +46,20 @@ class DescribeRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     INGRESS_FIELD_NUMBER: _builtins.int
+    ACCEPTS_NO_PARTITIONS_FIELD_NUMBER: _builtins.int
     ingress: _builtins.str
     """where the asking sidecar serves Ingress, for processes that push; empty: unknown"""
+    accepts_no_partitions: _builtins.bool
+    """the sidecar knows ServiceDescription.no_partitions; else leave such a source out"""
     def __init__(
         self,
         *,
         ingress: _builtins.str = ...,
+        accepts_no_partitions: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ingress", b"ingress"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_no_partitions", b"accepts_no_partitions", "ingress", b"ingress"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -129,6 +133,7 @@ class ServiceDescription(_message.Message):
     BATCH_BYTES_MAX_FIELD_NUMBER: _builtins.int
     CONCURRENCY_MAX_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
+    NO_PARTITIONS_FIELD_NUMBER: _builtins.int
     STABLE_OFFSETS_FIELD_NUMBER: _builtins.int
     BOUNDED_FIELD_NUMBER: _builtins.int
     IDEMPOTENT_FIELD_NUMBER: _builtins.int
@@ -148,6 +153,8 @@ class ServiceDescription(_message.Message):
     batch_bytes_max: _builtins.int
     concurrency_max: _builtins.int
     """calls in flight; 0 means 1"""
+    no_partitions: _builtins.bool
+    """sources: there are none at the moment, not even "0"; its pipelines wait for the first"""
     stable_offsets: _builtins.bool
     """sources: positions are integers, and replay gives the same record at the same one"""
     bounded: _builtins.bool
@@ -196,6 +203,7 @@ class ServiceDescription(_message.Message):
         batch_bytes_max: _builtins.int = ...,
         concurrency_max: _builtins.int = ...,
         partitions: _abc.Iterable[_builtins.str] | None = ...,
+        no_partitions: _builtins.bool = ...,
         stable_offsets: _builtins.bool = ...,
         bounded: _builtins.bool = ...,
         idempotent: _builtins.bool = ...,
@@ -209,7 +217,7 @@ class ServiceDescription(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["call_timeout", b"call_timeout", "prepared_timeout", b"prepared_timeout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "commit_marks", b"commit_marks", "concurrency_max", b"concurrency_max", "database", b"database", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "push", b"push", "stable_offsets", b"stable_offsets", "transactional", b"transactional", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_bytes_max", b"batch_bytes_max", "batch_records_max", b"batch_records_max", "bounded", b"bounded", "call_timeout", b"call_timeout", "commit_marks", b"commit_marks", "concurrency_max", b"concurrency_max", "database", b"database", "hears_of_end", b"hears_of_end", "idempotent", b"idempotent", "kind", b"kind", "labels", b"labels", "name", b"name", "no_partitions", b"no_partitions", "partitions", b"partitions", "prepared_timeout", b"prepared_timeout", "push", b"push", "stable_offsets", b"stable_offsets", "transactional", b"transactional", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

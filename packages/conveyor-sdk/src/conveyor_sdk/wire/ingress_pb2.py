@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from conveyor_sdk.wire import record_pb2 as conveyor__sdk_dot_wire_dot_record__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x63onveyor_sdk/wire/ingress.proto\x12\x13\x63onveyor.service.v1\x1a\x1e\x63onveyor_sdk/wire/record.proto\"\x82\x01\n\x0bPushRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12,\n\x07records\x18\x02 \x03(\x0b\x32\x1b.conveyor.service.v1.Record\x12\x0e\n\x06source\x18\x03 \x01(\t\x12\x11\n\tclient_id\x18\x04 \x01(\t\x12\x10\n\x08sequence\x18\x05 \x01(\x04\"}\n\x0cPushResponse\x12\x10\n\x08sequence\x18\x01 \x01(\x04\x12.\n\x08\x66\x61ilures\x18\x02 \x03(\x0b\x32\x1c.conveyor.service.v1.Failure\x12+\n\x06\x63redit\x18\x03 \x01(\x0b\x32\x1b.conveyor.service.v1.Credit2Z\n\x07Ingress\x12O\n\x04Push\x12 .conveyor.service.v1.PushRequest\x1a!.conveyor.service.v1.PushResponse(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x63onveyor_sdk/wire/ingress.proto\x12\x13\x63onveyor.service.v1\x1a\x1e\x63onveyor_sdk/wire/record.proto\"\x82\x01\n\x0bPushRequest\x12\x10\n\x08pipeline\x18\x01 \x01(\t\x12,\n\x07records\x18\x02 \x03(\x0b\x32\x1b.conveyor.service.v1.Record\x12\x0e\n\x06source\x18\x03 \x01(\t\x12\x11\n\tclient_id\x18\x04 \x01(\t\x12\x10\n\x08sequence\x18\x05 \x01(\x04\"\xac\x01\n\x0cPushResponse\x12\x10\n\x08sequence\x18\x01 \x01(\x04\x12.\n\x08\x66\x61ilures\x18\x02 \x03(\x0b\x32\x1c.conveyor.service.v1.Failure\x12+\n\x06\x63redit\x18\x03 \x01(\x0b\x32\x1b.conveyor.service.v1.Credit\x12\x15\n\rdead_lettered\x18\x04 \x03(\r\x12\x16\n\x0eothers_written\x18\x05 \x01(\x08\x32Z\n\x07Ingress\x12O\n\x04Push\x12 .conveyor.service.v1.PushRequest\x1a!.conveyor.service.v1.PushResponse(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,8 +34,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_PUSHREQUEST']._serialized_start=89
   _globals['_PUSHREQUEST']._serialized_end=219
-  _globals['_PUSHRESPONSE']._serialized_start=221
-  _globals['_PUSHRESPONSE']._serialized_end=346
-  _globals['_INGRESS']._serialized_start=348
-  _globals['_INGRESS']._serialized_end=438
+  _globals['_PUSHRESPONSE']._serialized_start=222
+  _globals['_PUSHRESPONSE']._serialized_end=394
+  _globals['_INGRESS']._serialized_start=396
+  _globals['_INGRESS']._serialized_end=486
 # @@protoc_insertion_point(module_scope)

@@ -58,21 +58,33 @@ class PushResponse(_message.Message):
     SEQUENCE_FIELD_NUMBER: _builtins.int
     FAILURES_FIELD_NUMBER: _builtins.int
     CREDIT_FIELD_NUMBER: _builtins.int
+    DEAD_LETTERED_FIELD_NUMBER: _builtins.int
+    OTHERS_WRITTEN_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
+    others_written: _builtins.bool
+    """all other records were written or filtered; false: their outcome is unknown"""
     @_builtins.property
-    def failures(self) -> _containers.RepeatedCompositeFieldContainer[_record_pb2.Failure]: ...
+    def failures(self) -> _containers.RepeatedCompositeFieldContainer[_record_pb2.Failure]:
+        """records that the sidecar rejected; no pipeline got them"""
+
     @_builtins.property
     def credit(self) -> _record_pb2.Credit: ...
+    @_builtins.property
+    def dead_lettered(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """indexes in the request: the record, or one derived from it, is a dead letter"""
+
     def __init__(
         self,
         *,
         sequence: _builtins.int = ...,
         failures: _abc.Iterable[_record_pb2.Failure] | None = ...,
         credit: _record_pb2.Credit | None = ...,
+        dead_lettered: _abc.Iterable[_builtins.int] | None = ...,
+        others_written: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["credit", b"credit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["credit", b"credit", "failures", b"failures", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["credit", b"credit", "dead_lettered", b"dead_lettered", "failures", b"failures", "others_written", b"others_written", "sequence", b"sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

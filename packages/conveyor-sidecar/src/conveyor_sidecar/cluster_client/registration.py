@@ -25,7 +25,7 @@ from dataclasses import dataclass, field, replace
 from conveyor_config import SidecarSettings
 from conveyor_grpc.clients import SidecarClient
 from conveyor_grpc.convert.failures import to_control_error
-from conveyor_grpc.convert.services import local_offer
+from conveyor_grpc.convert.services import NO_PARTITIONS, local_offer
 from conveyor_grpc.errors import InvalidRequestError
 from conveyor_grpc.wire import registry_pb2
 from conveyor_grpc.wire import sidecar_pb2 as wire
@@ -109,6 +109,9 @@ class Registrar:
             if service.service_id in self._withdrawn:
                 service.health = registry_pb2.SERVICE_HEALTH_UNHEALTHY
                 service.reason = self._withdrawn[service.service_id][0][:256]
+            elif service.description.no_partitions:
+                service.health = registry_pb2.SERVICE_HEALTH_UNHEALTHY
+                service.reason = NO_PARTITIONS
         if self._unfit or len({service.service_id for service in services}) < len(services):
             services = self._fit(services)
         try:
@@ -241,6 +244,7 @@ def description(service: DescribedService) -> info_pb2.ServiceDescription:
         idempotent=service.idempotent,
         transactional=service.transactional,
         database=service.database,
+        no_partitions=service.no_partitions,
         push=service.push,
     )
     if service.call_timeout_ms:

@@ -212,10 +212,9 @@ class EngineContext:
         """Leave a word for an operator."""
         self._effects.append(Note(problem, text, fields))
 
-    def end_push(self, push: int) -> None:
-        """Say that a batch has ended, if it was pushed."""
-        if push:
-            self._effects.append(PushEnded(push))
+    def end_push(self, push: int, dead_lettered: tuple[int, ...], outcome_unknown: bool) -> None:
+        """Acknowledge a pushed batch; see `PushEnded`."""
+        self._effects.append(PushEnded(push, dead_lettered, outcome_unknown))
 
     def return_pushes(self, pushes: Iterable[int]) -> None:
         """Say that pushed batches are not in custody here any more."""

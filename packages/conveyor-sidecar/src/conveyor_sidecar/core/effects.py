@@ -168,9 +168,17 @@ class EndedUpTo:
 
 @dataclass(slots=True)
 class PushEnded:
-    """All records of a pushed batch have ended: whoever pushed it may forget it."""
+    """All records of a pushed batch have ended: whoever pushed it may forget it.
+
+    Attributes:
+        push: Number of the batch.
+        dead_lettered: Places in it of the records that led to a dead letter, at any stage.
+        outcome_unknown: The others may not have been written either.
+    """
 
     push: int
+    dead_lettered: tuple[int, ...] = ()
+    outcome_unknown: bool = False
 
 
 @dataclass(slots=True)

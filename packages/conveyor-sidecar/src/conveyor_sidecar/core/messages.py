@@ -58,6 +58,7 @@ class LaneOpen:
         next_sequence: The first sequence that was not used yet.
         account: Of all before `first_open_sequence`.
         takes_nacks: Records that fail may be given back, so that another instance tries them.
+        takes_ordered_nacks: The same on an ordered edge, in a recall (`edges.recall`).
     """
 
     lane: int
@@ -70,6 +71,7 @@ class LaneOpen:
     next_sequence: int
     account: Account = NOTHING
     takes_nacks: bool = False
+    takes_ordered_nacks: bool = False
 
 
 @dataclass(slots=True)
@@ -149,7 +151,7 @@ class Nack:
         sequence: Of the frame.
         places: Of the records in it, ascending.
         attempt: Which delivery of them comes next.
-        reason: Why they failed.
+        reason: Why they failed; empty: they have not, and are returned to keep an order.
     """
 
     lane: int
@@ -162,10 +164,14 @@ class Nack:
 
 @dataclass(slots=True)
 class NackTaken:
-    """The producer has the records of a nack in its custody: the consumer forgets them."""
+    """The producer has the records of a nack in its custody: the consumer forgets them.
+
+    On an ordered edge, `paused_at` is the first sequence that the producer sends after the recall.
+    """
 
     lane: int
     number: int
+    paused_at: int = 0
 
 
 @dataclass(slots=True)

@@ -205,7 +205,7 @@ class Ingress:
             return
         failures = _refused(records)
         if client.has_ended(sequence) or len(failures) == len(records):
-            stream.answer(sequence, failures)
+            stream.answer(sequence, failures, client.outcome(sequence))
             return
         for failure in reversed(failures):
             del records[failure.index]

@@ -95,7 +95,9 @@ def decode(data: Received) -> core.LaneMessage:
     if parsed.nacks:
         message.nacks = [_nack(item) for item in parsed.nacks]
     if parsed.taken:
-        message.taken = [core.NackTaken(item.lane, item.number) for item in parsed.taken]
+        message.taken = [
+            core.NackTaken(item.lane, item.number, item.paused_at) for item in parsed.taken
+        ]
     if parsed.stable:
         try:
             message.stable = [
@@ -141,7 +143,10 @@ def _control(message: core.LaneMessage) -> wire.LaneMessage:
             )
             for nack in message.nacks
         ],
-        taken=[wire.NackTaken(lane=item.lane, number=item.number) for item in message.taken],
+        taken=[
+            wire.NackTaken(lane=item.lane, number=item.number, paused_at=item.paused_at)
+            for item in message.taken
+        ],
         stable=[wire.StableMark(origin=s.origin.encode(), below=s.below) for s in message.stable],
         commit_marks=[
             wire.LaneCommitMark(lane=lane, mark=mark.to_wire())
@@ -195,6 +200,7 @@ def _hello_out(hello: core.Hello) -> wire.Hello:
                 next_sequence=lane.next_sequence,
                 account=_account_out(lane.account),
                 takes_nacks=lane.takes_nacks,
+                takes_ordered_nacks=lane.takes_ordered_nacks,
             )
             for lane in hello.lanes
         ],
@@ -225,6 +231,7 @@ def _hello(hello: wire.Hello) -> core.Hello:
                 next_sequence=lane.next_sequence,
                 account=_account(lane.account),
                 takes_nacks=lane.takes_nacks,
+                takes_ordered_nacks=lane.takes_ordered_nacks,
             )
             for lane in hello.lanes
         ],

@@ -4,12 +4,17 @@ Sequences grow on a stream, and a new stream begins with the lowest that has no 
 that is not above the highest and not open has ended, and is answered again without being processed
 again. What still waits for a pipeline when its application leaves is let go: the application has it
 and repeats it, and those that never come back would fill the memory behind a slow sink.
+
+The response to a repeated batch must not call a dead-lettered record written. So the outcomes of
+recent batches that were not fully written are kept, and older batches have an unknown outcome.
 """
 
 from __future__ import annotations
 
 import asyncio
+from array import array
 from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 import grpc
 import grpc.aio
@@ -19,9 +24,32 @@ from conveyor_sidecar.routing.services.pushed_sources import PushedBatch
 
 WINDOW_RECORDS = 1_000
 """Records that one application may have on their way to the engine."""
+DEAD_LETTERS_REMEMBERED_MAX = 2_000
+"""Indexes of dead-lettered records that are kept for one application's repeated batches."""
 
 Context = grpc.aio.ServicerContext[bytes, bytes]
 Failures = Sequence[record_pb2.Failure]
+
+
+class BatchOutcome(NamedTuple):
+    """See `PushResponse`; the default is a fully written batch."""
+
+    dead_lettered: Sequence[int] = ()
+    others_written: bool = True
+
+
+WRITTEN, UNKNOWN = BatchOutcome(), BatchOutcome(others_written=False)
+
+
+def _outcome_of(batch: PushedBatch) -> BatchOutcome:
+    """Translate indexes in the body to those in the request, which also had rejected records."""
+    if not batch.dead_lettered:
+        return UNKNOWN if batch.outcome_unknown else WRITTEN
+    rejected = {failure.index for failure in batch.failures}
+    requested = range(len(batch.lengths) // 4 + len(rejected))
+    accepted = [index for index in requested if index not in rejected]
+    indexes = array("I", [accepted[place] for place in sorted(batch.dead_lettered)])
+    return BatchOutcome(indexes, not batch.outcome_unknown)
 
 
 class PushingClient:
@@ -37,6 +65,10 @@ class PushingClient:
         self.stream: ClientStream | None = None
         self._highest = 0
         self._taken_back: set[int] = set()
+        self._outcomes: dict[int, Sequence[int]] = {}
+        """By sequence, the dead-lettered indexes of acknowledged batches that had any."""
+        self._remembered = 0
+        self._unknown_up_to = 0
 
     def has_ended(self, sequence: int) -> bool:
         """Whether a batch that is not open has ended before; if not, it is new from now on."""
@@ -44,6 +76,10 @@ class PushingClient:
         self._highest = max(self._highest, sequence)
         self._taken_back.discard(sequence)
         return ended
+
+    def outcome(self, sequence: int) -> BatchOutcome:
+        """Return the outcome of a batch that was acknowledged earlier."""
+        return BatchOutcome(self._outcomes.get(sequence, ()), sequence > self._unknown_up_to)
 
     def gone(self, take_back: Callable[[PushedBatch], bool]) -> None:
         """The application has left: let go of what nobody has taken yet, if it can be had back."""
@@ -66,8 +102,22 @@ class PushingClient:
     def ended(self, batch: PushedBatch) -> None:
         """See `pushed_sources.Pusher`."""
         del self.open[batch.sequence]
+        outcome = _outcome_of(batch)
+        if outcome is not WRITTEN:
+            self._remember(batch.sequence, outcome)
         if self.stream is not None:
-            self.stream.answer(batch.sequence, batch.failures)
+            self.stream.answer(batch.sequence, batch.failures, outcome)
+
+    def _remember(self, sequence: int, outcome: BatchOutcome) -> None:
+        if not outcome.others_written:
+            self._unknown_up_to = max(self._unknown_up_to, sequence)
+        if outcome.dead_lettered:
+            self._outcomes[sequence] = outcome.dead_lettered
+            self._remembered += len(outcome.dead_lettered)
+        while self._remembered > DEAD_LETTERS_REMEMBERED_MAX:
+            oldest = next(iter(self._outcomes))
+            self._remembered -= len(self._outcomes.pop(oldest))
+            self._unknown_up_to = max(self._unknown_up_to, oldest)
 
 
 class ClientStream:
@@ -78,7 +128,7 @@ class ClientStream:
         self._untaken: dict[int, tuple[int, int]] = {}
         self._records = self._bytes = 0
         self._taken_records = self._taken_bytes = 0
-        self._answers: dict[int, Failures] = {}
+        self._answers: dict[int, tuple[Failures, BatchOutcome]] = {}
         self._credit_due = True
         self._changed = asyncio.Event()
         self._writing: asyncio.Future[None] | None = None
@@ -108,10 +158,10 @@ class ClientStream:
         self._credit_due = self._credit_due or bool(records)
         self._changed.set()
 
-    def answer(self, sequence: int, failures: Failures) -> None:
-        """Say that a request has ended, and which of its records were refused."""
+    def answer(self, sequence: int, failures: Failures, outcome: BatchOutcome = UNKNOWN) -> None:
+        """Acknowledge a request, with the records that were rejected or dead-lettered."""
         self.taken(sequence)
-        self._answers[sequence] = failures
+        self._answers[sequence] = failures, outcome
         self._changed.set()
 
     async def write_answers(self, context: Context, is_over: Callable[[], bool]) -> None:
@@ -120,8 +170,12 @@ class ClientStream:
             self._changed.clear()
             while self._answers or self._credit_due:
                 sequence = next(iter(self._answers), 0)
+                failures, outcome = self._answers.pop(sequence, ((), UNKNOWN))
                 response = ingress_pb2.PushResponse(
-                    sequence=sequence, failures=self._answers.pop(sequence, ())
+                    sequence=sequence,
+                    failures=failures,
+                    dead_lettered=outcome.dead_lettered,
+                    others_written=outcome.others_written,
                 )
                 response.credit.records_limit = self._taken_records + WINDOW_RECORDS
                 response.credit.bytes_limit = self._taken_bytes + self._window_bytes

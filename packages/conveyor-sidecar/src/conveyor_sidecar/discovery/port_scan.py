@@ -145,6 +145,10 @@ class PortScanner:
                 self._probes.add(state.probe)
                 state.probe.add_done_callback(self._probes.discard)
             await asyncio.wait([state.probe], timeout=self.probe_deadline_ms / 1000)
+        self._judge_silence(port, state)
+
+    def _judge_silence(self, port: int | str, state: _Port) -> None:
+        """Withdraw a process that has been silent for too long, over several rounds."""
         if state.silent_since is None:
             return
         state.silent_rounds += 1

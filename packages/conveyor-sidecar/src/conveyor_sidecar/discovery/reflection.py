@@ -77,6 +77,7 @@ class DescribedService:
     call_timeout_ms: int = 0
     prepared_timeout_ms: int = 0
     database: str = ""
+    no_partitions: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +184,7 @@ async def _describe(
     """The answer of Describe; None where it is listed but not implemented."""
     call: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(DESCRIBE_METHOD)
     try:
-        request = info_pb2.DescribeRequest(ingress=ingress)
+        request = info_pb2.DescribeRequest(ingress=ingress, accepts_no_partitions=True)
         raw = await call(request.SerializeToString(), metadata=bearer(token))
         answer = info_pb2.DescribeResponse.FromString(raw)
     except grpc.aio.AioRpcError as error:
@@ -217,6 +218,8 @@ def _service(endpoint: str, item: info_pb2.ServiceDescription) -> DescribedServi
         raise ProbeError(f"{endpoint} describes {item.name!r} with a label that is too long")
     if any(not 0 < len(name) <= _PARTITION_CHARACTERS_MAX for name in item.partitions):
         raise ProbeError(f"{endpoint} describes {item.name!r} with an impossible partition name")
+    reads = kind == "source" and not item.push
+    no_partitions = reads and item.no_partitions and not item.partitions
     return DescribedService(
         name=item.name,
         kind=kind,
@@ -225,7 +228,8 @@ def _service(endpoint: str, item: info_pb2.ServiceDescription) -> DescribedServi
         batch_records_max=item.batch_records_max,
         batch_bytes_max=item.batch_bytes_max,
         concurrency_max=item.concurrency_max or 1,
-        partitions=tuple(item.partitions) or (("0",) if kind == "source" and not item.push else ()),
+        partitions=tuple(item.partitions) or (("0",) if reads and not no_partitions else ()),
+        no_partitions=no_partitions,
         stable_offsets=item.stable_offsets,
         bounded=item.bounded,
         idempotent=item.idempotent,

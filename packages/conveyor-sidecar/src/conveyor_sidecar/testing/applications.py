@@ -10,7 +10,7 @@ from collections.abc import Callable
 from itertools import count
 
 from conveyor_sdk.carrier.frame import write_u64
-from conveyor_sidecar.core.effects import OpenPartition, OpenSource
+from conveyor_sidecar.core.effects import OpenPartition, OpenSource, PushEnded
 from conveyor_sidecar.core.events import Event, SourceBatchRead
 from conveyor_sidecar.testing.ledger import Ledger
 from conveyor_sidecar.testing.records import encode, event_time_us, is_large, key_of, source_name
@@ -57,10 +57,14 @@ class Applications:
         self._given[number] = (report, (partition, indexes))
         return number, [source_name(partition, index) for index in indexes]
 
-    def ended(self, number: int) -> None:
-        """A sidecar says that a batch has ended."""
-        _, (partition, indexes) = self._given.pop(number)
+    def ended(self, effect: PushEnded) -> None:
+        """A sidecar acknowledges a batch, and reports the outcome of its records."""
+        _, (partition, indexes) = self._given.pop(effect.push)
         self._ledger.acknowledged(partition, indexes)
+        names = [source_name(partition, index) for index in indexes]
+        for place, name in enumerate([name for name in names if not is_large(name)]):
+            if place in effect.dead_lettered or not effect.outcome_unknown:
+                self._ledger.told(name, dead_lettered=place in effect.dead_lettered)
 
     def returned(self, number: int) -> None:
         """A sidecar does not have a batch, or not any more."""
@@ -105,7 +109,7 @@ class PushedStream(SourceStream):
                 self._ledger.buried("reader", name)
         names = [name for name in names if not is_large(name)]
         if not names:
-            self.applications.ended(number)
+            self.applications.ended(PushEnded(number))
             self.wake()
             return
         body, lengths = encode(names)

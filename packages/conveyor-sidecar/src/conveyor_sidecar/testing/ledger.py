@@ -23,7 +23,7 @@ from conveyor_sidecar.testing.records import (
     source_name,
     source_place,
 )
-from conveyor_sidecar.testing.scenario import CALM, HAND_OVER, LOSSY, SEEK, Scenario
+from conveyor_sidecar.testing.scenario import BROKEN, CALM, HAND_OVER, LOSSY, SEEK, Scenario
 from conveyor_sidecar.testing.transactional_tables import TransactionalTables
 
 _SPOTLESS = frozenset(
@@ -63,6 +63,10 @@ class Ledger:
         * where every edge on the way keeps an order, no record is written for the first time after
           a later one of its turn, unless a partition has had two owners: then the later one comes
           again, and has the last word;
+        * one broken instance behind ordered edges causes no dead letter and no duplicate, and a
+          healthy one is never ejected, whatever poison records it gets;
+        * an application is told "written" only of what every sink on its way has written, and
+          "dead-lettered" only of what has led to a dead letter;
         * no watermark passes a record that has not ended, whoever reads it by now, unless it is
           late, or nobody waited for its partition because it was idle.
     """
@@ -156,7 +160,9 @@ class Ledger:
         self.dead[stage, name] += 1
         minded = is_large(name) or fate(self.scenario.stages[stage], name) is not Fate.FINE
         slow = Slow.DEAD_LETTER in self.scenario.slow.values()
-        if not (minded or slow or self.scenario.faults & _BREAKDOWNS):
+        plan = self.scenario
+        broken = stage == plan.broken and (plan.flapping_ms or plan.faults != {BROKEN})
+        if not (minded or slow or broken or self.scenario.faults & _BREAKDOWNS):
             raise Broken(f"{stage} gives {name} up, and nothing is wrong with it")
         self.is_poison += is_poison
         innocent = fate(self.scenario.stages[stage], name) is not Fate.KILLER
@@ -182,6 +188,22 @@ class Ledger:
         while self.committed[partition] in known:
             self.committed[partition] += 1
         self.finished[partition] = self.committed[partition] == self.scenario.records
+
+    def told(self, name: str, dead_lettered: bool) -> None:
+        """An application was told that a record was written, or dead-lettered."""
+        places: set[End] = set()
+        ways = expected_ends(self.scenario.stages, "reader", name, places)
+        if dead_lettered and not any(map(self.dead.get, places)):
+            raise Broken(f"{name} is reported as dead-lettered, and has no dead letter")
+        if not dead_lettered and not all(self.written.get(way[-1]) for way in ways):
+            raise Broken(f"{name} is reported as written, and is not")
+
+    def ejected(self, stage: str, instance: int) -> None:
+        """A producer has ejected an instance."""
+        plan = self.scenario
+        healthy = (stage, instance) != (plan.broken, 0) and not plan.faults & _BREAKDOWNS
+        if healthy and plan.is_ordered(stage):
+            raise Broken(f"instance {instance} of {stage} is healthy, and was ejected")
 
     def passes(self, stage: str, watermark_us: int) -> None:
         """A stage has come so far in event time, it says."""
@@ -279,7 +301,7 @@ class Ledger:
         self._latest[(*way, partition, turn)] = rank, name
 
     def _check_repeat(self, stage: str, name: str) -> None:
-        if self.scenario.faults <= CALM and not self._deaths:
+        if self.scenario.faults <= CALM | {BROKEN} and not self._deaths:
             raise Broken(f"{stage} wrote {name} twice, and nothing has failed")
         spotless = self.scenario.faults <= _SPOTLESS and not self._deaths
         if spotless and self.scenario.parallelism[stage] == 1:

@@ -41,6 +41,7 @@ class SimStage:
         picky: Out-edges that have a condition.
         routes: It names routes for its outputs.
         poison: One record in so many has an unpleasant fate here; 0: none.
+        kills: Some of those kill the service.
     """
 
     name: str
@@ -49,6 +50,7 @@ class SimStage:
     picky: frozenset[str] = frozenset()
     routes: bool = False
     poison: int = 0
+    kills: bool = True
 
 
 def checksum(name: str, salt: str) -> int:
@@ -81,7 +83,8 @@ def fate(stage: SimStage, name: str) -> Fate:
     number = checksum(name, f"fate {stage.name}")
     if number % stage.poison:
         return Fate.FINE
-    return (Fate.REJECTED, Fate.NEVER_READY, Fate.KILLER)[number // stage.poison % 3]
+    worst = Fate.KILLER if stage.kills else Fate.NEVER_READY
+    return (Fate.REJECTED, Fate.NEVER_READY, worst)[number // stage.poison % 3]
 
 
 def outputs_of(stage: SimStage, name: str) -> list[str]:

@@ -44,6 +44,8 @@ class Scenario:
         frame_bytes: See `EngineOptions`.
         record_ms: What a service needs for each record of a call, beside `service_ms`.
         batch_records: Records in a batch of a source, at most.
+        broken: With `BROKEN`, the stage whose first instance fails for every record.
+        flapping_ms: That instance alternates between failing and working for this long; 0: never.
     """
 
     seed: int
@@ -71,11 +73,23 @@ class Scenario:
     frame_bytes: int = FRAME_BYTES
     batch_records: int = 5
     record_ms: int = 0
+    broken: str = ""
+    flapping_ms: int = 0
 
     @property
     def calm(self) -> bool:
         """Much happens, and nothing fails."""
         return bool(self.faults) and self.faults <= CALM
+
+    def is_broken(self, stage: str, instance: int, now_ms: int) -> bool:
+        """Whether an instance fails for every record at this time."""
+        works = self.flapping_ms and now_ms // self.flapping_ms % 2
+        return (stage, instance) == (self.broken, 0) and now_ms < self.storm_ms and not works
+
+    def is_ordered(self, stage: str) -> bool:
+        """Whether all edges into a stage keep an order."""
+        edges = [f"{one.name}>{stage}" for one in self.stages.values() if stage in one.targets]
+        return all(edge in self.orders for edge in edges)
 
     def address(self, sidecar: str, boot: int) -> str:
         """Where a sidecar listens in one of its lives."""
@@ -143,6 +157,8 @@ SEEK = "seek"
 """Beside any of the others: an operator has a partition read once more from an earlier position."""
 LOSSY = "lossy"
 """A fault of its own, beside any of the others: links lose records and hide it."""
+BROKEN = "broken-instance"
+"""Alone or beside other faults: one instance behind ordered edges fails for every record."""
 
 
 def _faults(chance: Random) -> frozenset[str]:
@@ -214,7 +230,33 @@ def scenario(seed: int) -> Scenario:
         pushed=not stable_offsets and chance.random() < 0.3,
         idle_ms=Random(-3_000_000 - seed).choice((100, 600_000, 600_000)),
     )
-    return _one_by_one(_backlog(plan))
+    return _broken_instance(_one_by_one(_backlog(plan)), edges)
+
+
+def _broken_instance(plan: Scenario, edges: list[str]) -> Scenario:
+    """In one world in eight an instance is broken until the storm ends; then its keys return."""
+    chance = Random(-8_000_000 - plan.seed)
+    if chance.random() >= 1 / 8 or plan.calm:
+        return plan
+    stage = chance.choice([name for name in plan.stages if name != "reader"])
+    records = chance.randint(30, 80)
+    plan = replace(
+        plan,
+        broken=stage,
+        faults=plan.faults | {BROKEN},
+        parallelism={**plan.parallelism, stage: chance.choice((2, 2, 3))},
+        orders=_orders(chance, edges),
+        records=records,
+        storm_ms=3_000,
+        pace_ms=chance.choice((1, 8_000 * plan.batch_records // (records * plan.partitions))),
+        service_ms=chance.choice((plan.service_ms, 30, 100)),
+        flapping_ms=chance.choice((0, 0, 60, 150, 400)),
+    )
+    if chance.random() < 0.5:
+        return plan
+    # Nothing else goes wrong, so that every dead letter and duplicate is the engine's fault.
+    stages = {name: replace(one, kills=False) for name, one in plan.stages.items()}
+    return replace(plan, faults=frozenset({BROKEN}), slow={}, stuck="", stages=stages)
 
 
 def _one_by_one(plan: Scenario) -> Scenario:

@@ -277,7 +277,9 @@ class ServiceHost:
         def answer() -> None:
             if generation != self.generation or self._calls.pop(key, None) is None:
                 return
-            if 0.06 <= trouble < 0.2:
+            if self._scenario.is_broken(*effect.instance[1:], self._world.now_ms):
+                report(_broken(effect))
+            elif 0.06 <= trouble < 0.2:
                 self._ledger.fault()
                 report(self._trouble(effect, trouble))
             elif self._kills(effect):
@@ -370,6 +372,16 @@ class ServiceHost:
             return CallFinished(number, Outputs(b"", b"", ()), (failure,))
         body, lengths = encode(["stray"])
         return CallFinished(number, Outputs(body, lengths, (count,)), ())
+
+
+def _broken(call: CallService) -> Event:
+    """A broken instance fails each record, the whole batch, or the call itself."""
+    how = checksum(call.instance.stage, f"broken {call.frame.origins[0].partition}") % 3
+    if how == 0:
+        return CallFailed(call.call_id, CallFailureKind.ERROR, "no database")
+    places = range(call.frame.count)
+    failures = [Failure(i, FailureKind.RETRY, "no database", shared=how == 1) for i in places]
+    return CallFinished(call.call_id, Outputs(b"", b"", ()), tuple(failures))
 
 
 def _raises(stage: SimStage) -> bool:

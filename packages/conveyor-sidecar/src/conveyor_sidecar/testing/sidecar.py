@@ -379,6 +379,11 @@ class SimSidecar:
     def _drained(self, effect: fx.Drained) -> None:
         self.on_drained()
 
+    def _note(self, effect: fx.Note) -> None:
+        if "is ejected" in effect.text:
+            self.world.say(f"{self.name} ejects an instance: {effect.fields}")
+            self._ledger.ejected(str(effect.fields["stage"]), int(effect.fields["instance"]))
+
     def _ignore(self, effect: fx.Effect) -> None:
         """Nothing of the simulated world depends on it."""
 
@@ -408,10 +413,10 @@ _PERFORM: dict[type, Callable[[SimSidecar, Any], None]] = {
     fx.Redelivered: SimSidecar._redelivered,
     fx.CommitPositions: SimSidecar._commit,
     fx.Drained: SimSidecar._drained,
-    fx.PushEnded: lambda sidecar, effect: sidecar.applications.ended(effect.push),
+    fx.PushEnded: lambda sidecar, effect: sidecar.applications.ended(effect),
     fx.PushReturned: lambda sidecar, effect: sidecar.applications.returned(effect.push),
     fx.EndedUpTo: SimSidecar._ignore,
-    fx.Note: SimSidecar._ignore,
+    fx.Note: SimSidecar._note,
     fx.PartitionCompleted: SimSidecar._ignore,
     fx.PartitionReleased: SimSidecar._ignore,
     fx.InstanceReleased: SimSidecar._ignore,

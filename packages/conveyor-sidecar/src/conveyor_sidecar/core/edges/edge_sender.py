@@ -7,9 +7,9 @@ idle lane and lingers on a busy one.
 
 When a consumer is gone (the table moved it, its process lost its memory, its link cannot be
 resumed while another instance can take over), what its lane kept returns to the head of the
-queue, with the same lineage. On an ordered edge only the table moves records, and nothing is left
-out. When it changes the number of consumers, records of a turn that another instance gets from then
-on wait until those before them are done where they were sent.
+queue, with the same lineage. On an ordered edge nothing is left out, and keys move only when the
+number of consumers changes or one is broken (`key_routing`). Records of a key that has moved wait
+until the earlier ones are acknowledged where they were sent.
 """
 
 from __future__ import annotations
@@ -25,10 +25,11 @@ from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.callbacks import Part
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.edge_queue import EdgeQueue, EdgeQueues
-from conveyor_sidecar.core.edges.order import by_instance
+from conveyor_sidecar.core.edges.key_routing import PARKED, KeyRouting
 from conveyor_sidecar.core.edges.outliers import Outliers
 from conveyor_sidecar.core.edges.overflow import Overflow
 from conveyor_sidecar.core.edges.rebalance_gate import RebalanceGate
+from conveyor_sidecar.core.edges.recall import Recall
 from conveyor_sidecar.core.edges.slow_consumer_policy import SlowConsumerPolicy
 from conveyor_sidecar.core.lanes.custody import TrackedFrame, merge_tracked, split_tracked
 from conveyor_sidecar.core.lanes.deduplication import REPLAYS_MAX
@@ -106,6 +107,9 @@ class EdgeSender:
         self._slow_policy = slow_policy
         self._overflow = overflow
         self._outliers = Outliers()
+        self._keys = KeyRouting(self._outliers, self._say_ejected)
+        self._recalls: dict[int, Recall] = {}
+        """By instance; their lanes are paused."""
 
     @property
     def empty(self) -> bool:
@@ -120,7 +124,7 @@ class EdgeSender:
     @property
     def _waiting(self) -> bool:
         overflow = self._overflow is not None and not self._overflow.empty
-        return overflow or self._queues.occupied
+        return overflow or self._queues.occupied or bool(self._recalls)
 
     @property
     def blocked(self) -> bool:
@@ -140,7 +144,6 @@ class EdgeSender:
     def update(self, consumers: Sequence[Instance]) -> None:
         """Have one lane to each of `consumers`; what was kept for others is sent to these."""
         wanted = {instance.index: instance for instance in consumers}
-        moved = self._rebalance_gate is not None and wanted.keys() != self.lanes.keys()
         returned: list[TrackedFrame] = []
         for index, lane in list(self.lanes.items()):
             target = wanted.get(index)
@@ -151,11 +154,7 @@ class EdgeSender:
             if index not in self.lanes:
                 self._open(target)
         self._outliers.keep_only(self.lanes)
-        if moved:
-            returned += self._queues.take_all()
-        self._return(returned)
-        if moved and self._rebalance_gate is not None:
-            self._rebalance_gate.begin(self.lanes)
+        self._send_again(returned)
         self._context.touch(self._owner)
 
     def add(self, tracked: TrackedFrame) -> None:
@@ -211,13 +210,16 @@ class EdgeSender:
                 self._reclaim(lane)
         if self._slow_policy is not None:
             self._relieve(self._slow_policy)
-        if len(self.lanes) > 1 and self._outliers.set_aside:
+        if self._rebalance_gate is not None:
+            self._route_keys()
+        elif len(self.lanes) > 1 and self._outliers.set_aside:
             self._probe()
         more = True
         while more:
             starved = False
             for index, queue in self._queues.items():
-                if self._rebalance_gate is not None and self._rebalance_gate.waits(index):
+                gate = self._rebalance_gate
+                if gate is not None and (index == PARKED or gate.waits(index)):
                     continue
                 while queue.tracked_frames:
                     lane_for = self._choose(index, queue.tracked_frames[0])
@@ -277,15 +279,19 @@ class EdgeSender:
         # What a lane says while it is resumed is no news.
         if self._slow_policy is not None and lane.ready and not self._waiting:
             self._slow_policy.caught_up()
-        if not tracked_frames:
-            return
         if len(self.lanes) > 1:
             records = sum([tracked.frame.count for tracked in tracked_frames]) - given_back
+            if self._rebalance_gate is not None:
+                dead = sum([len(report.dead_letters) for report in done.reports])
+                records = self._keys.acknowledged(lane.target.index, records, dead)
             if records:
                 self._outliers.ended(lane.target.index, records, self._context.now_ms)
+        if not tracked_frames:
+            return
         for tracked in tracked_frames:
             self._forget(tracked)
-        if self._rebalance_gate is not None:
+        # Returned records are not acknowledged with their frames: others keep waiting for them.
+        if self._rebalance_gate is not None and lane.target.index not in self._recalls:
             self._rebalance_gate.over(tracked_frames)
         self._context.touch(self._owner)
 
@@ -295,18 +301,16 @@ class EdgeSender:
         if tracked is None:
             return
         now_ms, index = self._context.now_ms, lane.target.index
+        self._context.touch(self._owner)
+        if self._rebalance_gate is not None:
+            recall = self._recalls.setdefault(index, Recall(self._context.budget))
+            recall.add(lane.retained[nack.sequence], nack)
+            tracked.release()
+            return
         self._context.budget.bytes += len(tracked.frame.body)
         self._queues[_ANOTHER].append(tracked, now_ms)
         if self._outliers.failed(index, tracked.frame.count, nack.reason, now_ms):
-            self._context.note(
-                "an instance fails far more than the others; it gets single records until one ends",
-                pipeline=lane.name.pipeline,
-                stage=lane.target.stage,
-                instance=index,
-                peer=lane.target.sidecar_id,
-                reason=nack.reason,
-            )
-        self._context.touch(self._owner)
+            self._say_ejected(index, nack.reason)
 
     def granted(self) -> None:
         """A lane may send more."""
@@ -332,7 +336,7 @@ class EdgeSender:
         target = lane.target
         returned = self._retire(lane, reason)
         self._open(target, later)
-        self._return(returned)
+        self._send_again(returned)
         self._context.touch(self._owner)
 
     def expired(self, lane: LaneProducer) -> None:
@@ -364,12 +368,14 @@ class EdgeSender:
         lane = LaneProducer(next(self._context.lane_numbers), name, self._term, target, local)
         lane.stale.update(self._stable.values())
         lane.takes_nacks = self._rebalance_gate is None and self._slow_policy is None
+        lane.takes_ordered_nacks = self._rebalance_gate is not None and self._slow_policy is None
         self.lanes[target.index] = lane
         self._carrier.attach(lane, self, later)
 
     def _retire(self, lane: LaneProducer, reason: str) -> list[TrackedFrame]:
         del self.lanes[lane.target.index]
         self._outliers.replaced(lane.target.index)
+        self._keys.replaced(lane.target.index)
         self._carrier.detach(lane, reason)
         lane.ready = False
         tracked_frames = self._take_back(lane)
@@ -384,6 +390,9 @@ class EdgeSender:
         elif not ended:
             return tracked_frames
         returned: list[TrackedFrame] = []
+        if (recall := self._recalls.pop(lane.target.index, None)) is not None:
+            recall.reopen(tracked_frames, ended)
+            returned += [tracked for tracked, _ in recall.take()]
         for tracked, places in still_open(tracked_frames, ended):
             if len(places) == tracked.frame.count:
                 returned.append(tracked)
@@ -413,6 +422,55 @@ class EdgeSender:
             self._rebalance_gate.over(tracked_frames)
         slow_policy.watch(self.lanes.values(), self._queues)
 
+    def _send_again(self, returned: list[TrackedFrame]) -> None:
+        """Queue the records of closed lanes, ahead of all others."""
+        gate = self._rebalance_gate
+        # A closed gate may wait for a recall that has ended with its lane.
+        if gate is not None and (
+            self._keys.refresh(self.lanes, self._context.now_ms) or gate.closed
+        ):
+            self._reroute(returned)
+        else:
+            self._return(returned)
+
+    def _route_keys(self) -> None:
+        """On an ordered edge: finish recalls and trials, and probe ejected instances."""
+        now_ms = self._context.now_ms
+        changed = self._keys.refresh(self.lanes, now_ms)
+        returned: list[TrackedFrame] = []
+        for index in [index for index in self._recalls if not self.lanes[index].retained]:
+            returned += self._keys.returned(index, self._recalls.pop(index).take(), now_ms)
+        if changed or returned or self._outliers.probe(now_ms, self._probe_key) is not None:
+            self._reroute(returned)
+
+    def _probe_key(self, index: int) -> bool:
+        """Route a waiting key to an ejected instance, if that is idle."""
+        lane = self.lanes[index]
+        if lane.retained or not lane.may_send or self._queues[index].tracked_frames:
+            return False
+        heads = [queue.tracked_frames[0] for queue in self._queues.values() if queue.tracked_frames]
+        return self._keys.probe(index, heads)
+
+    def _reroute(self, returned: list[TrackedFrame]) -> None:
+        """Queue `returned`, and then all that waits, by the present routes."""
+        assert self._rebalance_gate is not None
+        self._return(returned + self._queues.take_all())
+        in_flight = {index: [*lane.retained.values()] for index, lane in self.lanes.items()}
+        for index, recall in self._recalls.items():
+            in_flight[index] += recall.frames.values()
+        self._rebalance_gate.begin(in_flight, self._keys)
+
+    def _say_ejected(self, index: int, reason: str) -> None:
+        lane = self.lanes[index]
+        self._context.note(
+            "an instance fails far more than the others; it is ejected until a probe succeeds",
+            pipeline=lane.name.pipeline,
+            stage=lane.target.stage,
+            instance=index,
+            peer=lane.target.sidecar_id,
+            reason=reason,
+        )
+
     def _return(self, tracked_frames: Iterable[TrackedFrame]) -> None:
         """Put tracked frames, in their order, at the head of the queues they belong to now."""
         heads: defaultdict[int, list[TrackedFrame]] = defaultdict(list)
@@ -433,10 +491,11 @@ class EdgeSender:
         """On an ordered edge cut a tracked frame by consuming instance."""
         if self._rebalance_gate is None or not self.lanes:
             return [(_ANYONE, tracked)]
-        indexes = sorted(self.lanes)
-        if len(indexes) == 1 or not tracked.frame.key_hashes_column:
-            return [(indexes[0], tracked)]
-        places = by_instance(tracked.frame, indexes)
+        if tracked.tried:
+            return [(_ANOTHER, tracked)]
+        if (only := self._keys.only_instance(tracked.frame)) is not None:
+            return [(only, tracked)]
+        places = self._keys.places(tracked.frame)
         if len(places) == 1:
             return [(next(iter(places)), tracked)]
         parts = [(index, tracked.fork(tracked.frame.select(at))) for index, at in places.items()]
@@ -447,13 +506,17 @@ class EdgeSender:
         """The lane that the head of a queue takes: below its credit, with the least outstanding."""
         if index >= 0:
             lane = self.lanes.get(index)
-            return lane if lane is not None and lane.may_send else None
-        if len(self.lanes) == 1 or not (tracked.tried or self._outliers.set_aside):
+            return None if lane is None or index in self._recalls or not lane.may_send else lane
+        if not (tracked.tried or (len(self.lanes) > 1 and self._outliers.set_aside)):
             return least_loaded(self.lanes.values())
-        ready = {number: lane for number, lane in self.lanes.items() if lane.ready}
+        # A record on trial waits for a lane that is being opened, rather than use up its attempts.
+        waits = self._rebalance_gate is not None
+        ready = {
+            n: one for n, one in self.lanes.items() if one.ready or (waits and not one.expired)
+        }
         usable = {n: lane for n, lane in ready.items() if self._outliers.may_have(n, ready)}
-        untried = [lane for number, lane in usable.items() if number not in tracked.tried]
-        return least_loaded(untried or usable.values())
+        chosen = [number for number in usable if number not in tracked.tried] or usable
+        return least_loaded([usable[number] for number in chosen if number not in self._recalls])
 
     def _probe(self) -> None:
         """Let an instance that was set aside have one record, if it is time."""
@@ -496,6 +559,8 @@ class EdgeSender:
             )
             if tracked_frames and (full or frame.attempt != tracked_frames[0].frame.attempt):
                 break
+            if tracked_frames and self._rebalance_gate is not None and tracked_frames[0].tried:
+                break  # a record on trial travels alone
             tracked = queue.pop()
             if tracked.abandoned and self._rebalance_gate is None:
                 self._forget(tracked)

@@ -9,7 +9,7 @@ another cause, and the others could not carry the load.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 
 HALF_LIFE_MS = 10_000
@@ -89,6 +89,15 @@ class Outliers:
         known.probe_ms = now_ms + known.wait_ms
         return True
 
+    def eject(self, instance: int, instances: int, reason: str, now_ms: int) -> bool:
+        """Eject one of so many instances on the evidence of `key_routing`, if `SHARE` allows."""
+        known = self._of(instance, now_ms)
+        if known.wait_ms or len(self.set_aside) + 1 > SHARE * instances:
+            return False
+        known.reason, known.wait_ms = reason, PROBE_MIN_MS
+        known.probe_ms = now_ms + known.wait_ms
+        return True
+
     def may_have(self, instance: int, present: Iterable[int]) -> bool:
         """Whether an instance, of those that can be reached, gets records like any other."""
         known = self._known.get(instance)
@@ -97,10 +106,10 @@ class Outliers:
         aside = self.set_aside
         return all(other in aside for other in present)
 
-    def probe(self, now_ms: int) -> int | None:
-        """Return an instance that is to get one record, to see whether it works again."""
+    def probe(self, now_ms: int, possible: Callable[[int], bool] = lambda _: True) -> int | None:
+        """Return an instance that is due for a probe, and for which one is `possible`."""
         for index, one in self._known.items():
-            if one.wait_ms and one.probe_ms <= now_ms:
+            if one.wait_ms and one.probe_ms <= now_ms and possible(index):
                 one.probe_ms, one.probed = now_ms + one.wait_ms, True
                 return index
         return None

@@ -1,17 +1,16 @@
 """Records of an ordered edge whose consumer changes although the old one lives on.
 
-When the table changes the number of consumers, some turns (`order`) belong to another instance from
-then on. What was sent of them may still be under way at the old one, so the new one gets nothing
-before that is done.
+When the number of consumers changes, or one is ejected or recovers (`key_routing`), some turns
+belong to another instance from then on. What was sent of them may still be in flight at the old
+one, so the new one gets nothing until that is acknowledged.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from conveyor_sidecar.core.edges.order import by_instance
+from conveyor_sidecar.core.edges.key_routing import PARKED, KeyRouting
 from conveyor_sidecar.core.lanes.custody import TrackedFrame
-from conveyor_sidecar.core.lanes.lane import LaneProducer
 
 
 class RebalanceGate:
@@ -20,14 +19,18 @@ class RebalanceGate:
     def __init__(self) -> None:
         self._awaited: dict[int, set[TrackedFrame]] = {}
 
-    def begin(self, lanes: Mapping[int, LaneProducer]) -> None:
-        """The consumers are others now: find what each has to wait for."""
-        indexes = sorted(lanes)
+    @property
+    def closed(self) -> bool:
+        """Whether any consumer waits."""
+        return bool(self._awaited)
+
+    def begin(self, in_flight: Mapping[int, Iterable[TrackedFrame]], routing: KeyRouting) -> None:
+        """Routes have changed: find what each consumer has to wait for, of what the others have."""
         self._awaited = {}
-        for index, lane in lanes.items():
-            for tracked in lane.retained.values():
-                for other in by_instance(tracked.frame, indexes):
-                    if other != index:
+        for index, tracked_frames in in_flight.items():
+            for tracked in tracked_frames:
+                for other in routing.places(tracked.frame):
+                    if other not in (index, PARKED):
                         self._awaited.setdefault(other, set()).add(tracked)
 
     def waits(self, index: int) -> bool:

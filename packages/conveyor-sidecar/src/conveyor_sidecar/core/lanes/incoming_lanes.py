@@ -143,6 +143,7 @@ class IncomingLanes:
             )
             self._lanes[place] = lane
         lane.link, lane.takes_nacks = link, opening.takes_nacks
+        lane.takes_ordered_nacks = opening.takes_ordered_nacks
         for receipt in lane.resume(opening.first_open_sequence, opening.account):
             receipt.abandoned = True
         self._renew(lane)

@@ -78,6 +78,7 @@ class LaneProducer:
         ended: Records of retained frames that have ended, as places by sequence.
         taken_back: Those that were given back and have gone elsewhere, likewise.
         takes_nacks: Records may be given back on it.
+        takes_ordered_nacks: The same on an ordered edge.
     """
 
     __slots__ = (
@@ -104,6 +105,7 @@ class LaneProducer:
         "stale",
         "taken_back",
         "takes_nacks",
+        "takes_ordered_nacks",
         "target",
         "term",
     )
@@ -134,7 +136,7 @@ class LaneProducer:
         self.book = LaneBook(local)
         self.ended: dict[int, Ranges] = {}
         self.taken_back: dict[int, set[int]] = {}
-        self.takes_nacks = False
+        self.takes_nacks = self.takes_ordered_nacks = False
         self._reports_total = 0
 
     @property
@@ -174,6 +176,7 @@ class LaneProducer:
             self.next_sequence,
             self.book.before(self.first_open),
             self.takes_nacks,
+            self.takes_ordered_nacks,
         )
 
     def keep(self, tracked: TrackedFrame, now_ms: int = 0) -> TrackedFrame:
@@ -433,6 +436,7 @@ class LaneConsumer:
         producer_term: Of the producing instance.
         link: Where the producer is heard at present, or None.
         takes_nacks: Its producer takes records back that fail.
+        takes_ordered_nacks: The same on an ordered edge.
         closed: Given up by its producer, or replaced: what still comes on it is not heard.
         newer_term: If it was replaced, the term of the present producer.
         account: Of what was accepted.
@@ -465,6 +469,7 @@ class LaneConsumer:
         "repeat",
         "reports",
         "takes_nacks",
+        "takes_ordered_nacks",
         "told",
         "unsaid",
         "unsaid_since_ms",
@@ -503,7 +508,7 @@ class LaneConsumer:
         self.unsaid = 0
         self.unsaid_since_ms = 0
         self.repeat = False
-        self.takes_nacks = False
+        self.takes_nacks = self.takes_ordered_nacks = False
         self.reports: list[DeadLetterReport] = []
         self._reports_total = 0
 

@@ -128,7 +128,7 @@ class LaneAcceptor:
         """A producer has taken records back."""
         lane, runner = self._links.get(link, {}).get(taken.lane, (None, None))
         if lane is not None and runner is not None:
-            runner.nacks.taken(lane, taken.number)
+            runner.nacks.taken(lane, taken)
 
     def on_end(self, link: str, end: End) -> None:
         """A producer gives a lane up."""

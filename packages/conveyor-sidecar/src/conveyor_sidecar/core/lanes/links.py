@@ -223,7 +223,9 @@ class Links:
         for nack in message.nacks:
             if (entry := self._entry(link, nack.lane)) is not None:
                 entry[1].given_back(entry[0], nack)
-                self._context.bundle(link).taken.append(NackTaken(nack.lane, nack.number))
+                paused_at = entry[0].next_sequence if entry[0].takes_ordered_nacks else 0
+                taken = NackTaken(nack.lane, nack.number, paused_at)
+                self._context.bundle(link).taken.append(taken)
 
     def on_fenced(self, link: str, number: int, newer_term: int) -> None:
         """A peer knows a newer owner of the producing instance."""

@@ -383,7 +383,8 @@ class Reader:
         if partition.dropped:
             return
         self._context.budget.records -= passed
-        self._context.end_push(reading.push)
+        if reading.push:
+            self._context.end_push(reading.push, _dead_places(reading), reading.outcome_unknown)
         if self._credit is not None:
             self._credit.drain.add(reading.records, reading.size, self._context.now_ms)
         if partition.due:
@@ -531,6 +532,13 @@ class Reader:
     def _reopen_now(self) -> None:
         self._reopen = None
         self._context.touch(self)
+
+
+def _dead_places(reading: Reading) -> tuple[int, ...]:
+    """Return where the dead-lettered records are in a pushed batch, which has no gaps."""
+    first, own = reading.end_ordinal - reading.records, reading.partition.origin
+    places = [offset - first for origin, offset in reading.dead_letters if origin == own]
+    return tuple(sorted(place for place in places if 0 <= place < reading.records))
 
 
 def _mark(those: dict[Partition, None], partition: Partition, belongs: bool) -> None:

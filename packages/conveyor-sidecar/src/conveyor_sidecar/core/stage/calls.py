@@ -37,6 +37,8 @@ from conveyor_sidecar.core.stage.call_size import CallSize
 from conveyor_sidecar.core.stage.dead_letters import PendingDeadLetters
 from conveyor_sidecar.core.stage.end_of_input import asks_on
 from conveyor_sidecar.core.stage.key_order_queue import KeyOrderQueue
+from conveyor_sidecar.core.stage.nacks import Nacks
+from conveyor_sidecar.core.stage.recent_failures import RecentFailures
 from conveyor_sidecar.core.stage.retry import COUNTED, backoff_ms, parts_after_failure
 from conveyor_sidecar.core.stage.service_process import Process, verdict
 from conveyor_sidecar.core.table import InstanceKey, Stage
@@ -56,6 +58,9 @@ class CallOwner(Caller, Protocol):
     term: int
     service_id: str
     stage: Stage
+    nacks: Nacks
+    alone: bool
+    """The stage has no other instance."""
 
     @property
     def watermark_us(self) -> int | None:
@@ -72,10 +77,6 @@ class CallOwner(Caller, Protocol):
 
     def stable_below(self, frame: Frame) -> Sequence[int]:
         """See `effects.CallService.stable`."""
-        ...
-
-    def give_back(self, tracked: TrackedFrame, reason: str) -> bool:
-        """Have records that failed tried by another instance, if there is one for them."""
         ...
 
 
@@ -110,6 +111,7 @@ class Calls:
         self._open: dict[int, OpenCall] = {}
         self._process: Process | None = None
         self._size = CallSize()
+        self.recent_failures = RecentFailures()
         self._pace = CallPace(context.options.first_call_records, owner.stage.timeout_ms)
         self._service = ServiceUp(owner.service_id)
         self._began_ms = 0
@@ -311,19 +313,29 @@ class Calls:
             return
         # A service may still be at work on what came too late: once more here finds it there.
         here = kind is CallFailureKind.DEADLINE and tracked.attempt % 2 == 1
+        if kind is CallFailureKind.DEADLINE and tracked.frame.key_hashes_column:
+            # It could finish after newer records of its key. Risk that only to avoid a dead letter.
+            here = tracked.attempt + 1 < self._owner.stage.retry.attempts
         tries += kind is CallFailureKind.LOST
-        self._in_parts(tracked, tries, wish_ms, "" if here else reason)
+        self._in_parts(tracked, tries, wish_ms, "" if here else reason, tracked.frame.count == 1)
 
-    def _in_parts(self, tracked: TrackedFrame, tries: int, wish_ms: int, failed: str) -> None:
+    def _in_parts(
+        self, tracked: TrackedFrame, tries: int, wish_ms: int, failed: str, alone: bool
+    ) -> None:
         """Deliver records again that failed together; the cause may be any one of them.
 
-        See `_delay` for `failed`.
+        See `_delay` for `failed`; `alone`: the call had one record.
         """
         frame, policy = tracked.frame, self._owner.stage.retry
         self._context.counters(self._owner.key).retried += frame.count
         parts = parts_after_failure(frame.count, tries, policy.attempts)
         size = -(-frame.count // parts)
         attempt = min(tracked.attempt + 1, policy.attempts)
+        self.recent_failures.add(frame.count)
+        if frame.key_hashes_column and not alone:
+            failed = ""  # an ordered record leaves its instance only after it has failed alone
+            if policy.attempts > 2 and not self._owner.alone:
+                attempt = min(attempt, policy.attempts - 1)  # keep one for another instance
         wait = backoff_ms(policy, tracked.attempt, wish_ms, self._context.chance)
         for part in split_tracked(tracked, frame.split(size, len(frame.body)), attempt, 0):
             self._delay(part, wait, failed)
@@ -347,7 +359,7 @@ class Calls:
             frame = tracked.frame.select([failure.index for failure in together])
             self._count(frame.count, len(frame.body))
             again = tracked.fork(frame, tracked.attempt)
-            self._in_parts(again, tracked.attempt, 0, together[0].reason)
+            self._in_parts(again, tracked.attempt, 0, together[0].reason, alone=False)
         dead = groups[FailureKind.REJECT]
         if dead:
             frame = tracked.frame.select([failure.index for failure in dead])
@@ -557,6 +569,7 @@ class Calls:
         else:
             again = tracked.fork(frame, tracked.attempt + 1)
             tries = tracked.attempt
+            self.recent_failures.add(frame.count)
         wish = max([failure.retry_after_ms for failure in failures])
         self._count(frame.count, len(frame.body))
         self._context.counters(self._owner.key).retried += frame.count
@@ -571,9 +584,7 @@ class Calls:
 
         def due() -> None:
             del self._delayed[timer]
-            # The last attempt is made here: on their way records meet others that fail, too.
-            last = now.attempt >= self._owner.stage.retry.attempts
-            if failed and not last and self._owner.give_back(now, failed):
+            if failed and not self._owner.alone and self._give_back(now, failed):
                 self._count(-now.frame.count, -len(now.frame.body))
             else:
                 self._again.append(now)
@@ -581,6 +592,34 @@ class Calls:
 
         timer = self._context.timers.at(self._context.now_ms + wait_ms, due)
         self._delayed[timer] = now
+
+    def _give_back(self, tracked: TrackedFrame, reason: str) -> bool:
+        """Have records that failed tried by another instance, if that is possible."""
+        if tracked.frame.key_hashes_column:
+            return self._recall(tracked, reason)
+        # The last attempt is made here: on their way records meet others that fail, too.
+        last = tracked.attempt >= self._owner.stage.retry.attempts
+        return not last and self._owner.nacks.give_back(tracked, reason)
+
+    def _recall(self, failed: TrackedFrame, reason: str) -> bool:
+        """Return ordered records with those that wait, if this instance looks broken."""
+        retried = [*self._again, *self._delayed.values()]
+        # A recall pauses the lane until all else is done, and a busy record may never be.
+        if not self.recent_failures.prevail or any(one.refusals for one in self._delayed.values()):
+            return False
+        turns = set(failed.frame.key_hashes or ())
+        for other in [*retried, *(call.tracked for call in self._open.values())]:
+            if not turns.isdisjoint(other.frame.key_hashes or ()):
+                return False
+        returned = self._owner.nacks.recall(failed, reason, self._turns.tracked_frames)
+        if returned is None:
+            return False
+        for tracked, places in returned.items():
+            lengths = tracked.frame.lengths
+            self._count(-len(places), -sum([lengths[place] for place in places]))
+        self._turns.remove(returned)
+        self._turns.free(failed.frame)
+        return True
 
     def _given_up(self, tracked: TrackedFrame, tries: int, reason: str, detail: str) -> bool:
         """Whether a single record has had its last delivery; then it is a dead letter."""

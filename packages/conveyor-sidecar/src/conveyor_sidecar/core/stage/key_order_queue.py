@@ -13,7 +13,7 @@ front of what is parked, unless it can be delivered again by itself.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.lanes.custody import (
@@ -81,6 +81,21 @@ class KeyOrderQueue:
         self.fresh_records = self.fresh_bytes = 0
         self._fresh.clear()
         self._parked.clear()
+
+    def remove(self, places: Mapping[TrackedFrame, Collection[int]]) -> None:
+        """Remove the records at these places of waiting frames; the others keep their order."""
+        for queue in (self._parked, self._fresh):
+            for _ in range(len(queue)):
+                tracked = queue.popleft()
+                if tracked not in places:
+                    queue.append(tracked)
+                    continue
+                kept = sorted(set(range(tracked.frame.count)).difference(places[tracked]))
+                frames = [tracked.frame.select(kept)] if kept else []
+                queue.extend(split_tracked(tracked, frames, tracked.attempt, tracked.refusals))
+        self.fresh_records = self.fresh_bytes = 0
+        for tracked in self._fresh:
+            self._count_fresh(tracked, 1)
 
     def next(self, records_max: int, bytes_max: int) -> TrackedFrame | None:
         """Hand out what the next call carries, within both limits or one record; None: nothing."""

@@ -92,7 +92,7 @@ class Runner:
         self.given_out = GivenOut()
         self._seen = SeenRecords() if self.stage.kind is StageKind.SINK else None
         self.marks = ServiceMarks(context, self)
-        self._alone = True
+        self.alone = True
 
     @property
     def empty(self) -> bool:
@@ -157,7 +157,7 @@ class Runner:
         """Take over what a newer table says about the same assignment."""
         self.stage = pipeline.stages[instance.stage]
         self.service_id = instance.service_id
-        self._alone = len(pipeline.instances_of(instance.stage)) < 2
+        self.alone = len(pipeline.instances_of(instance.stage)) < 2
         # What was released may be taken away at any moment, also when all others leave by now.
         self.leaves = pipeline.gives_up(instance) or (instance.leaving and self._released)
         self.out_edges.update(pipeline)
@@ -186,7 +186,7 @@ class Runner:
     def receive(self, lane: LaneConsumer, frame: Frame) -> None:
         """Take a frame that came on a lane."""
         receipt = self.incoming_lanes.accept(lane, frame)
-        if receipt is not None:
+        if receipt is not None and not (self.nacks.recalled and self.nacks.bounce(receipt, frame)):
             self.take(frame, receipt)
 
     def take(self, frame: Frame, ack: PendingAck) -> None:
@@ -201,14 +201,11 @@ class Runner:
         else:
             ack.release()
 
-    def give_back(self, tracked: TrackedFrame, reason: str) -> bool:
-        """See `calls.CallOwner`."""
-        if self._alone or not self.nacks.give_back(tracked, reason):
-            return False
-        self._counters.abandoned += tracked.frame.count
+    def gave_back(self, frame: Frame) -> None:
+        """See `nacks.NackOwner`."""
+        self._counters.abandoned += frame.count
         if self._seen is not None:
-            self._seen.forget(tracked.frame)
-        return True
+            self._seen.forget(frame)
 
     def stable_below(self, frame: Frame) -> Sequence[int]:
         """See `calls.CallOwner`."""
@@ -271,7 +268,9 @@ class Runner:
             self._broke_contract(tracked, problem)
             return
         if self.stage.kind is StageKind.SINK:
-            self._counters.written += count - len(failures) - len(again)
+            written = count - len(failures) - len(again)
+            self._counters.written += written
+            self.calls.recent_failures.successes += written
             if (part := _part(tracked, again, failures)) is not None:
                 part.release()
         if failures:
@@ -397,7 +396,9 @@ class Runner:
         parents = outputs.parents
         passed = len(parents) if isinstance(parents, range) else len(set(parents))
         self._counters.passed += passed
-        self._counters.filtered += inputs.count - len(failures) - len(again) - passed
+        handled = inputs.count - len(failures) - len(again)
+        self._counters.filtered += handled - passed
+        self.calls.recent_failures.successes += handled
         part = _part(tracked, again, failures)
         if frame.count:
             self.end_of_input.gave(tracked)

@@ -84,14 +84,18 @@ class PushedBatch:
         queued: Of these, the ones that it still waits for.
         ended_in: How many stages have ended it.
         failures: Records of the request that were refused, for the answer.
+        dead_lettered: Indexes in the body of the records that any pipeline has dead-lettered.
+        outcome_unknown: A pipeline could not tell whether it has written the others.
     """
 
     __slots__ = (
         "body",
+        "dead_lettered",
         "due",
         "ended_in",
         "failures",
         "lengths",
+        "outcome_unknown",
         "pusher",
         "queued",
         "sequence",
@@ -113,6 +117,8 @@ class PushedBatch:
         self.due: set[Stage] = set()
         self.queued: set[Stage] = set()
         self.ended_in = 0
+        self.dead_lettered: set[int] = set()
+        self.outcome_unknown = False
 
 
 class _Way:
@@ -294,6 +300,8 @@ class PushedSources:
         """A batch has ended in one stage."""
         batch, stage = self._given.pop(effect.push)
         batch.ended_in += 1
+        batch.dead_lettered.update(effect.dead_lettered)
+        batch.outcome_unknown |= effect.outcome_unknown
         self._done(batch, stage)
 
     def push_returned(self, effect: PushReturned) -> None:

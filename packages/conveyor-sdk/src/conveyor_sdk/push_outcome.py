@@ -1,0 +1,31 @@
+"""What became of a pushed record."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from conveyor_sdk.wire import ingress_pb2
+
+
+class PushOutcome(StrEnum):
+    """Returned by `PushClient.push` and `ctx.emit`.
+
+    The record is acknowledged in every case: pushing it again would duplicate it.
+    """
+
+    WRITTEN = "written"
+    """Every sink that the record reached has written it. A filtered record counts, too."""
+    DEAD_LETTERED = "dead-lettered"
+    """The record, or one derived from it, is a dead letter. Other branches may have written it."""
+    UNKNOWN = "unknown"
+    """A sidecar on its path is older than 0.3.0, an edge with `slow: drop` dropped records of its
+    batch, or the report was lost with a connection."""
+
+
+def outcomes_of(response: ingress_pb2.PushResponse, records: int) -> list[PushOutcome]:
+    """Return the outcome of each record of the request that a response acknowledges."""
+    outcomes = [PushOutcome.WRITTEN if response.others_written else PushOutcome.UNKNOWN] * records
+    for index in response.dead_lettered:
+        if index < records:
+            outcomes[index] = PushOutcome.DEAD_LETTERED
+    return outcomes

@@ -1,0 +1,183 @@
+"""Which instance gets a key of an ordered edge, when instances may be broken.
+
+"Key" stands for the turn of `order`, so it may be a partition. Every key has a home instance. A
+record that its instance returns after a failure (`recall`) gets a *trial* on another instance,
+alone; later records of its key are parked here meanwhile, and then go home as before. So a poison
+record moves no other record.
+
+Only a trial that succeeds counts against the instance that failed. After `STRIKES_MAX` of them
+without a success of its own the instance is ejected (`outliers`), and its keys are spread over the
+others. Now and then one key is sent home as a probe; when a record succeeds there, all return.
+
+Routes change in `refresh` only. The sender then queues all waiting records again, and
+`rebalance_gate` holds a key back until its records in flight elsewhere are acknowledged.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable
+
+from conveyor_sdk.carrier.frame import Frame
+from conveyor_sidecar.core.edges.order import KEY_GROUPS, by_instance
+from conveyor_sidecar.core.edges.outliers import Outliers
+from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
+
+PARKED = -3
+"""In the place of an instance: the key waits for a trial."""
+STRIKES_MAX = 3
+
+
+class _Trial(PendingAck):
+    """One record that is retried on other instances.
+
+    Attributes:
+        failures: By instance, its error and how many records it had handled until then.
+    """
+
+    __slots__ = ("_finished", "failures", "turn")
+
+    def __init__(self, turn: int, finished: list[_Trial]) -> None:
+        super().__init__()
+        self.turn = turn
+        self.failures: dict[int, tuple[str, int]] = {}
+        self._finished = finished
+
+    def on_end(self) -> None:
+        """The record is acknowledged."""
+        self._finished.append(self)
+
+
+class KeyRouting:
+    """The routes of one producer on one ordered edge.
+
+    Args:
+        outliers: Knows which instances are ejected, and when they are probed.
+        on_ejected: Called with an instance and its error.
+    """
+
+    def __init__(self, outliers: Outliers, on_ejected: Callable[[int, str], None]) -> None:
+        self._outliers = outliers
+        self._on_ejected = on_ejected
+        self._indexes: list[int] = []
+        self._healthy: list[int] = []
+        self._ejected: set[int] = set()
+        self._trials: dict[int, _Trial] = {}
+        self._finished: list[_Trial] = []
+        self._probes: dict[int, int] = {}
+        """By ejected instance, the key that it gets."""
+        self._handled: Counter[int] = Counter()
+        self._dead: Counter[int] = Counter()
+        self._strikes: Counter[int] = Counter()
+
+    def places(self, frame: Frame) -> dict[int, list[int]]:
+        """Return which instances get which records of a frame."""
+        if not (self._trials or self._ejected):
+            return by_instance(frame, self._indexes)
+        places: defaultdict[int, list[int]] = defaultdict(list)
+        for place, turn in enumerate(frame.key_hashes or ()):
+            places[self._route(turn)].append(place)
+        return places
+
+    def only_instance(self, frame: Frame) -> int | None:
+        """Return the instance that gets a whole frame, if its keys do not matter."""
+        if not frame.key_hashes_column or (len(self._indexes) == 1 and not self._trials):
+            return self._healthy[0]
+        return None
+
+    def refresh(self, instances: Collection[int], now_ms: int) -> bool:
+        """Apply finished trials, ejections and recoveries; return whether routes have changed."""
+        changed = bool(self._finished)
+        for trial in self._finished:
+            del self._trials[trial.turn]
+            if not trial.dead_letters:
+                self._judge(trial, instances, now_ms)
+        self._finished.clear()
+        indexes, ejected = sorted(instances), set(self._outliers.set_aside)
+        if ejected.issuperset(indexes):
+            ejected.clear()
+        if (indexes, ejected) == (self._indexes, self._ejected):
+            return changed
+        self._indexes, self._ejected = indexes, ejected
+        self._healthy = [index for index in indexes if index not in ejected]
+        self._probes.clear()
+        return True
+
+    def acknowledged(self, instance: int, records: int, dead_letters: int) -> int:
+        """Return how many of the records that an instance has acknowledged were successes.
+
+        Dead letters may be reported before their records are acknowledged.
+        """
+        dead_letters += self._dead.pop(instance, 0)
+        if dead_letters > records:
+            self._dead[instance] = dead_letters - records
+        handled = max(0, records - dead_letters)
+        if handled:
+            self._handled[instance] += handled
+            self._strikes.pop(instance, None)
+        return handled
+
+    def replaced(self, instance: int) -> None:
+        """Another process may be behind this number: earlier failures do not count against it."""
+        self._handled[instance] += 1
+        self._strikes.pop(instance, None)
+        self._dead.pop(instance, None)
+
+    def returned(
+        self, instance: int, records: Iterable[tuple[TrackedFrame, str]], now_ms: int
+    ) -> list[TrackedFrame]:
+        """Take the records of a recall, and start a trial where the first of a key has failed."""
+        tracked_frames: list[TrackedFrame] = []
+        earlier: set[int] = set()
+        for tracked, reason in records:
+            turns = tracked.frame.key_hashes or ()
+            if reason and turns[0] not in earlier:
+                self._try_elsewhere(tracked, turns[0], instance, reason)
+                if instance in self._ejected:
+                    self._outliers.failed(instance, 1, reason, now_ms)
+            earlier.update(turns)
+            tracked_frames.append(tracked)
+        self._probes.pop(instance, None)
+        return tracked_frames
+
+    def probe(self, instance: int, waiting: Iterable[TrackedFrame]) -> bool:
+        """Route one key of these records to its ejected home; False if none of them has it."""
+        if instance not in self._ejected:
+            return False
+        for tracked in waiting:
+            for turn in tracked.frame.key_hashes or ():
+                if self._home(turn) == instance and turn not in self._trials:
+                    self._probes[instance] = turn
+                    return True
+        return False
+
+    def _home(self, turn: int) -> int:
+        return self._indexes[turn % KEY_GROUPS % len(self._indexes)]
+
+    def _route(self, turn: int) -> int:
+        if turn in self._trials:
+            return PARKED
+        home = self._home(turn)
+        if home not in self._ejected or self._probes.get(home) == turn:
+            return home
+        return self._healthy[turn % KEY_GROUPS // len(self._indexes) % len(self._healthy)]
+
+    def _try_elsewhere(self, tracked: TrackedFrame, turn: int, instance: int, reason: str) -> None:
+        """Mark a record as on trial, which `tracked.tried` does from now on."""
+        if not tracked.tried:
+            self._trials[turn] = _Trial(turn, self._finished)
+            tracked.acks = (*tracked.acks, self._trials[turn])
+        tracked.tried |= {instance}
+        if tracked.tried.issuperset(self._healthy):
+            tracked.tried = frozenset({instance})
+        self._trials[turn].failures[instance] = reason, self._handled[instance]
+
+    def _judge(self, trial: _Trial, instances: Collection[int], now_ms: int) -> None:
+        """A record has succeeded: it counts against instances that have handled none since."""
+        for instance, (reason, handled) in trial.failures.items():
+            if instance not in instances or self._handled[instance] != handled:
+                continue
+            self._strikes[instance] += 1
+            broken = self._strikes[instance] >= STRIKES_MAX
+            if broken and self._outliers.eject(instance, len(instances), reason, now_ms):
+                self._on_ejected(instance, reason)
