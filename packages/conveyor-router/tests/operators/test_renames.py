@@ -6,6 +6,7 @@ import pytest_asyncio
 from conveyor_grpc import errors
 from conveyor_grpc.convert.table import head_message
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_grpc.wire.admin_pb2_grpc import RouterAdminStub
 from conveyor_grpc.wire.checkpoint_pb2 import PositionCommit
 from conveyor_grpc.wire.sidecar_pb2 import RegisterSidecarRequest
 from conveyor_raft.router import RouterCommand, level_of
@@ -272,6 +273,12 @@ async def test_earlier_releases_never_run_a_renamed_stage(flights):
     head = head_message((await flights.state()).pipelines[FLIGHTS], (), (), {})
     assert b"renamedFrom" in head.manifest  # which sidecars of earlier releases reject
     assert (head.storage_ids, head.databases) == ({"b": "count"}, {})
+    with pytest.raises(errors.RefusedError, match="upgrade conveyor-cli"):
+        await flights.cluster.channel.call(
+            lambda channel: RouterAdminStub(channel).Seek,
+            wire.SeekRequest(name="flights", dry_run=True),
+            repeatable=True,
+        )
 
 
 async def test_a_seek_names_what_is_repeated_or_skipped(flights):

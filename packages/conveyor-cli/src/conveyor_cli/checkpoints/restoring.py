@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from functools import partial
 from typing import NamedTuple
 
 from conveyor_cli.checkpoints.file import SavedPosition
@@ -69,21 +68,16 @@ async def restore(
     began_s = time.monotonic()
     try:
         async with resting(client, place, patience_s, drained=False) as rest:
-            ran = rest.goes_on
-            now = current_ids(checkpoint.header, rest.status)
+            ran, now = rest.goes_on, current_ids(checkpoint.header, rest.status)
             if document is not None:
-                refusal = "the pipeline's document of that time is refused"
-                put_back = partial(
-                    apply_one, client, document, refusal, nothing_under_way=True, renames=now
-                )
-                await put_back(dry_run=True)
+                await _put_back(client, document, now, dry_run=True)
                 added = await _added_states(client, checkpoint, rest.status, now)
                 await rest.stay()
                 changing = True
                 stages = Pipeline.parse(document).stages
                 kept = {now.get(one.id) for one in stages if one.source is not None}
                 await _rewind_added_sources(client, kept, place, rest.status, say)
-                await put_back()
+                await _put_back(client, document, now, dry_run=False)
                 now = {one.id: one.id for one in stages}
             states = _by_saved_id(await states_of(client, place), now)
             _check_stages(checkpoint, place, [*states, *without])
@@ -115,6 +109,14 @@ async def restore(
                 f"only a part of pipeline {place.name} is restored: repeat the command, then"
                 f" `conveyor resume {place.name}`"
             )
+
+
+async def _put_back(
+    client: RouterAdminClient, document: bytes, now: Mapping[str, str], *, dry_run: bool
+) -> None:
+    """Apply a checkpoint's document; `now` has the current ID of each of its stages."""
+    refusal = "the pipeline's document of that time is refused"
+    await apply_one(client, document, refusal, nothing_under_way=True, renames=now, dry_run=dry_run)
 
 
 def _by_saved_id(states: Iterable[StageState], now: Mapping[str, str]) -> dict[str, StageState]:

@@ -248,7 +248,7 @@ class RouterAdminClient:
         request = wire.SeekRequest(
             namespace=namespace, name=name, stage=stage, partitions=partitions, dry_run=dry_run
         )
-        request.reset_state = reset_state
+        request.reset_state, request.knows_storage_ids = reset_state, True
         if offset is not None:
             request.offset = offset
         elif position is not None:
@@ -291,6 +291,7 @@ class RouterAdminClient:
             NotFoundError: there is no such pipeline, source or partition.
         """
         request = wire.SeekRequest(namespace=namespace, name=name, stage=stage, positions=positions)
+        request.knows_storage_ids = True
         return await self._channel.call(
             lambda channel: RouterAdminStub(channel).Seek,
             request,

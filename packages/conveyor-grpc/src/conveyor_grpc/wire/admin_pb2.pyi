@@ -1457,6 +1457,7 @@ class SeekRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _builtins.int
     POSITIONS_FIELD_NUMBER: _builtins.int
     RESET_STATE_FIELD_NUMBER: _builtins.int
+    KNOWS_STORAGE_IDS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """empty: default"""
     name: _builtins.str
@@ -1470,6 +1471,10 @@ class SeekRequest(_message.Message):
     reset_state: _builtins.bool
     """and `to` mean nothing, and transforms are taken to have the states of that moment
     in the same step, give the transforms downstream of the source an empty state
+    """
+    knows_storage_ids: _builtins.bool
+    """The caller addresses state by PipelineSummary.storage_ids. Without it, dry_run and `positions` are rejected for a pipeline that has any:
+    checkpoints use both, and those of a client before 0.3.0 would save or restore the wrong state.
     """
     @_builtins.property
     def partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1491,10 +1496,11 @@ class SeekRequest(_message.Message):
         dry_run: _builtins.bool = ...,
         positions: _abc.Iterable[_checkpoint_pb2.Position] | None = ...,
         reset_state: _builtins.bool = ...,
+        knows_storage_ids: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset", "position", b"position", "to", b"to"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "name", b"name", "namespace", b"namespace", "offset", b"offset", "partitions", b"partitions", "position", b"position", "positions", b"positions", "reset_state", b"reset_state", "stage", b"stage", "to", b"to"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "knows_storage_ids", b"knows_storage_ids", "name", b"name", "namespace", b"namespace", "offset", b"offset", "partitions", b"partitions", "position", b"position", "positions", b"positions", "reset_state", b"reset_state", "stage", b"stage", "to", b"to"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_to: _TypeAlias = _typing.Literal["offset", "position"]  # noqa: Y015
     _WhichOneofArgType_to: _TypeAlias = _typing.Literal["to", b"to"]  # noqa: Y015

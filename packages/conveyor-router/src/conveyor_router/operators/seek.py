@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 from conveyor_grpc.convert.data_effects import effect_messages
 from conveyor_grpc.convert.positions import position_message
-from conveyor_grpc.errors import InvalidRequestError, NotFoundError
+from conveyor_grpc.errors import InvalidRequestError, NotFoundError, RefusedError
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_grpc.wire import checkpoint_pb2
 from conveyor_raft.router import (
@@ -27,6 +27,7 @@ from conveyor_registry import instances_of, model
 from conveyor_registry.core.ends_of_input import ends_taken_back
 from conveyor_registry.core.seek_effects import SeekEffects
 from conveyor_registry.core.stage_databases import databases_given_up
+from conveyor_registry.core.stage_storage import storage_ids_in_use
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.operators.reset_state import reset_commands
 from conveyor_router.operators.status import pipeline_record
@@ -40,11 +41,12 @@ async def seek(plane: ControlPlane, request: wire.SeekRequest) -> wire.SeekRespo
     Raises:
         InvalidRequestError: the request does not say which partition or position it means.
         NotFoundError: there is no such pipeline, source or partition.
-        RefusedError: state is to be reset, and a router or sidecar runs an earlier release.
+        RefusedError: a router, a sidecar or the caller runs a release that is too old for it.
     """
     state = await plane.leader_state()
     record = pipeline_record(state, request.namespace, request.name)
     pipeline_id = record.pipeline_id
+    _check_caller(record, request)
     stage = _source(record, request.stage)
     named = [one.partition for one in request.positions] or request.partitions
     chosen = _partitions(state, pipeline_id, stage, named)
@@ -80,6 +82,16 @@ async def seek(plane: ControlPlane, request: wire.SeekRequest) -> wire.SeekRespo
     return wire.SeekResponse(
         before=before, revision=state.revision, effects=effects, reset_state=request.reset_state
     )
+
+
+def _check_caller(record: PipelineRecord, request: wire.SeekRequest) -> None:
+    """Stop the checkpoints of an earlier CLI, which looks for state under a stage's current ID."""
+    may_be_checkpoint = request.dry_run or request.positions
+    if may_be_checkpoint and not request.knows_storage_ids and storage_ids_in_use(record):
+        raise RefusedError(
+            f"pipeline {record.pipeline_id} has renamed or reset stages; upgrade conveyor-cli to"
+            " 0.3.0 or later"
+        )
 
 
 def _source(record: PipelineRecord, asked: str) -> str:

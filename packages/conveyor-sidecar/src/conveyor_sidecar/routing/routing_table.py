@@ -204,12 +204,7 @@ def _part(
     spills, seeks = graph.ancestors(spilling), _seeks(entry, pipeline, graph)
     stages: dict[str, routes.Stage] = {}
     facts: dict[tuple[str, str], StageFacts] = {}
-    ids = {stage.id for stage in pipeline.stages}
-    renamed = {
-        stage.renamed_from: stage.id
-        for stage in pipeline.stages
-        if stage.renamed_from and stage.renamed_from not in ids
-    }
+    renamed = _renamed(pipeline)
     for stage in pipeline.stages:
         document = documents.get((stage.kind.value, stage.service))
         stages[stage.id] = built = replace(
@@ -232,13 +227,6 @@ def _part(
             identity=built.identity,
             renamed=renamed,
         )
-    services: dict[str, LocalService] = {}
-    for item in entry.instances:
-        if item.sidecar_id == sidecar_id:
-            stage = pipeline.stage(item.stage)
-            document = documents.get((stage.kind.value, stage.service))
-            static = _static(item, document, before.get(_service_id(item)))
-            services[_service_id(item)] = _service(item, stage, static)
     letters = pipeline.spec.dead_letters
     return Part(
         entry=_bytes_of(entry),
@@ -250,10 +238,37 @@ def _part(
             instances=tuple(_instance(item) for item in entry.instances),
             partitions=_partitions(entry, sidecar_id),
         ),
-        services=services,
+        services=_local_services(entry, sidecar_id, pipeline, documents, before),
         stages=facts,
         dead_letters=DeadLetterLimits(letters.bytes, letters.keep_ms),
     )
+
+
+def _local_services(
+    entry: table_pb2.TablePipeline,
+    sidecar_id: str,
+    pipeline: model.Pipeline,
+    documents: Mapping[tuple[str, str], model.ServiceDocument],
+    before: Mapping[str, LocalService],
+) -> dict[str, LocalService]:
+    services: dict[str, LocalService] = {}
+    for item in entry.instances:
+        if item.sidecar_id == sidecar_id:
+            stage = pipeline.stage(item.stage)
+            document = documents.get((stage.kind.value, stage.service))
+            static = _static(item, document, before.get(_service_id(item)))
+            services[_service_id(item)] = _service(item, stage, static)
+    return services
+
+
+def _renamed(pipeline: model.Pipeline) -> dict[str, str]:
+    """Current stage IDs by previous ones that no stage uses now."""
+    ids = {stage.id for stage in pipeline.stages}
+    return {
+        stage.renamed_from: stage.id
+        for stage in pipeline.stages
+        if stage.renamed_from and stage.renamed_from not in ids
+    }
 
 
 def _seeks(
