@@ -8,12 +8,14 @@ from typing import IO
 
 import click
 
+from conveyor_cli.csv_flags import csv_flags
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.options import OutputFormat, Shared
 from conveyor_cli.output import print_data
 from conveyor_cli.pushed_lines import NoRecordError, read, record_of
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_sdk import PushClient, PushError, PushOutcome, Record, Reject, SdkError
+from conveyor_sdk.csv_reader import CsvOptions
 
 UNDER_WAY_MAX = 2_000
 SAID_MAX = 5
@@ -30,6 +32,7 @@ SAID_MAX = 5
 @click.argument("source")
 @click.argument("file", type=click.File("rb"), default="-")
 @click.option("--csv", "as_csv", is_flag=True, help="Each row is a record, by the header's names.")
+@csv_flags
 @click.option("--key", default="", metavar="FIELD", help="The field or column with the key.")
 @click.option("--time", "moment", default="", metavar="FIELD", help="That with the event time.")
 @click.option("--pipeline", default="", help="Only to this one, of those that read the source.")
@@ -51,6 +54,7 @@ def push(
     source: str,
     file: IO[bytes],
     as_csv: bool,
+    options: CsvOptions,
     key: str,
     moment: str,
     pipeline: str,
@@ -70,7 +74,7 @@ def push(
         client = PushClient(source, pipeline=pipeline, sidecar=sidecar)
         async with client:
             try:
-                async for number, value in read(file, as_csv=as_csv):
+                async for number, value in read(file, as_csv=as_csv, options=options):
                     try:
                         if isinstance(value, NoRecordError):
                             raise value
@@ -102,6 +106,11 @@ def push(
         data = {"kind": "PushResult", "source": source, "ended": pushing.ended}
         counts = {one.name.lower(): pushing.outcomes[one] for one in PushOutcome}
         print_data({**data, "refused": pushing.refused, **counts}, shared.output)
+    _check_outcomes(pushing, pipeline, require_written=require_written)
+
+
+def _check_outcomes(pushing: "_Pushing", pipeline: str, *, require_written: bool) -> None:
+    """Point to dead letters, and fail if lines were rejected or had to be written."""
     dead, unknown = (pushing.outcomes[o] for o in (PushOutcome.DEAD_LETTERED, PushOutcome.UNKNOWN))
     if dead:
         name = pipeline or "PIPELINE"
