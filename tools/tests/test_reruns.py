@@ -83,6 +83,35 @@ def test_a_marked_test_is_rerun_and_listed_last(run, tmp_path, workers):
     assert (tmp_path / "reruns.txt").read_text() == f"{test}\n"
 
 
+def test_nox_lists_the_reruns_after_all_sessions(run, tmp_path):
+    (tmp_path / "tools").symlink_to(TOOLS)
+    sessions = """
+@nox.session(python=False)
+def first(session):
+    run_tests(session, "-p", "xdist.plugin", "-k", "disturbed", "processes")
+
+@nox.session(python=False)
+def second(session):
+    run_tests(session, "-p", "xdist.plugin", "-k", "racy", "processes")
+"""
+    (tmp_path / "noxfile.py").write_text((TOOLS.parent / "noxfile.py").read_text() + sessions)
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    done = subprocess.run(
+        [sys.executable, "-m", "nox", "-s", "first", "second"],
+        cwd=tmp_path,
+        env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PATH": path},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 1
+    assert done.stdout.splitlines()[-2:] == [
+        "These tests with real processes failed and were rerun:",
+        "  processes/test_suite.py::test_disturbed",
+    ], done.stdout
+
+
 def test_a_run_without_failures_lists_nothing(run, tmp_path):
     assert run("sound")[:2] == (0, ["sound"])
     assert not (tmp_path / "reruns.txt").exists()

@@ -195,9 +195,9 @@ class Endless:
 async def test_a_silent_node_costs_the_idle_limit(node: Node) -> None:
     """And the next scan connects anew."""
     node.slot.handler = handler = Endless(stops_after=1, rows=10)
-    stream = await node.scan(idle_seconds=0.2)
+    stream = await node.scan(idle_seconds=2)
     assert (await anext(stream)).num_rows == 10
-    with pytest.raises(ScanError, match=r"node 7 at .* was silent for 0.2 s"):
+    with pytest.raises(ScanError, match=r"node 7 at .* was silent for 2 s"):
         await anext(stream)
     with pytest.raises(StopAsyncIteration):
         await anext(stream)
@@ -211,29 +211,29 @@ async def test_after_a_silence_the_next_scan_connects_anew(
     """It does not wait for answers on a connection that swallows packets."""
     address = await node.kv.read_from(NODE, ADDRESS_KEY)
     node.kv.seed(NODE, ADDRESS_KEY, await swallowing_proxy.lead_to(str(address)))
-    table = ROWS.to_reader(max_chunksize=10)
+    table = ROWS.to_reader(max_chunksize=1_000)
     node.slot.handler = Endless(rows=10)
-    stream = await node.scan(idle_seconds=0.3)
+    stream = await node.scan(idle_seconds=2)
     await anext(stream)
     swallowing_proxy.swallow()
     with pytest.raises(ScanError, match="was silent"):
         while True:
             await anext(stream)
     node.slot.handler = ArrowTables({"t": lambda: table})
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(30):
         assert (await node.rows(idle_seconds=60)).equals(ROWS)
 
 
 async def test_who_reads_slowly_is_not_overrun_and_not_given_up(node: Node) -> None:
     node.slot.handler = handler = Endless()
-    async with await node.scan(idle_seconds=0.2) as stream:
+    async with await node.scan(idle_seconds=2) as stream:
         await anext(stream)
         before = -1
         while before != handler.given:
             before = handler.given
             await asyncio.sleep(0.1)
         assert handler.given < 32  # of one megabyte each: what connections and queues take
-        await asyncio.sleep(0.2)
+        await asyncio.sleep(2)
         assert (await anext(stream)).num_rows == 131_072
 
 

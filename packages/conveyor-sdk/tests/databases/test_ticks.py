@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -67,9 +68,15 @@ def test_a_function_that_cannot_be_called_is_refused(tmp_path: Any) -> None:
         count.at_tick(lambda state: None)
 
 
+@pytest.mark.virtual_time
 @pytest.mark.asyncio
-async def test_a_clock_ticks_regularly_and_goes_on_where_it_is() -> None:
+async def test_a_clock_ticks_regularly_and_goes_on_where_it_is(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Missed ticks are left out, and none comes twice although the time was set back."""
+    loop = asyncio.get_running_loop()
+    virtual = SimpleNamespace(time_ns=lambda: round(loop.time() * 1e6) * 1_000)
+    monkeypatch.setattr("conveyor_sdk.clock.time", virtual)
     context = Context("p", "clock", 1, {}, "s", 1)
     ticks = clock("50ms").open("0", None, context)
     found = [await anext(ticks) for _ in range(4)]

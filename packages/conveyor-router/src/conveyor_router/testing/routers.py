@@ -29,7 +29,9 @@ from conveyor_router.assembly import add_services
 from conveyor_router.control_plane import ControlPlane, ControlPlaneOptions, RouterNode
 
 PLANS_MAX = 16
-LEADER_TIMEOUT_S = 10.0
+LEADER_TIMEOUT_S = 30.0
+STEADY = {"election_timeout_min_ms": 3_000, "election_timeout_max_ms": 4_000}
+"""Applied after the first election, so that a stall of the machine does not cause another."""
 
 
 class DirectCommitter:
@@ -126,7 +128,7 @@ async def router_cluster(
             add_services(server, plane)
             await server.start()
             await node.start()
-            stack.push_async_callback(node.shutdown)
+            stack.push_async_callback(node.shutdown, transfer=False)
             stack.callback(feeds.create_task(plane.feed.run()).cancel)
             routers.append(InProcessRouter(server, plane))
         leader = await _leader_of(routers)
@@ -134,12 +136,14 @@ async def router_cluster(
 
 
 async def _leader_of(routers: Sequence[InProcessRouter]) -> InProcessRouter:
-    """Wait for a leader and let it begin; it may change while nobody has begun."""
+    """Wait for a leader that all routers follow, and let it begin."""
     async with asyncio.timeout(LEADER_TIMEOUT_S):
         while True:
+            known = {(await router.node.wait_for_leader()).node_id for router in routers}
             for router in routers:
-                await router.node.wait_for_leader()
-                if router.node.is_leader:
+                if router.node.is_leader and known == {router.node.node_id}:
+                    for each in routers:
+                        await each.node.reconfigure(**STEADY)
                     await router.plane.begin_leading()
                     await router.server.set_ready(True)
                     return router
