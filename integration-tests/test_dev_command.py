@@ -93,7 +93,7 @@ def test_a_new_project_runs_changes_and_goes_on(tmp_path: Path) -> None:
     with running(project, signal.SIGKILL) as wait_for:
         wait_for(lambda: expected[-1] in rows(project))
         orders.write_text("order,product,quantity,price\n8,eggs,6,0.30\n")
-        wait_for(lambda: "is another file than before" in (project / "dev.log").read_text())
+        wait_for(lambda: "was replaced, or changed" in (project / "dev.log").read_text())
     assert rows(project) == sorted(expected)
 
 
