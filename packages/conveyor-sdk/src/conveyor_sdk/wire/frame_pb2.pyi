@@ -75,8 +75,8 @@ Global___WatermarkStatus: _TypeAlias = WatermarkStatus  # noqa: Y015
 @_typing.final
 class LaneMessage(_message.Message):
     """A bundle: many small parts ride in one message, because a message costs the same whatever its size. The parts are handled in
-    the order: hello, hello_ack, fenced, credits, accounts, done, nacks, taken, stable, commit_marks, watermarks, data, ends; equal parts in
-    their own order.
+    the order: hello, hello_ack, fenced, credits, accounts, done, nacks, barriers_passed, taken, stable, commit_marks, barriers,
+    watermarks, data, ends; equal parts in their own order.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -94,6 +94,8 @@ class LaneMessage(_message.Message):
     WATERMARKS_FIELD_NUMBER: _builtins.int
     TAKEN_FIELD_NUMBER: _builtins.int
     COMMIT_MARKS_FIELD_NUMBER: _builtins.int
+    BARRIERS_FIELD_NUMBER: _builtins.int
+    BARRIERS_PASSED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def hello(self) -> Global___Hello:
         """producer, first on the stream, and again when lanes are added"""
@@ -146,6 +148,14 @@ class LaneMessage(_message.Message):
     def commit_marks(self) -> _containers.RepeatedCompositeFieldContainer[Global___LaneCommitMark]:
         """producer"""
 
+    @_builtins.property
+    def barriers(self) -> _containers.RepeatedCompositeFieldContainer[Global___MarkBarrier]:
+        """producer"""
+
+    @_builtins.property
+    def barriers_passed(self) -> _containers.RepeatedCompositeFieldContainer[Global___MarkBarrier]:
+        """consumer, one per barrier"""
+
     def __init__(
         self,
         *,
@@ -162,10 +172,12 @@ class LaneMessage(_message.Message):
         watermarks: _abc.Iterable[Global___LaneWatermark] | None = ...,
         taken: _abc.Iterable[Global___NackTaken] | None = ...,
         commit_marks: _abc.Iterable[Global___LaneCommitMark] | None = ...,
+        barriers: _abc.Iterable[Global___MarkBarrier] | None = ...,
+        barriers_passed: _abc.Iterable[Global___MarkBarrier] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "hello_ack", b"hello_ack"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accounts", b"accounts", "commit_marks", b"commit_marks", "credits", b"credits", "data", b"data", "done", b"done", "ends", b"ends", "fenced", b"fenced", "hello", b"hello", "hello_ack", b"hello_ack", "nacks", b"nacks", "stable", b"stable", "taken", b"taken", "watermarks", b"watermarks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accounts", b"accounts", "barriers", b"barriers", "barriers_passed", b"barriers_passed", "commit_marks", b"commit_marks", "credits", b"credits", "data", b"data", "done", b"done", "ends", b"ends", "fenced", b"fenced", "hello", b"hello", "hello_ack", b"hello_ack", "nacks", b"nacks", "stable", b"stable", "taken", b"taken", "watermarks", b"watermarks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -822,6 +834,30 @@ class LaneCommitMark(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LaneCommitMark: _TypeAlias = LaneCommitMark  # noqa: Y015
+
+@_typing.final
+class MarkBarrier(_message.Message):
+    """Sent back when the consumer's service, and every service downstream, has stored the commit marks that came before it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LANE_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    lane: _builtins.int
+    number: _builtins.int
+    def __init__(
+        self,
+        *,
+        lane: _builtins.int = ...,
+        number: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lane", b"lane", "number", b"number"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MarkBarrier: _TypeAlias = MarkBarrier  # noqa: Y015
 
 @_typing.final
 class LaneWatermark(_message.Message):

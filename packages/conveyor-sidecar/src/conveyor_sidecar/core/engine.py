@@ -38,6 +38,7 @@ from conveyor_sidecar.core.events import Event, ServiceUp
 from conveyor_sidecar.core.fast_path import FastPath
 from conveyor_sidecar.core.lanes.lane_acceptor import LaneAcceptor
 from conveyor_sidecar.core.lanes.links import Links
+from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.messages import LaneMessage
 from conveyor_sidecar.core.options import Chance, EngineOptions
 from conveyor_sidecar.core.source.commits import Commits
@@ -78,7 +79,9 @@ class Engine:
         self._fast_path = FastPath(
             self._context, self._links, self._lane_acceptor, self._readers, self._runners
         )
-        self._commits = Commits(self._context, self._position_committed, self._position_refused)
+        self._commits = Commits(
+            self._context, self._position_committed, self._position_refused, self._send_barrier
+        )
 
     @property
     def processor_is_short(self) -> bool:
@@ -375,6 +378,8 @@ class Engine:
             self._lane_acceptor.on_stable(link, mark)
         for commit_mark in message.commit_marks:
             self._lane_acceptor.on_commit_mark(link, commit_mark)
+        for barrier in message.barriers:
+            self._lane_acceptor.on_barrier(link, barrier)
         for said in message.watermarks:
             self._watermarks.hear(link, said)
         for frame in message.data:
@@ -412,6 +417,12 @@ class Engine:
         elif (runner := self._runners.get(partition.instance)) is not None:
             runner.take_commit_mark(partition.commit_mark())
             self._context.touch(runner)  # it may leave when that was all
+
+    def _send_barrier(self, instance: InstanceKey, barrier: Barrier) -> None:
+        if (reader := self._readers.get(instance)) is not None:
+            reader.out_edges.send_barrier(barrier)
+        elif (runner := self._runners.get(instance)) is not None:
+            runner.send_barrier(barrier)
 
     def _position_refused(self, partition: Partition, newer_term: int) -> None:
         self._context.note(

@@ -98,4 +98,4 @@ def says_more(message: LaneMessage) -> bool:
     """Whether a bundle has anything beside frames that changes what becomes of them."""
     opens = message.hello or message.hello_ack or message.fenced or message.ends
     answers = message.credits or message.accounts or message.done or message.nacks
-    return bool(opens or answers or message.taken or message.stable or message.commit_marks)
+    return bool(opens or answers or message.taken or message.stable or message.is_about_marks)

@@ -242,6 +242,13 @@ class LaneCommitMark(NamedTuple):
     mark: CommitMark
 
 
+class MarkBarrier(NamedTuple):
+    """A barrier on a lane, or its return; see `lanes.mark_barrier`."""
+
+    lane: int
+    number: int
+
+
 @dataclass(slots=True)
 class LaneWatermark:
     """How far the lane's producer has come in event time; the latest word counts."""
@@ -274,9 +281,16 @@ class LaneMessage:
     accounts: list[LaneAccount] = field(default_factory=list)
     done: list[Done] = field(default_factory=list)
     nacks: list[Nack] = field(default_factory=list)
+    barriers_passed: list[MarkBarrier] = field(default_factory=list)
     taken: list[NackTaken] = field(default_factory=list)
     stable: list[StableMark] = field(default_factory=list)
     commit_marks: list[LaneCommitMark] = field(default_factory=list)
+    barriers: list[MarkBarrier] = field(default_factory=list)
     watermarks: list[LaneWatermark] = field(default_factory=list)
     data: list[Frame] = field(default_factory=list)
     ends: list[End] = field(default_factory=list)
+
+    @property
+    def is_about_marks(self) -> bool:
+        """Whether it has commit marks or their barriers."""
+        return bool(self.commit_marks or self.barriers or self.barriers_passed)

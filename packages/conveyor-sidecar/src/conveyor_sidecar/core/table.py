@@ -258,6 +258,7 @@ class Pipeline:
     Attributes:
         instances: Those of the stages that run here, and of the stages next to them.
         partitions: The source partitions that are read here.
+        is_exactly_once: Its manifest says so.
     """
 
     name: str
@@ -266,6 +267,7 @@ class Pipeline:
     edges: tuple[Edge, ...]
     instances: tuple[Instance, ...]
     partitions: tuple[SourcePartition, ...] = ()
+    is_exactly_once: bool = False
 
     def continues(self, older: Pipeline) -> bool:
         """Whether what is under way in an older version can go on in this one.

@@ -54,7 +54,7 @@ def encode_parts(message: core.LaneMessage) -> list[bytes]:
     """The bytes of a bundle in parts, the bodies of its frames as they are."""
     control = message.hello or message.hello_ack or message.fenced or message.credits
     said = message.accounts or message.done or message.stable or message.watermarks
-    if control or said or message.ends or message.nacks or message.taken or message.commit_marks:
+    if control or said or message.ends or message.nacks or message.taken or message.is_about_marks:
         return lane_message(_control(message), message.data)
     return lane_message(None, message.data)
 
@@ -113,6 +113,11 @@ def decode(data: Received) -> core.LaneMessage:
             ]
         except ValueError as error:
             raise ProtocolError(f"a peer's commit mark is malformed: {error}") from error
+    if parsed.barriers or parsed.barriers_passed:
+        message.barriers = [core.MarkBarrier(b.lane, b.number) for b in parsed.barriers]
+        message.barriers_passed = [
+            core.MarkBarrier(b.lane, b.number) for b in parsed.barriers_passed
+        ]
     if parsed.watermarks:
         message.watermarks = [_watermark(item) for item in parsed.watermarks]
     if parsed.ends:
@@ -123,7 +128,7 @@ def decode(data: Received) -> core.LaneMessage:
 def _control(message: core.LaneMessage) -> wire.LaneMessage:
     """Everything of a bundle but its frames."""
     rare = message.hello or message.hello_ack or message.fenced or message.nacks
-    if not (rare or message.taken or message.watermarks or message.ends or message.commit_marks):
+    if not (rare or message.taken or message.watermarks or message.ends or message.is_about_marks):
         return _answers(message)
     return wire.LaneMessage(
         hello=None if message.hello is None else _hello_out(message.hello),
@@ -152,6 +157,8 @@ def _control(message: core.LaneMessage) -> wire.LaneMessage:
             wire.LaneCommitMark(lane=lane, mark=mark.to_wire())
             for lane, mark in message.commit_marks
         ],
+        barriers=[wire.MarkBarrier(**one._asdict()) for one in message.barriers],
+        barriers_passed=[wire.MarkBarrier(**one._asdict()) for one in message.barriers_passed],
         watermarks=[
             wire.LaneWatermark(
                 lane=said.lane,

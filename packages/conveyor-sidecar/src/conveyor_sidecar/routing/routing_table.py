@@ -237,6 +237,7 @@ def _part(
             edges=tuple(_edge(edge, records) for edge in pipeline.edges),
             instances=tuple(_instance(item) for item in entry.instances),
             partitions=_partitions(entry, sidecar_id),
+            is_exactly_once=pipeline.delivery is model.Delivery.EXACTLY_ONCE,
         ),
         services=_local_services(entry, sidecar_id, pipeline, documents, before),
         stages=facts,

@@ -51,6 +51,7 @@ class Ledger:
         * what an operator has read once more is written once more, under one more lineage;
         * a transactional sink has one row for each lineage, whatever happened, unless its record
           had ended otherwise;
+        * with commit marks that is one row for each reading, through any replays and redrives;
         * a record that no service minds is a dead letter only where services break down, or where
           an edge makes one of what waits for too long;
         * a letter is removed after a redrive only when its record has ended elsewhere;
@@ -231,6 +232,8 @@ class Ledger:
             for index in range(self.scenario.records):
                 self._check_ended(partition, index, "a record is lost")
                 self._ways(partition, index, places)
+                if self.scenario.commit_marks:
+                    self._check_redrives(partition, index)
         for (stage, name), lineages in self.tables.lineages.items():
             self._check_rows(stage, name, len(lineages))
         for stage, name in self._unsaid - self.dead.keys():
@@ -245,6 +248,20 @@ class Ledger:
         given_up = {Slow.DROP, Slow.DEAD_LETTER} & set(self.scenario.slow.values())
         if rows > due or (rows < due and not (given_up or self.dead)):
             raise Broken(f"{stage} has {rows} rows of {name} in its tables; {due} are due")
+
+    def _check_redrives(self, partition: str, index: int) -> None:
+        """A record has a row or still a dead letter; and one row, however often it was redriven."""
+        for way in self._ways(partition, index, set()):
+            rows = self.tables.rows[way[-1]]
+            if rows > self._readings[partition]:
+                raise Broken(f"{way[-1][0]} has {rows} rows of {way[-1][1]} after redrives")
+            may_lose = self._may_lose([stage for stage, _ in way])
+            if (
+                not rows
+                and way[-1] in self.rewritten
+                and not (may_lose or any(map(self._held, way)))
+            ):
+                raise Broken(f"{way[-1][0]} ignored the redrive of {way[-1][1]}, and has no row")
 
     @property
     def duplicates(self) -> int:

@@ -185,6 +185,8 @@ def _copy(message: LaneMessage) -> LaneMessage:
         done=list(message.done),
         stable=list(message.stable),
         commit_marks=list(message.commit_marks),
+        barriers=list(message.barriers),
+        barriers_passed=list(message.barriers_passed),
         watermarks=list(message.watermarks),
         data=list(message.data),
         ends=list(message.ends),

@@ -122,6 +122,7 @@ class Router:
                 for key, instance in self._instances.items()
             ),
             tuple(partitions),
+            is_exactly_once=self._scenario.commit_marks,
         )
         return Table(self.revision, {PIPELINE: pipeline})
 

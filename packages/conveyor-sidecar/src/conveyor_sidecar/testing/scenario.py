@@ -81,6 +81,11 @@ class Scenario:
         """Much happens, and nothing fails."""
         return bool(self.faults) and self.faults <= CALM
 
+    @property
+    def commit_marks(self) -> bool:
+        """Whether transactional services read commit marks; one world in four has older ones."""
+        return self.stable_offsets and self.seed % 4 != 3
+
     def is_broken(self, stage: str, instance: int, now_ms: int) -> bool:
         """Whether an instance fails for every record at this time."""
         works = self.flapping_ms and now_ms // self.flapping_ms % 2

@@ -131,6 +131,7 @@ class SimSidecar:
                     self._scenario.concurrency,
                     process=self.name,
                     transactional=self._scenario.stable_offsets,
+                    commit_marks=self._scenario.commit_marks,
                 )
             )
 

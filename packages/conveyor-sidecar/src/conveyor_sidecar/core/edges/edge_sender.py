@@ -35,8 +35,9 @@ from conveyor_sidecar.core.lanes.custody import TrackedFrame, merge_tracked, spl
 from conveyor_sidecar.core.lanes.deduplication import REPLAYS_MAX
 from conveyor_sidecar.core.lanes.lane import MARKS_MS, LaneName, LaneProducer, least_loaded
 from conveyor_sidecar.core.lanes.latest_marks import LatestMarks
+from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.lanes.partial_ends import still_open
-from conveyor_sidecar.core.messages import Done, LaneCommitMark, Nack, StableMark
+from conveyor_sidecar.core.messages import Done, LaneCommitMark, MarkBarrier, Nack, StableMark
 from conveyor_sidecar.core.table import Edge, Instance, InstanceKey, Order
 from conveyor_sidecar.core.timers import Timer
 
@@ -198,6 +199,15 @@ class EdgeSender:
             for lane in self.lanes.values():
                 if lane.ready:
                     self._send_mark(lane, mark)
+
+    def send_barrier(self, barrier: Barrier) -> None:
+        """Hold a barrier until the consumers that can be reached have sent it back."""
+        for lane in self.lanes.values():
+            if lane.ready and not lane.consumer_is_old:
+                number = next(self._context.numbers)
+                lane.barriers.add(number, barrier)
+                bundle = self._context.bundle(self._carrier.link_of(lane))
+                bundle.barriers.append(MarkBarrier(lane.number, number))
 
     def _send_mark(self, lane: LaneProducer, mark: CommitMark) -> None:
         bundle = self._context.bundle(self._carrier.link_of(lane))

@@ -22,6 +22,7 @@ from conveyor_sidecar.core.edges.slow_consumer_policy import SlowConsumerPolicy
 from conveyor_sidecar.core.events import Failure, FailureKind, Outputs
 from conveyor_sidecar.core.lanes.custody import TrackedFrame
 from conveyor_sidecar.core.lanes.lane import LaneProducer
+from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.stage.dead_letters import PendingDeadLetters
 from conveyor_sidecar.core.table import Edge, InstanceKey, Order, Pipeline, Slow
 
@@ -146,6 +147,11 @@ class OutEdges:
         """Pass a commit mark downstream."""
         for sender in self._senders:
             sender.send_commit_mark(mark)
+
+    def send_barrier(self, barrier: Barrier) -> None:
+        """Pass a barrier downstream."""
+        for sender in self._senders:
+            sender.send_barrier(barrier)
 
     def send(self, tracked: TrackedFrame, frame: Frame, outputs: Outputs) -> None:
         """Send what a call made of `tracked`."""

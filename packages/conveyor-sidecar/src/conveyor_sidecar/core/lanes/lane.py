@@ -23,6 +23,7 @@ from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.account.ledger import NOTHING, Account, LaneBook
 from conveyor_sidecar.core.lanes.credit import Credit
 from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
+from conveyor_sidecar.core.lanes.mark_barrier import OpenBarriers
 from conveyor_sidecar.core.lanes.partial_ends import EndedRecords, Ranges, ranges_of
 from conveyor_sidecar.core.lanes.record_index import RecordIndex, SourceRecord, index_of
 from conveyor_sidecar.core.messages import (
@@ -74,6 +75,8 @@ class LaneProducer:
         retained: Frames that are not done, by sequence, ascending.
         stale: Stable marks that the consumer does not know yet.
         marked_ms: When it was told the others.
+        consumer_is_old: Its sidecar is of a release that knows no commit marks.
+        barriers: Those that have not come back.
         book: The account of what was sent.
         ended: Records of retained frames that have ended, as places by sequence.
         taken_back: Those that were given back and have gone elsewhere, likewise.
@@ -83,9 +86,11 @@ class LaneProducer:
 
     __slots__ = (
         "_reports_total",
+        "barriers",
         "book",
         "bytes_limit",
         "consumer_boot",
+        "consumer_is_old",
         "ended",
         "expired",
         "heard_ms",
@@ -121,6 +126,8 @@ class LaneProducer:
         self.ready = False
         self.expired = False
         self.consumer_boot = ""
+        self.consumer_is_old = False
+        self.barriers = OpenBarriers()
         self.next_sequence = 1
         self.retained: dict[int, TrackedFrame] = {}
         self.outstanding_bytes = 0
@@ -245,6 +252,7 @@ class LaneProducer:
             for tracked in self.retained.values():
                 tracked.report(unknown=True)
         self._reports_total = done.reports_total or 0
+        self.consumer_is_old = done.reports_total is None
         for report in done.reports:
             if (kept := self.retained.get(report.sequence)) is not None:
                 kept.report(report.dead_letters, unknown=report.unknown)

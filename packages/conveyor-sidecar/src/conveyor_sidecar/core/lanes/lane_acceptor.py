@@ -16,6 +16,7 @@ from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.context import LOCAL, EngineContext
 from conveyor_sidecar.core.effects import CloseLink
 from conveyor_sidecar.core.lanes.lane import LaneConsumer, LaneName
+from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.messages import (
     End,
     Fenced,
@@ -25,6 +26,7 @@ from conveyor_sidecar.core.messages import (
     LaneCommitMark,
     LaneOpen,
     LaneStatus,
+    MarkBarrier,
     NackTaken,
     StableMark,
 )
@@ -116,6 +118,20 @@ class LaneAcceptor:
         _, runner = self._links.get(link, {}).get(said.lane, (None, None))
         if runner is not None and self._runners.get(runner.key) is runner:
             runner.take_commit_mark(said.mark)
+
+    def on_barrier(self, link: str, said: MarkBarrier) -> None:
+        """Send a barrier back once the marks before it are stored."""
+        lane, runner = self._links.get(link, {}).get(said.lane, (None, None))
+        if lane is None or runner is None or self._runners.get(runner.key) is not runner:
+            return
+
+        def passed() -> None:
+            if lane.link is not None:
+                self._context.bundle(lane.link).barriers_passed.append(said)
+
+        barrier = Barrier(passed)
+        runner.send_barrier(barrier)
+        barrier.release()
 
     def lane(self, link: str, number: int) -> LaneConsumer | None:
         """A lane that is heard on a link, if its producer is still the present one."""

@@ -226,6 +226,9 @@ class Links:
                 paused_at = entry[0].next_sequence if entry[0].takes_ordered_nacks else 0
                 taken = NackTaken(nack.lane, nack.number, paused_at)
                 self._context.bundle(link).taken.append(taken)
+        for passed in message.barriers_passed:
+            if (entry := self._entry(link, passed.lane)) is not None:
+                entry[0].barriers.passed(passed.number)
 
     def on_fenced(self, link: str, number: int, newer_term: int) -> None:
         """A peer knows a newer owner of the producing instance."""

@@ -12,7 +12,9 @@ from itertools import islice
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.effects import CommitPositions, PositionCommit
 from conveyor_sidecar.core.events import PositionsCommitted
+from conveyor_sidecar.core.lanes.mark_barrier import TIMEOUT_MS, Barrier
 from conveyor_sidecar.core.source.partition import Partition
+from conveyor_sidecar.core.table import InstanceKey
 from conveyor_sidecar.core.timers import Timer
 
 POSITIONS_MAX = 1024
@@ -26,6 +28,7 @@ class Commits:
         context: The engine's.
         on_committed: Called for every position that was taken.
         on_refused: Called for every position that was refused, with the newer term.
+        send_barrier: Sends a barrier after the commit marks of an instance.
     """
 
     def __init__(
@@ -33,11 +36,15 @@ class Commits:
         context: EngineContext,
         on_committed: Callable[[Partition, PositionCommit], None],
         on_refused: Callable[[Partition, int], None],
+        send_barrier: Callable[[InstanceKey, Barrier], None],
     ) -> None:
         self._context = context
         self._on_committed = on_committed
         self._on_refused = on_refused
+        self._send_barrier = send_barrier
         self._due: dict[Partition, None] = {}
+        self._need_barrier: dict[InstanceKey, list[Partition]] = {}
+        self._barriers = 0
         self._request = 0
         self._asked: dict[Partition, PositionCommit] = {}
         self._next_ms = 0
@@ -46,7 +53,8 @@ class Commits:
     @property
     def empty(self) -> bool:
         """Nothing is to be committed and nothing is under way."""
-        return not self._asked and not any(partition.due for partition in self._due)
+        waits = self._asked or self._barriers or self._need_barrier
+        return not waits and not any(partition.due for partition in self._due)
 
     def add(self, partition: Partition) -> None:
         """The partition's low mark has moved, or its end has come."""
@@ -54,6 +62,7 @@ class Commits:
             partition.committed(partition.commit())  # its records are in the custody of clients
             return
         self._due[partition] = None
+        self._check_barrier(partition)
         if (partition.draining or partition.read_out) and partition.empty:  # somebody waits for it
             self._next_ms = 0
             if self._timer is not None:
@@ -63,6 +72,8 @@ class Commits:
 
     def settle(self) -> None:
         """Ask for a commit, now or when it is time."""
+        while self._need_barrier:
+            self._await_marks(*self._need_barrier.popitem())
         if self._asked or not self._due or self._timer is not None:
             return
         if self._next_ms > self._context.now_ms and not self._context.reads_no_more:
@@ -95,6 +106,7 @@ class Commits:
                 continue
             partition.committed(commit)
             self._on_committed(partition, commit)
+            self._check_barrier(partition)
             if partition.due:
                 self._due[partition] = None
         self._context.touch(self)
@@ -109,6 +121,27 @@ class Commits:
         if self._timer is not None:
             self._timer.cancel()
         self._later(self._next_ms)
+
+    def _check_barrier(self, partition: Partition) -> None:
+        if partition.awaits_marks and partition.is_committed_to_end:
+            self._need_barrier.setdefault(partition.instance, []).append(partition)
+
+    def _await_marks(self, instance: InstanceKey, partitions: list[Partition]) -> None:
+        """Commit the end of partitions once their last marks are stored; see `mark_barrier`."""
+
+        def passed() -> None:
+            timeout.cancel()
+            self._barriers -= bool(partitions)
+            while partitions:
+                partition = partitions.pop()
+                partition.awaits_marks = False
+                self.add(partition)
+
+        timeout = self._context.timers.at(self._context.now_ms + TIMEOUT_MS, passed)
+        self._barriers += 1
+        barrier = Barrier(passed)
+        self._send_barrier(instance, barrier)
+        barrier.release()
 
     def _later(self, due_ms: int) -> None:
         self._timer = self._context.timers.at(due_ms, self._time)

@@ -146,6 +146,7 @@ class Partition:
         on_ended: Called when a batch has ended, with the records that the low mark passed.
         custody: Of the instance that reads it.
         left_off: Where this process stopped reading it before, if it did.
+        awaits_marks: Its end is not committed until this is cleared; see `mark_barrier`.
 
     Attributes:
         instance: Which instance of the source reads it.
@@ -170,6 +171,7 @@ class Partition:
         custody: Custody | None = None,
         *,
         left_off: LeftOff | None = None,
+        awaits_marks: bool = False,
     ) -> None:
         replays_from = assigned.next_ordinal
         if left_off is not None and left_off.term == assigned.term:
@@ -194,6 +196,7 @@ class Partition:
         self.position = self.low_position = assigned.resume
         self.next_ordinal = self.low_ordinal = assigned.next_ordinal
         self.read_out = False
+        self.awaits_marks = awaits_marks
         self.held = 0
         self.held_bytes = 0
         self.dropped = False
@@ -230,8 +233,17 @@ class Partition:
         """Something is to be committed."""
         return not self.dropped and (
             self.low_ordinal > self.committed_ordinal
-            or (self.read_out and self.empty and not self.committed_end)
+            or (self._is_finished and not self.committed_end)
         )
+
+    @property
+    def is_committed_to_end(self) -> bool:
+        """It is read to its end, and only the commit that says so is missing."""
+        return self.read_out and self.empty and self.uncommitted <= 0
+
+    @property
+    def _is_finished(self) -> bool:
+        return self.read_out and self.empty and not self.awaits_marks
 
     def release(self) -> bool:
         """Whether it has just become free for another owner: told to drain, read no more, and all
@@ -303,7 +315,7 @@ class Partition:
 
     def commit(self) -> PositionCommit:
         """What may be committed now."""
-        finished = self.read_out and self.empty
+        finished = self._is_finished
         return PositionCommit(self.key, self.term, self.low_ordinal, self.low_position, finished)
 
     def committed(self, commit: PositionCommit) -> None:

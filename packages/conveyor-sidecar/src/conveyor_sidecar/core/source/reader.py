@@ -174,7 +174,13 @@ class Reader:
                 key = PartitionKey(self.key.pipeline, self.key.stage, name)
                 stable, left_off = self.stage.stable_offsets, self._context.left_off.get(key)
                 self.partitions[name] = Partition(
-                    key, assigned, stable, self._reading_ended, self._custody, left_off=left_off
+                    key,
+                    assigned,
+                    stable,
+                    self._reading_ended,
+                    self._custody,
+                    left_off=left_off,
+                    awaits_marks=pipeline.is_exactly_once,
                 )
                 self._send_mark(self.partitions[name])  # It says which records are replays.
         self.look_at_all()
@@ -387,7 +393,7 @@ class Reader:
             self._context.end_push(reading.push, _dead_places(reading), reading.outcome_unknown)
         if self._credit is not None:
             self._credit.drain.add(reading.records, reading.size, self._context.now_ms)
-        if partition.due:
+        if partition.due or partition.is_committed_to_end:
             self.out_edges.raise_stable(partition.origin, partition.low_ordinal)
             self._commits.add(partition)
             if partition.pushed:

@@ -40,6 +40,7 @@ from conveyor_sidecar.core.stage.key_order_queue import KeyOrderQueue
 from conveyor_sidecar.core.stage.nacks import Nacks
 from conveyor_sidecar.core.stage.recent_failures import RecentFailures
 from conveyor_sidecar.core.stage.retry import COUNTED, backoff_ms, parts_after_failure
+from conveyor_sidecar.core.stage.service_marks import ServiceMarks
 from conveyor_sidecar.core.stage.service_process import Process, verdict
 from conveyor_sidecar.core.table import InstanceKey, Stage
 from conveyor_sidecar.core.timers import Timer
@@ -58,6 +59,7 @@ class CallOwner(Caller, Protocol):
     term: int
     service_id: str
     stage: Stage
+    marks: ServiceMarks
     nacks: Nacks
     alone: bool
     """The stage has no other instance."""
@@ -73,10 +75,6 @@ class CallOwner(Caller, Protocol):
 
     def discard(self, tracked: TrackedFrame) -> bool:
         """Whether these records need not be carried on."""
-        ...
-
-    def stable_below(self, frame: Frame) -> Sequence[int]:
-        """See `effects.CallService.stable`."""
         ...
 
 
@@ -516,7 +514,8 @@ class Calls:
             stage.config,
             owner.watermark_us,
             stage.timeout_ms if frame.count == 1 else OVERTIME * stage.timeout_ms,
-            owner.stable_below(frame),
+            owner.marks.below(frame.origins),
+            owner.marks.for_call(call_id, frame),
         )
 
     def _too_late(self, call_id: int, deadline_ms: int) -> None:

@@ -101,7 +101,14 @@ class EndOfInput:
                 known.draining = assigned.draining
             elif not assigned.finished and assigned.term > self._fenced.get(name, -1):
                 key = PartitionKey(self._owner.key.pipeline, self._owner.key.stage, name)
-                self._partitions[name] = Partition(key, assigned, True, self._ended, self.custody)
+                self._partitions[name] = Partition(
+                    key,
+                    assigned,
+                    True,
+                    self._ended,
+                    self.custody,
+                    awaits_marks=pipeline.is_exactly_once,
+                )
 
     @property
     def rests(self) -> bool:

@@ -40,6 +40,7 @@ from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
 from conveyor_sidecar.core.lanes.deduplication import SeenRecords
 from conveyor_sidecar.core.lanes.incoming_lanes import IncomingLanes
 from conveyor_sidecar.core.lanes.lane import LaneConsumer, Receipt
+from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.lanes.partial_ends import apart
 from conveyor_sidecar.core.source.commits import Commits
 from conveyor_sidecar.core.stage.answer_checks import failures_problem, outputs_problem
@@ -207,10 +208,6 @@ class Runner:
         if self._seen is not None:
             self._seen.forget(frame)
 
-    def stable_below(self, frame: Frame) -> Sequence[int]:
-        """See `calls.CallOwner`."""
-        return self.marks.below(frame.origins)
-
     def try_here(self, tracked: TrackedFrame) -> None:
         """See `nacks.NackOwner`."""
         self._counters.received += tracked.frame.count
@@ -233,6 +230,12 @@ class Runner:
         """Pass a commit mark to the service and downstream."""
         self.marks.update(mark)
         self.out_edges.send_commit_mark(mark)
+
+    def send_barrier(self, barrier: Barrier) -> None:
+        """Hold a barrier until this service and those downstream have the marks so far."""
+        if not (self.leaves or self._context.closing):
+            self.marks.hold(barrier)
+        self.out_edges.send_barrier(barrier)
 
     def finished(self, event: CallFinished) -> None:
         """The service answered a call."""

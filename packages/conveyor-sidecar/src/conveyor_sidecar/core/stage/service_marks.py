@@ -22,6 +22,7 @@ from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.effects import CallService, CancelCall
 from conveyor_sidecar.core.events import CallFailed, CallFinished, ServiceUp
 from conveyor_sidecar.core.lanes.latest_marks import LatestMarks
+from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.lanes.stable_marks import StableMarks
 from conveyor_sidecar.core.table import InstanceKey, Stage
 from conveyor_sidecar.core.timers import Timer
@@ -40,6 +41,11 @@ class MarksOwner(Protocol):
     service_id: str
     stage: Stage
     service: ServiceUp | None
+
+    @property
+    def watermark_us(self) -> int | None:
+        """See `effects.CallService.watermark_us`."""
+        ...
 
     def settle(self) -> None:
         """See `callbacks.Part`."""
@@ -61,6 +67,7 @@ class ServiceMarks:
         self._latest = LatestMarks()
         self._pending: dict[Origin, CommitMark] = {}
         self._in_calls: dict[int, tuple[int, Sequence[CommitMark]]] = {}
+        self._barriers: list[Barrier] = []
         self._is_due = False
         self._timer: Timer | None = None
         self._own_call: int | None = None
@@ -75,6 +82,15 @@ class ServiceMarks:
         if self._latest.update(mark) and mark.committed:
             self._pending[mark.origin] = mark
             self._is_due |= mark.is_last
+            self._context.touch(self._owner)
+
+    def hold(self, barrier: Barrier) -> None:
+        """Deliver the pending marks now, and hold a barrier until that is done or has failed."""
+        service = self._owner.service
+        if self._pending and service is not None and service.commit_marks:
+            barrier.hold()
+            self._barriers.append(barrier)
+            self._is_due = True
             self._context.touch(self._owner)
 
     def below(self, origins: Sequence[Origin]) -> Sequence[int]:
@@ -112,6 +128,8 @@ class ServiceMarks:
         for mark in marks:
             if self._pending.get(mark.origin) is mark:
                 del self._pending[mark.origin]
+        if not self._pending:
+            self._release_barriers()
         if marks and self._own_call is None:
             self._stop_timer()
 
@@ -140,6 +158,7 @@ class ServiceMarks:
     def failed(self, event: CallFailed | None = None) -> None:
         """See `callbacks.Caller`; the marks are retried after `IDLE_MS`."""
         self._is_due = False
+        self._release_barriers()
         self._end_call()
         self._context.touch(self._owner)
 
@@ -162,6 +181,7 @@ class ServiceMarks:
                 attempt=1,
                 timeout_ms=timeout_ms,
                 config=owner.stage.config,
+                watermark_us=owner.watermark_us,
                 deadline_ms=timeout_ms,
                 commit_marks=self.for_call(call_id, frame),
             )
@@ -181,6 +201,10 @@ class ServiceMarks:
             del self._context.callers[self._own_call]
             self._own_call = None
         self._stop_timer()
+
+    def _release_barriers(self) -> None:
+        while self._barriers:
+            self._barriers.pop().release()
 
     def _stop_timer(self) -> None:
         if self._timer is not None:

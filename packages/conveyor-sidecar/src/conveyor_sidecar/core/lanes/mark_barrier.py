@@ -1,0 +1,53 @@
+"""Tells a reader when the services downstream have stored the commit marks sent so far.
+
+A pipeline is taken down as soon as its last partition is committed as finished. The last marks
+would race with that, and each lost one leaves the deduplication records of its in-flight records
+behind for good. So in an exactly-once pipeline a barrier follows the marks along every lane, and
+the reader commits the end only when the barrier has come back, or after a timeout.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from conveyor_sidecar.core.lanes.custody import PendingAck
+
+TIMEOUT_MS = 10_000
+"""A barrier is not repeated when a link breaks: it only saves space."""
+OPEN_MAX = 64
+"""Barriers that one lane waits for."""
+
+
+class Barrier(PendingAck):
+    """Calls back when everything that holds it has let go."""
+
+    __slots__ = ("_passed",)
+
+    def __init__(self, passed: Callable[[], None]) -> None:
+        super().__init__()
+        self._passed = passed
+
+    def on_end(self) -> None:
+        """See `PendingAck`."""
+        self._passed()
+
+
+class OpenBarriers:
+    """The barriers that were sent on a lane and have not come back, by number."""
+
+    __slots__ = ("_open",)
+
+    def __init__(self) -> None:
+        self._open: dict[int, Barrier] = {}
+
+    def add(self, number: int, barrier: Barrier) -> None:
+        """Hold a barrier until `passed`."""
+        barrier.hold()
+        self._open[number] = barrier
+        if len(self._open) > OPEN_MAX:
+            self.passed(next(iter(self._open)))
+
+    def passed(self, number: int) -> None:
+        """Let go of a barrier."""
+        if (barrier := self._open.pop(number, None)) is not None:
+            barrier.release()
