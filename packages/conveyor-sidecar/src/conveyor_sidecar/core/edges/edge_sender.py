@@ -220,9 +220,9 @@ class EdgeSender:
                 self._reclaim(lane)
         if self._slow_policy is not None:
             self._relieve(self._slow_policy)
-        if self._rebalance_gate is not None:
+        if self._recalls or self._keys.is_active:
             self._route_keys()
-        elif len(self.lanes) > 1 and self._outliers.set_aside:
+        elif self._rebalance_gate is None and len(self.lanes) > 1 and self._outliers.set_aside:
             self._probe()
         more = True
         while more:

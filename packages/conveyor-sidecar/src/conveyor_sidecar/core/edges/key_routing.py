@@ -54,9 +54,13 @@ class KeyRouting:
     Args:
         outliers: Knows which instances are ejected, and when they are probed.
         on_ejected: Called with an instance and its error.
+
+    Attributes:
+        is_active: A trial is in flight or an instance is ejected, so routes may change at any time.
     """
 
     def __init__(self, outliers: Outliers, on_ejected: Callable[[int, str], None]) -> None:
+        self.is_active = False
         self._outliers = outliers
         self._on_ejected = on_ejected
         self._indexes: list[int] = []
@@ -94,6 +98,7 @@ class KeyRouting:
                 self._judge(trial, instances, now_ms)
         self._finished.clear()
         indexes, ejected = sorted(instances), set(self._outliers.set_aside)
+        self.is_active = bool(self._trials or ejected)
         if ejected.issuperset(indexes):
             ejected.clear()
         if (indexes, ejected) == (self._indexes, self._ejected):
@@ -165,6 +170,7 @@ class KeyRouting:
     def _try_elsewhere(self, tracked: TrackedFrame, turn: int, instance: int, reason: str) -> None:
         """Mark a record as on trial, which `tracked.tried` does from now on."""
         if not tracked.tried:
+            self.is_active = True
             self._trials[turn] = _Trial(turn, self._finished)
             tracked.acks = (*tracked.acks, self._trials[turn])
         tracked.tried |= {instance}
