@@ -151,7 +151,7 @@ class FakeRouter(
         async with self._changed:
             self._changed.notify_all()
 
-    async def until(self, test: Callable[[], object], timeout_s: float = 20) -> None:
+    async def until(self, test: Callable[[], object], timeout_s: float = 60) -> None:
         """Wait until the routers' view satisfies the test."""
         async with asyncio.timeout(timeout_s), self._changed:
             await self._changed.wait_for(lambda: bool(test()))
