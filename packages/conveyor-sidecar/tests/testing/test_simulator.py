@@ -10,7 +10,7 @@ from conveyor_sidecar.core.table import Order, Slow
 from conveyor_sidecar.testing import simulator
 from conveyor_sidecar.testing.ledger import Broken, Ledger
 from conveyor_sidecar.testing.records import expected_ends, source_name
-from conveyor_sidecar.testing.scenario import CALM, FAULTS, LOSSY, SEEK, scenario
+from conveyor_sidecar.testing.scenario import BROKEN, CALM, FAULTS, LOSSY, SEEK, scenario
 
 
 @pytest.mark.long
@@ -23,7 +23,7 @@ def test_seeds_are_clean() -> None:
 def test_every_fault_occurs_in_the_first_seeds() -> None:
     """A fault that no seed has is a fault that nobody tests."""
     kinds = {kind for seed in range(100) for kind in scenario(seed).faults}
-    assert kinds == {*FAULTS, *CALM, LOSSY, SEEK}
+    assert kinds == {*FAULTS, BROKEN, *CALM, LOSSY, SEEK}
 
 
 def test_every_kind_of_edge_occurs_in_the_first_seeds() -> None:
