@@ -155,8 +155,8 @@ def test_a_cut_reaches_the_unix_socket_that_carries_the_records(tmp_path: Path) 
 
 
 def test_the_quick_matrix_has_every_step_and_every_harm() -> None:
-    """Twenty-seven of 583: every step, every harm, and those of a process to every target."""
-    assert (len(CASES), len(NAMED), len(set(QUICK))) == (583, 583, 27)
+    """Twenty-eight of 632: every step, every harm, and those of a process to every target."""
+    assert (len(CASES), len(NAMED), len(set(QUICK))) == (632, 632, 28)
     assert sum(case.exactly_once for case in QUICK if case.harm != "power") >= 20
     assert {(case.harm, case.target) for case in QUICK} >= set(product(PROCESS_HARMS, TARGETS))
     assert {case.step for case in QUICK} == set(STEPS)

@@ -100,7 +100,7 @@ class Deployment:
         """Return the names of all services that the leader knows."""
         return {service.service_id for service in await self.registry.list_services()}
 
-    async def conveyor(self, *arguments: str, expect: int = 0) -> str:
+    async def conveyor(self, *arguments: str, expect: int | None = 0) -> str:
         """Run the `conveyor` command as a person would; return what it printed.
 
         What it says on standard error (warnings, refusals) comes after that on standard output.
@@ -115,7 +115,7 @@ class Deployment:
         )
         async with asyncio.timeout(60):
             output, errors = await done.communicate()
-        assert done.returncode == expect, f"{command}\n{output.decode()}\n{errors.decode()}"
+        assert expect in (None, done.returncode), f"{command}\n{output.decode()}\n{errors.decode()}"
         return output.decode() + errors.decode()
 
     async def said(self, *arguments: str) -> tuple[int, str]:

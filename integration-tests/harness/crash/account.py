@@ -74,6 +74,11 @@ def make_record(partition: str, number: int) -> bytes:
     return body + _CHECK.pack(crc32(body))
 
 
+def number_of(record: bytes) -> int:
+    """Return the number of a record in its partition."""
+    return int(_HEAD.unpack_from(record)[1])
+
+
 def ranked(records: Sequence[bytes], state: State) -> list[bytes]:
     """Return records with the next numbers of their partitions, and count them in the state."""
     ranks, outputs = state.values(RANKS), []

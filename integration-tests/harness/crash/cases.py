@@ -12,7 +12,8 @@ moment of the harm (read, and its position not committed) or read before another
 paused process, which may have it and go on, and if records that had not been read at the harm
 arrive within `RECOVERY_SECONDS_MAX` after it can be known: at once for broken connections, after
 the lease for a process that is silent. Exactly once, nothing is written twice, the state has
-counted each record once, and the target is read all the while (`concurrent_reader`).
+counted each record once, and the target is read all the while (`concurrent_reader`). In a case
+with dead letters all that holds after they are redriven.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ from harness.crash.account import (
     make_table,
     missing_ranks,
 )
+from harness.crash.bugs import FIXED, count_dead_letters, run_with_bugs
 from harness.crash.concurrent_reader import ConcurrentReader
 from harness.crash.failpoints import Failpoint, Harmed
 from harness.crash.flaws import FLAWS, run_with
@@ -104,6 +106,7 @@ class Outcome:
     phantoms: int = 0
     taken_back: int = 0
     looks: int = 0
+    redriven: int = 0
     open_records: int = 0
     recovery_seconds: float = 0.0
     seconds: float = 0.0
@@ -198,6 +201,8 @@ class CaseRun:
                 await self._see_end()
                 if self._failpoint.harmed() is not None:
                     await watching
+                if self._case.has_dead_letters:
+                    await self._redrive(outcome)
                 watching.cancel()
                 async with self._looking:
                     reading.cancel()
@@ -268,6 +273,8 @@ spec:
         name = f"{case.name}-{_PODS[kind]}-{number}"
         if case.flaw and FLAWS[case.flaw][0] == kind:
             target, arguments = run_with, (case.flaw, target, *arguments)
+        if case.has_dead_letters and kind != "source":
+            target, arguments = run_with_bugs, (target, *arguments)
         port, sidecar_port = free_ports(2)
         service = ForkedProcess(
             f"{name}-service",
@@ -336,6 +343,21 @@ spec:
                     if self._failpoint.harmed() is None:
                         self._course.committed = {each.partition: each.ordinal for each in found}
             await asyncio.sleep(0.05)
+
+    async def _redrive(self, outcome: Outcome) -> None:
+        """Fix the bugs, and redrive until no sidecar has a dead letter."""
+        name = self._case.name
+        self._failpoint.mark.with_name(FIXED).touch()
+        for process in (one for pods in self._pods.values() for one in pods):
+            if not process.running:  # a sidecar that was killed has dead letters on its disk
+                process.start()
+        sidecars = [one for pods in self._pods.values() for one in pods[1::2]]
+        folders = [Path(one.environment["CONVEYOR_DATA_DIR"]) for one in sidecars]
+        outcome.redriven = sum(map(count_dead_letters, folders))
+        while any(map(count_dead_letters, folders)):
+            await self._deployment.conveyor("dlq", "redrive", name, expect=None)
+        if not outcome.redriven:
+            outcome.problem = "no record was dead-lettered"
 
     async def _see_harm(self) -> None:
         """Wait for the harm, take back what can be, and see new records arrive."""

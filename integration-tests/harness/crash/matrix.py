@@ -2,6 +2,7 @@
 
 At least once, and exactly once into SQLite and into PostgreSQL, every step has every harm. What
 differs for the other targets is the sink: its steps have every harm, and each other step has one.
+Further cases have dead letters, which are redriven at the end (`bugs`).
 """
 
 from __future__ import annotations
@@ -31,12 +32,14 @@ class Case(NamedTuple):
     harm: str
     target: str
     flaw: str = ""
+    has_dead_letters: bool = False
 
     @property
     def name(self) -> str:
         """What it is called on the command line, and its pipeline."""
         into = self.target if self.exactly_once else ""
-        return "-".join(filter(None, (self.step.name, self.moment, self.harm, into, self.flaw)))
+        words = self.step.name, self.moment, self.harm, into, self.flaw
+        return "-".join(filter(None, (*words, "redrive" if self.has_dead_letters else "")))
 
     @property
     def exactly_once(self) -> bool:
@@ -61,7 +64,17 @@ def _cases(target: str) -> Iterator[Case]:
             yield Case(step, *harms[place % len(harms)], target)
 
 
-CASES = [case for target in TARGETS for case in _cases(target)]
+def _with_dead_letters() -> Iterator[Case]:
+    """Into SQLite, a kill after and a pause before each step; elsewhere, a replay of the source."""
+    for case in _cases("table"):
+        if (case.moment, case.harm) in (("after", "kill"), ("before", "pause")):
+            yield case._replace(has_dead_letters=True)
+    (propose,) = (step for step in STEPS if step.name == "propose")
+    for target in TARGETS[1:]:
+        yield Case(propose, "before", "kill", target, has_dead_letters=True)
+
+
+CASES = [*(case for target in TARGETS for case in _cases(target)), *_with_dead_letters()]
 NAMED = {case.name: case for case in CASES}
 QUICK = [
     NAMED[name]
@@ -93,6 +106,7 @@ QUICK = [
         "write-after-kill-objects",
         "write-before-pause-objects",
         "answer-before-cut-objects",
+        "propose-before-kill-table-redrive",
     )
 ]
 """Every step, every harm, and those of a process to every target."""

@@ -6,6 +6,7 @@ import pytest
 
 from conveyor_sdk.carrier import Origin, from_records, record_field
 from conveyor_sdk.carrier.frame import write_u32
+from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sdk.wire import frame_pb2 as wire
 from conveyor_sdk.wire import record_pb2
 from conveyor_sidecar.core import messages as core
@@ -63,6 +64,9 @@ FULL = core.LaneMessage(
     accounts=[core.LaneAccount(1, Account(8, 4_000, 77))],
     done=[core.Done(1, 2, [(5, 6), (8, 8)], (core.PartlyDone(4, [(0, 2), (9, 9)]),))],
     stable=[core.StableMark(ORIGIN, 99)],
+    commit_marks=[core.LaneCommitMark(1, CommitMark(ORIGIN, 9, ((0, 3), (4, 9)), 0, 2, True))],
+    barriers=[core.MarkBarrier(1, 5)],
+    barriers_passed=[core.MarkBarrier(2, 6)],
     watermarks=[
         core.LaneWatermark(1, Watermark(-5, Flow.ACTIVE)),
         core.LaneWatermark(2, Watermark(0, Flow.IDLE)),
@@ -76,6 +80,14 @@ FULL = core.LaneMessage(
 def test_a_full_bundle_survives_the_wire() -> None:
     """Every part of a bundle comes out as it went in."""
     assert lane_codec.decode(lane_codec.encode(FULL)) == FULL
+
+
+@pytest.mark.parametrize("total", [None, 0, 7])
+def test_dead_letter_reports_survive_the_wire(total) -> None:
+    other = ORIGIN._replace(partition="other")
+    report = core.DeadLetterReport(3, {(ORIGIN, 1), (ORIGIN, 5), (other, 1)}, unknown=True)
+    message = core.LaneMessage(done=[core.Done(1, 3, reports=(report,), reports_total=total)])
+    assert lane_codec.decode(lane_codec.encode(message)) == message
 
 
 def test_bundles_joined_are_their_sum() -> None:
