@@ -7,6 +7,7 @@ record, of the others and of the service is read from the table.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
@@ -147,7 +148,8 @@ def table() -> dict[tuple[str, str], tuple[str, str, str]]:
 
 def rows(width: int) -> list[list[str]]:
     """The lines of the page's table that has so many columns, without its head."""
-    lines = [line for line in PAGE.read_text().splitlines() if line.startswith("| ")]
+    page = re.sub(r"## Slow, frozen.*?\n## ", "", PAGE.read_text(), flags=re.DOTALL)  # of probes
+    lines = [line for line in page.splitlines() if line.startswith("| ")]
     cells = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
     return [line for line in cells if len(line) == width][1:]
 

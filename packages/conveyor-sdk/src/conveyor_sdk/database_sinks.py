@@ -84,6 +84,9 @@ class DatabaseSink(DatabaseService, Sink):
 
         await self.handle(left, write, request.turns, time)
         errors = values.errors
+        if errors:  # A record that occurs twice must not be acknowledged by its second copy.
+            repeated = records.repeated().items()
+            errors.update({place: errors[first] for place, first in repeated if first in errors})
         records.note([one for one in left.indexes if one not in errors] if errors else left.indexes)
 
 

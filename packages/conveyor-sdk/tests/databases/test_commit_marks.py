@@ -10,7 +10,7 @@ from typing import NamedTuple
 import pytest
 from deltalake import DeltaTable
 
-from conveyor_sdk import Record, sink, transform
+from conveyor_sdk import Record, Reject, sink, transform
 from conveyor_sdk.calls import run_unwaiting
 from conveyor_sdk.carrier import Origin, lineage
 from conveyor_sdk.carrier.lineage import cursor_id
@@ -71,7 +71,7 @@ def call(service, records, *marks, ended=None):
     kind = SinkRequest if isinstance(service, Sink) else TransformRequest
     data = run_unwaiting(service.answer(kind.parse(request.SerializeToString())))
     response = transform_pb2.TransformResponse.FromString(data)
-    assert not response.failures
+    assert not response.failures, f"failed at {[one.index for one in response.failures]}"
     return [record.payload.decode() for record in response.records]
 
 
@@ -122,12 +122,27 @@ def test_a_replay_is_ignored_after_a_redrive_has_written_the_record(target, coun
 def test_a_committed_dead_letter_is_written_by_its_first_redrive_only(target, counting):
     call(counting, live(0, 2, 4))
     call(counting, [], mark(5, dead=[1, 3]))
-    call(counting, live(1))  # from a sidecar that was replaced long ago
-    assert target.totals == {"r0": 1, "r2": 1, "r4": 1}
     call(counting, redriven(1, 1, 2))
     call(counting, live(5), mark(5, dead=[1, 3]))
     call(counting, redriven(0, 1, 3), mark(6, dead=[1, 3]))
     assert target.totals == {f"r{offset}": 1 for offset in range(6)}
+
+
+def test_a_replay_of_committed_records_applies_those_without_an_effect(target, once):
+    """The routers were restored. The new reader will report all of them as complete."""
+    call(once, live(0, 2))
+    call(once, [], mark(3, dead=[1]))
+    assert call(once, live(0, 1, 2)) == ["r1"]
+    assert call(once, redriven(1)) == ["r1"]  # the stored output, for the sink to deduplicate
+
+
+def test_both_copies_of_a_record_in_one_call_fail(target):
+    @sink(database=target.database)
+    def picky(word: str, db):
+        raise Reject("no")
+
+    with pytest.raises(AssertionError, match=r"failed at \[0, 1\]"):
+        call(picky, [*redriven(0), *live(0)])
 
 
 def test_a_record_that_was_written_before_it_was_dead_lettered(target, counting):
@@ -149,10 +164,10 @@ def test_one_output_of_a_record_is_dead_lettered(target, counting):
 
 def test_offsets_that_no_mark_describes_keep_their_exact_records(target, counting):
     """The reader that committed them died before its mark arrived."""
-    call(counting, live(0, 2))
-    call(counting, live(3), mark(4, start=3))
-    call(counting, redriven(0, 1, 2))
-    assert target.totals == {"r0": 1, "r1": 1, "r2": 1}
+    call(counting, live(0, 2, 3))
+    call(counting, [], mark(4, start=3))
+    call(counting, redriven(0, 1, 2, 3))
+    assert target.totals == {"r0": 1, "r1": 1, "r2": 1, "r3": 1}
 
 
 def test_a_transform_keeps_the_outputs_that_a_redrive_may_need(target, once):
@@ -244,6 +259,7 @@ def test_instances_behind_old_and_new_sidecars_share_a_database(target, counting
     call(counting, live(6, 7, 8), ended=6)
     call(counting, redriven(2, 5))  # the old mark has covered 2 without writing it
     call(counting, [], mark(9, start=4))
+    call(counting, live(0, 8))
     assert target.totals == {f"r{offset}": 1 for offset in range(9)}
 
 
@@ -307,6 +323,21 @@ def test_many_abandoned_outputs_are_spread_over_calls_in_order(once, monkeypatch
     calls = [call(once, live(offset, origin=SECOND), replay(SECOND, 0)) for offset in range(9)]
     assert [word for words in calls for word in words] == [f"r{offset}" for offset in range(9)]
     assert max(map(len, calls)) < 9
+
+
+def test_one_call_adopts_more_than_one_record_may(once, monkeypatch):
+    monkeypatch.setattr(deduplication, "ADOPTED_BYTES_MAX", 1)
+    words = call(once, live(*range(9), origin=FIRST), replay(FIRST, 0))
+    assert call(once, live(*range(9), origin=SECOND), replay(SECOND, 0)) == words
+
+
+def test_a_redrive_in_flight_keeps_its_outputs_when_its_term_is_retired(once):
+    letter = Sent("x", 1, FIRST, redriven=True)
+    call(once, live(0, origin=FIRST), replay(FIRST, 0))
+    call(once, live(2, origin=SECOND), replay(SECOND, 2))
+    for offset in (3, 4):
+        assert call(once, [letter], replay(SECOND, 2)) == ["x"]
+        call(once, live(offset, origin=SECOND), replay(SECOND, 2))
 
 
 def test_adopted_outputs_keep_their_routes(target):

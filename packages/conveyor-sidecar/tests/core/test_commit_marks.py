@@ -32,7 +32,7 @@ from conveyor_sidecar.core.messages import (
 from conveyor_sidecar.core.redrive_ids import call_progress, service_frame, wrapped
 from conveyor_sidecar.core.stage.service_marks import IDLE_MS
 from conveyor_sidecar.core.table import SourcePartition
-from conveyor_sidecar.testing.harness import PIPELINE, Harness, frame_of
+from conveyor_sidecar.testing.harness import PIPELINE, Harness, frame_of, outputs_of
 
 ORIGIN = Origin(PIPELINE, "src", "0", term=5)
 RECEIVED = frame_of("a").origins[0]
@@ -117,6 +117,35 @@ def test_a_duplicate_of_a_dead_lettered_record_is_reported_too():
     bench.frame(2, "a")
     (done,) = bench.said("in").done
     assert done.reports == (DeadLetterReport(2, {(RECEIVED, 0)}),)
+
+
+@pytest.mark.parametrize("has_mark", [True, False])
+def test_a_dead_letter_keeps_its_id_unless_the_source_sidecar_sends_no_marks(has_mark):
+    bench = sink()
+    if has_mark:
+        hear_mark(bench, CommitMark(RECEIVED))
+    bench.frame(1, "a")
+    rejected = (Failure(0, FailureKind.REJECT, "no"),)
+    bench.do(CallFinished(bench.one(CallService).call_id, None, rejected))
+    assert bench.one(StoreDeadLetter).keeps_ids == has_mark
+
+
+def test_the_end_of_input_is_never_marked_before_it_is_committed():
+    bench = Harness(linger_ms=0)
+    bench.do(ServiceUp("me/t", 1, transactional=True))
+    bench.table("src>t>k", {"t": "me", "k": "other"}, partitions=(SourcePartition("t", 0, "0", 5),))
+    first, link = bench.one(CallService), bench.link_up()
+    bench.do(CallFinished(first.call_id, outputs_of(("a", 0))))
+    bench.hear(link, LaneMessage(done=[Done(1, 1)]))
+    bench.do(CallFinished(bench.one(CallService).call_id, outputs_of()))
+    assert bench.one(CallService).stable == [0]
+
+
+def test_a_redrive_of_an_earlier_term_comes_with_the_mark_of_the_current_one():
+    bench, mark = sink(), CommitMark(RECEIVED._replace(term=9), replays_from=0)
+    hear_mark(bench, mark)
+    bench.do(Redeliver(1, PIPELINE, "k", replace(frame_of("a"), origins=(wrapped(RECEIVED, 3),))))
+    assert bench.one(CallService).commit_marks == [mark]
 
 
 def test_a_mark_travels_with_the_next_call_and_only_once():

@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 import struct
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from itertools import compress
 
 from conveyor_sdk.carrier.lineage import LINEAGE_BYTES, Origin, first_id, terms_id
@@ -37,8 +37,8 @@ from conveyor_sdk.databases.written_runs import (
 )
 from conveyor_sdk.errors import Busy
 
-ADOPTED_BYTES_MAX = 3 * 1024 * 1024
-"""Outputs of abandoned deliveries that one call emits; later calls emit the rest."""
+ADOPTED_BYTES_MAX = 1024 * 1024
+"""Of abandoned outputs that one replayed record adopts; it always adopts those of one record."""
 RETAINED_RECORDS_MAX = 250_000
 """A commit mark retains the outputs of at most this many records of one path."""
 _LOOKED_UP_AT_ONCE = 1_000
@@ -83,11 +83,24 @@ class WrittenRecords:
         }
         self._firsts = sorted(self._paths)
         self._redriven = progress.redriven and progress.redriven & set(self._ids)
+        self._returning: Set[int]
+        """The records that only the history can tell from duplicates."""
         self._read()
 
     def unwritten(self) -> Sequence[int]:
         """Return the indexes of the records that have not had their effect."""
         return unwritten(self._done, self._ids)
+
+    def repeated(self) -> dict[int, int]:
+        """Return the indexes of records that occur earlier in the call, each with the first index.
+
+        A replaced sender and its successor, or a replay and a redrive, may both have sent it.
+        """
+        if isinstance(self._ids, range):
+            return {}
+        firsts: dict[int, int] = {}
+        found = [firsts.setdefault(one, place) for place, one in enumerate(self._ids)]
+        return {place: first for place, first in enumerate(found) if first != place}
 
     def note(self, places: Sequence[int]) -> None:
         """Record that the records at `places` are written; the last step of a transaction.
@@ -109,20 +122,26 @@ class WrittenRecords:
         loaded = [*areas, *below(self._ended)]
         for history in self._histories.values():
             loaded += history.head
-        redriven = {one: self._locate(one) for one in self._redriven}
-        for history, path, offset in redriven.values():
-            loaded += history.evidence_areas(path, offset)
         runs.load(loaded)
-        committed = [
-            run
-            for first, (origin, _) in self._paths.items()
-            if overlapping(areas, run := Run(first, first + self._committed(origin)))
-        ]
+        committed: list[Run] = []
+        doubtful: list[Run] = []
+        for first, (origin, _) in self._paths.items():
+            history, end = self._histories[origin], self._committed(origin)
+            if overlapping(areas, run := Run(first, first + end)):
+                committed.append(run)
+                if end != REACH:
+                    doubtful += [shifted(part, first) for part in history.incomplete(end)]
         self._acknowledged = union([*runs.loaded, *committed]) if committed else runs.loaded
-        self._done = self._acknowledged
-        if redriven:
-            done = [one for one, (of, *place) in redriven.items() if of.had_effect(*place)]
-            self._done = union([*without(self._done, runs_of([*redriven])), *runs_of(done)])
+        self._done, self._returning = self._acknowledged, self._redriven
+        if doubtful := without(union(doubtful), runs.loaded):
+            # Replayed although committed: by a replaced sidecar, or after the routers' restore. To
+            # skip such a record without an effect would make the source report it as complete.
+            stale = {one for one in self._ids if overlapping(doubtful, Run(one, one + 1))}
+            self._returning = stale.union(self._redriven)
+        if returning := {one: self._locate(one) for one in self._returning}:
+            runs.load([area for of, *at in returning.values() for area in of.evidence_areas(*at)])
+            done = [one for one, (of, *at) in returning.items() if of.had_effect(*at)]
+            self._done = union([*without(self._done, runs_of([*returning])), *runs_of(done)])
 
     def _committed(self, origin: Origin) -> int:
         """Return the offset below which the records of an origin are acknowledged."""
@@ -149,9 +168,9 @@ class WrittenRecords:
         return written
 
     def _late(self, written: Sequence[int]) -> set[int]:
-        """Return the redriven records whose first delivery is acknowledged here."""
-        redriven = self._redriven and self._redriven & set(written)
-        return {one for one in redriven if overlapping(self._acknowledged, Run(one, one + 1))}
+        """Return the records of which an earlier delivery is acknowledged here."""
+        returning = self._returning and self._returning & set(written)
+        return {one for one in returning if overlapping(self._acknowledged, Run(one, one + 1))}
 
     def _record(self, written: Sequence[int], late_answers: Mapping[int, bytes]) -> None:
         written_paths: dict[Origin, list[int]] = {}
@@ -250,15 +269,6 @@ class HandledRecords(WrittenRecords):
         known = self._transaction.answers(self._stage, [self._ids[place] for place in handled])
         return {place: known.get(self._ids[place], b"") for place in handled}
 
-    def repeated(self) -> dict[int, int]:
-        """Return the indexes of records that occur earlier in the call, each with the first index.
-
-        A sender that was replaced and its successor may both have sent the same record.
-        """
-        firsts: dict[int, int] = {}
-        found = [firsts.setdefault(one, place) for place, one in enumerate(self._ids)]
-        return {place: first for place, first in enumerate(found) if first != place}
-
     def note_answers(self, answers: Mapping[int, bytes]) -> dict[int, bytes]:
         """Record the responses to the records at these indexes; as `note`.
 
@@ -286,8 +296,7 @@ class HandledRecords(WrittenRecords):
         kept = dict(compress(zip(written, answers, strict=True), answers))
         amended: dict[int, bytes] = {}
         for mark in self._marks.values():
-            if (found := self._adopt(mark, written)) is not None:
-                at, adopted = found
+            for at, adopted in self._adopt(mark, written).items():
                 answer = kept[written[at]] = merged_answer([*adopted, answers[at]])
                 amended[places[at]] = answer
         # Marks delete whole packs that begin above the cursor, so none may reach across it.
@@ -309,22 +318,31 @@ class HandledRecords(WrittenRecords):
     def _may_retire(self, earlier: PartitionHistory) -> bool:
         return earlier.origin not in self._unadopted
 
-    def _adopt(self, mark: CommitMark, written: Sequence[int]) -> tuple[int, list[bytes]] | None:
-        """Take abandoned outputs; return them with the index in `written` of their new parent."""
-        abandoned = list(self._abandoned(mark))
-        if not abandoned:
-            return None
+    def _adopt(self, mark: CommitMark, written: Sequence[int]) -> dict[int, list[bytes]]:
+        """Take abandoned outputs; return them by the index in `written` of their new parent."""
         parents = (
             at
             for at, one in enumerate(written)
-            if one not in self._redriven and self._locate(one)[0].origin == mark.origin
+            if one not in self._returning and self._locate(one)[0].origin == mark.origin
         )
-        parent = next(parents, None)
-        adopted: list[bytes] = []
-        for history, offsets in abandoned:
-            room = 0 if parent is None else ADOPTED_BYTES_MAX - sum(map(len, adopted))
-            adopted += self._take_outputs(history, offsets, room)
-        return (parent, adopted) if parent is not None and adopted else None
+        adopted: dict[int, list[bytes]] = {}
+        taken: list[bytes] = []
+        room = 0
+        for history, offsets in self._abandoned(mark):
+            end = offsets.first
+            for offset, answer in self._outputs_of(history, offsets):
+                if room <= 0 and offset >= end:
+                    if (parent := next(parents, None)) is None:
+                        self._unadopted.add(history.origin)
+                        break
+                    taken, room = adopted.setdefault(parent, []), ADOPTED_BYTES_MAX
+                taken.append(answer)
+                room, end = room - len(answer), offset + 1
+            for first, _ in history.in_flight(history.paths if end > offsets.first else ()):
+                self.retain(Run(first + history.committed, first + end), ())
+                self._runs.remove(shifted(Run(offsets.first, end), first))
+        self._forget()
+        return adopted
 
     def _abandoned(self, mark: CommitMark) -> Iterator[tuple[PartitionHistory, Run]]:
         """Yield the offset ranges that were handled here and are being replayed under new IDs."""
@@ -338,31 +356,14 @@ class HandledRecords(WrittenRecords):
             self._runs.load(history.in_flight(history.paths))
             yield history, skipped
 
-    def _take_outputs(self, history: PartitionHistory, offsets: Run, room: int) -> list[bytes]:
-        """Remove and return the outputs of some offsets, in order, until `room` bytes are used."""
-        firsts = [area.first for area in history.in_flight(history.paths)]
+    def _outputs_of(self, history: PartitionHistory, offsets: Run) -> Iterable[tuple[int, bytes]]:
+        """Yield the offset and response of each record in a range that has outputs, in order."""
         records = sorted(
             (one - first, one)
-            for first in firsts
+            for first, _ in history.in_flight(history.paths)
             for run in self._runs.inside(shifted(offsets, first))
             for one in range(*run)
         )
-        taken: list[bytes] = []
-        end = offsets.first
-        for offset, answer in self._answers_of(records):
-            if room <= 0 and offset >= end:
-                self._unadopted.add(history.origin)
-                break
-            taken.append(answer)
-            room, end = room - len(answer), offset + 1
-        for first in firsts if taken else ():
-            self.retain(Run(first + history.committed, first + end), ())
-            self._runs.remove(shifted(Run(offsets.first, end), first))
-        self._forget()
-        return taken
-
-    def _answers_of(self, records: Sequence[tuple[int, int]]) -> Iterable[tuple[int, bytes]]:
-        """Yield the offset and response of those (offset, ID) pairs that have outputs."""
         for start in range(0, len(records), _LOOKED_UP_AT_ONCE):
             some = records[start : start + _LOOKED_UP_AT_ONCE]
             found = self._transaction.answers(self._stage, [one for _, one in some])

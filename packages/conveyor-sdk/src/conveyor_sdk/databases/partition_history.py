@@ -4,7 +4,7 @@ Records in flight have exact runs, one set for each path (`written_runs`). A com
 them with the partition's *cursor*: the source never replays an offset below it, so one row stands
 for all paths and all gaps that filters left.
 
-Only a redrive brings a committed offset back, and the stage must then know whether the record has
+A redrive brings a committed offset back, and the stage must then know whether the record has
 had its effect: a replay may have processed it after it was dead-lettered. For *complete* offsets,
 whose final delivery produced no dead letter, the answer is yes. For the others the exact runs are
 retained. This history grows with the number of dead letters, so it is capped. Forgetting history
@@ -62,6 +62,7 @@ class PartitionHistory:
         self._start = cursor_id(origin)
         self._terms = terms_id(origin)
         self._growth = 0
+        self._horizon = 0
 
     @property
     def head(self) -> list[Run]:
@@ -88,6 +89,10 @@ class PartitionHistory:
     def earlier_terms(self) -> list[int]:
         """The earlier terms of the partition that have not been retired."""
         return _members(self._runs, Run(self._terms, self._terms + self.origin.term))
+
+    def incomplete(self, end: int) -> list[Run]:
+        """Return the offsets below `end` that have a history and may not be complete."""
+        return without([Run(self.forgotten_below, end)], union([self._counter(_CURSOR)]))
 
     def in_flight(self, paths: Iterable[int]) -> list[Run]:
         """Return the ID ranges that hold the runs in flight of these paths."""
@@ -143,6 +148,10 @@ class PartitionHistory:
             exact = clipped(_exact(runs, first), shifted(passed, first))
             retained = without(exact, [shifted(run, first) for run in complete])
             size = outputs.retain(shifted(passed, first), retained)
+            if size is None:
+                self._horizon = end
+            elif runs and runs[0].first < first:  # An `ended` mark has left no exact runs.
+                self._horizon = max(self._horizon, min(end, runs[0].next - first))
             if retained and size is not None:
                 history += [shifted(run, _SLOT) for run in retained]
                 history.append(_single(self._slot(_RETAINED_PATHS).first + path))
@@ -164,6 +173,7 @@ class PartitionHistory:
         horizon, size = stored.first, stored.next - stored.first
         if size > runs_max * _RUN_BYTES:
             horizon, size = self._drop_older_half(outputs), size // 2
+        horizon = max(horizon, self._horizon)
         if (now := Run(horizon, horizon + size + self._growth)) != stored:
             self._set_counter(_SIZE, now)
 
@@ -172,7 +182,8 @@ class PartitionHistory:
         for area in self.in_flight(self.paths):
             outputs.retain(Run(area.first + self.committed, area.next), ())
             self._runs.remove(Run(area.first - REACH, area.next))
-        self._runs.remove(self._slot(_CURSOR))
+        if self._counter(_SIZE) == (0, 0):  # Otherwise the cursor separates the history.
+            self._runs.remove(self._slot(_CURSOR))
         self._runs.remove(self._slot(_PATHS))
         self._runs.remove(_single(self._terms + self.origin.term))
 

@@ -33,7 +33,7 @@ class CommitMark(_message.Message):
     origin: _builtins.bytes
     """a serialized Origin"""
     committed: _builtins.int
-    """the source never replays offsets below this one; only a redrive brings them again"""
+    """the source does not replay offsets below this one"""
     replays_from: _builtins.int
     """stage: start, end (exclusive), start, end ...
     only without stable offsets: the source replays, under new IDs, the records that earlier

@@ -203,6 +203,7 @@ class StoreDeadLetter:
         failures: One per record, `index` being the place in `frame`.
         attempts: Deliveries to the stage, busy ones not counted.
         tombstone: The record that its source only named.
+        keeps_ids: The records may be redriven under their IDs.
     """
 
     letter_id: int
@@ -213,6 +214,7 @@ class StoreDeadLetter:
     failures: tuple[Failure, ...]
     attempts: int
     tombstone: Oversize | None = None
+    keeps_ids: bool = False
 
 
 @dataclass(slots=True)

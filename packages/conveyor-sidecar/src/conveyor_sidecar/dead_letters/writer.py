@@ -67,7 +67,7 @@ class DeadLetterWriter:
         pipeline = effect.instance.pipeline
         limits = self._table.routes.dead_letters.get(pipeline)
         facts = self._table.routes.stages.get((pipeline, effect.instance.stage))
-        incarnation = None if facts is None else facts.incarnation
+        incarnation = facts.incarnation if facts is not None and effect.keeps_ids else None
         letters = letters_of(effect, time.time_ns() // 1_000_000, incarnation)
         if facts is not None and facts.identity:  # `Selection` maps it to the stage's current ID
             letters = [replace(letter, stage=facts.identity) for letter in letters]

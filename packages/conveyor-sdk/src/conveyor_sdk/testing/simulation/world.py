@@ -265,8 +265,11 @@ class World:
         if self._happens("records of two senders are merged"):
             waiting.sort(key=lambda one: one.delivery.source)
         parcels = waiting[: chance.randint(1, 8)]
-        if stage == "out":  # the sidecar of a sink holds back what it has seen before
-            parcels = list({(one.delivery.source, one.path): one for one in parcels}.values())
+        if stage == "out":  # The sidecar of a sink holds back what it has seen, except redrives.
+            seen = {
+                (one.delivery.source, one.path, one.delivery.is_redrive): one for one in parcels
+            }
+            parcels = list(seen.values())
         mark = self._committed.__getitem__ if self._has_commit_marks else self._low_mark
         marks = self._marks({one: chance.choice([0, mark(one)]) for one in _PARTITIONS})
         seconds = chance.choice([0, _MIDNIGHT_S + len(self._ended)])
@@ -319,11 +322,6 @@ class World:
         again = {one.index for one in failures if one.kind != record_pb2.FAILURE_KIND_REJECT}
         done = [place for place in range(len(parcels)) if place not in again]
         for place in done:
-            delivery = parcels[place].delivery
-            partition, offset = delivery.source
-            is_stale = offset < self._marked[partition] and not delivery.is_redrive
-            if is_stale and delivery.source in self._letters.sources:
-                continue  # Its sender is gone, and the record waits for its redrive.
             if json.loads(parcels[place].payload)["rank"] != BAD_RANK:
                 self._laws.written(parcels[place].payload)
         return {place: [] for place in done}

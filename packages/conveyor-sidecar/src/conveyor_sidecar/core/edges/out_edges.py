@@ -23,16 +23,12 @@ from conveyor_sidecar.core.events import Failure, FailureKind, Outputs
 from conveyor_sidecar.core.lanes.custody import TrackedFrame
 from conveyor_sidecar.core.lanes.lane import LaneProducer
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
-from conveyor_sidecar.core.stage.dead_letters import PendingDeadLetters
-from conveyor_sidecar.core.table import Edge, InstanceKey, Order, Pipeline, Slow
+from conveyor_sidecar.core.stage.dead_letters import DeadLetterOwner, PendingDeadLetters
+from conveyor_sidecar.core.table import Edge, Order, Pipeline, Slow
 
 
-class OutEdgeOwner(Protocol):
+class OutEdgeOwner(DeadLetterOwner, Protocol):
     """Whose out-edges these are."""
-
-    key: InstanceKey
-    term: int
-    service_id: str
 
     def settle(self) -> None:
         """See `callbacks.Part`."""

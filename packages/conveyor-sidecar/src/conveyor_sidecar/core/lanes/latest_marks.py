@@ -28,8 +28,12 @@ class LatestMarks:
 
     def of(self, origin: Origin) -> CommitMark | None:
         """Return the mark of exactly this origin."""
-        mark = self._marks.get((origin.stage, origin.partition))
+        mark = self.of_partition(origin)
         return mark if mark is not None and mark.origin == origin else None
+
+    def of_partition(self, origin: Origin) -> CommitMark | None:
+        """Return the mark of an origin's partition, which may be of another term."""
+        return self._marks.get((origin.stage, origin.partition))
 
 
 def _age(mark: CommitMark) -> tuple[int, int, int, bool]:

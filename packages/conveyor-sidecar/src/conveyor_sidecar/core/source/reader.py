@@ -185,6 +185,10 @@ class Reader:
                 self._send_mark(self.partitions[name])  # It says which records are replays.
         self.look_at_all()
 
+    def keeps_ids(self, frame: Frame) -> bool:
+        """See `dead_letters.DeadLetterOwner`; this reader sends commit marks."""
+        return True
+
     def look_at_all(self) -> None:
         """Something has changed for all partitions: look at them before this turn ends."""
         self._changed.update(dict.fromkeys(self.partitions.values()))

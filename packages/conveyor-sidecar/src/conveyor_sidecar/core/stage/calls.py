@@ -34,7 +34,7 @@ from conveyor_sidecar.core.lanes.custody import TrackedFrame, cut_to_fit, set_ap
 from conveyor_sidecar.core.lanes.partial_ends import apart
 from conveyor_sidecar.core.stage.call_pace import CallPace, late_reason
 from conveyor_sidecar.core.stage.call_size import CallSize
-from conveyor_sidecar.core.stage.dead_letters import PendingDeadLetters
+from conveyor_sidecar.core.stage.dead_letters import DeadLetterOwner, PendingDeadLetters
 from conveyor_sidecar.core.stage.end_of_input import asks_on
 from conveyor_sidecar.core.stage.key_order_queue import KeyOrderQueue
 from conveyor_sidecar.core.stage.nacks import Nacks
@@ -42,7 +42,7 @@ from conveyor_sidecar.core.stage.recent_failures import RecentFailures
 from conveyor_sidecar.core.stage.retry import COUNTED, backoff_ms, parts_after_failure
 from conveyor_sidecar.core.stage.service_marks import ServiceMarks
 from conveyor_sidecar.core.stage.service_process import Process, verdict
-from conveyor_sidecar.core.table import InstanceKey, Stage
+from conveyor_sidecar.core.table import Stage
 from conveyor_sidecar.core.timers import Timer
 
 _ENOUGH_CALLS = 2
@@ -52,12 +52,9 @@ _WITH_REST = 1.25
 """A call has so many times its share rather than that a frame is cut for a small rest."""
 
 
-class CallOwner(Caller, Protocol):
+class CallOwner(Caller, DeadLetterOwner, Protocol):
     """Whose calls these are (`runner.Runner`)."""
 
-    key: InstanceKey
-    term: int
-    service_id: str
     stage: Stage
     marks: ServiceMarks
     nacks: Nacks

@@ -29,6 +29,14 @@ class DeadLetterOwner(Protocol):
     term: int
     service_id: str
 
+    def keeps_ids(self, frame: Frame) -> bool:
+        """Whether these records may be redriven under their IDs.
+
+        Not downstream of a source sidecar that sends no commit marks: services may then skip the
+        replay of a dead-lettered record, and an upgraded source would report it as complete.
+        """
+        ...
+
 
 class PendingDeadLetters:
     """Dead letters of all instances that are not on disk yet."""
@@ -73,6 +81,7 @@ class PendingDeadLetters:
             failures,
             tracked.attempt,
             tombstone,
+            owner.keeps_ids(tracked.frame),
         )
         self._letters[letter.letter_id] = (letter, tracked, owner.key)
         self._context.budget.bytes += len(tracked.frame.body)

@@ -22,6 +22,7 @@ from typing import Protocol
 from conveyor_sdk.carrier.end_of_input import END_OF_INPUT, end_of_input
 from conveyor_sdk.carrier.frame import Frame, from_records, write_u32
 from conveyor_sdk.carrier.lineage import Origin
+from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.out_edges import OutEdges
 from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
@@ -46,6 +47,10 @@ class EndOwner(Protocol):
 
     def take(self, frame: Frame, ack: PendingAck) -> None:
         """Take records into the stage; `ack` ends with them."""
+        ...
+
+    def take_commit_mark(self, mark: CommitMark) -> None:
+        """Pass a commit mark to the service and downstream."""
         ...
 
     def raise_stable(self, origin: Origin, below: int) -> None:
@@ -109,6 +114,8 @@ class EndOfInput:
                     self.custody,
                     awaits_marks=pipeline.is_exactly_once,
                 )
+                # From now on services are told what is committed, not what is acknowledged.
+                self._owner.take_commit_mark(self._partitions[name].commit_mark())
 
     @property
     def rests(self) -> bool:

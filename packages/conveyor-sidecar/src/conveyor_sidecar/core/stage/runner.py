@@ -226,6 +226,10 @@ class Runner:
             self.marks.stable.rise(origin, below)
         self.out_edges.raise_stable(origin, below)
 
+    def keeps_ids(self, frame: Frame) -> bool:
+        """See `dead_letters.DeadLetterOwner`."""
+        return self.marks.follow_commits(frame.origins)
+
     def take_commit_mark(self, mark: CommitMark) -> None:
         """Pass a commit mark to the service and downstream."""
         self.marks.update(mark)

@@ -24,6 +24,7 @@ from conveyor_sidecar.core.events import CallFailed, CallFinished, ServiceUp
 from conveyor_sidecar.core.lanes.latest_marks import LatestMarks
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.lanes.stable_marks import StableMarks
+from conveyor_sidecar.core.redrive_ids import unwrapped
 from conveyor_sidecar.core.table import InstanceKey, Stage
 from conveyor_sidecar.core.timers import Timer
 
@@ -104,6 +105,10 @@ class ServiceMarks:
             for mark, stable in zip(marks, self.stable.below(origins), strict=True)
         ]
 
+    def follow_commits(self, origins: Sequence[Origin]) -> bool:
+        """Whether the services are told only what is committed of these origins."""
+        return all(one.replay_id or self._latest.of_partition(one) for one in origins)
+
     def for_call(self, call_id: int, frame: Frame) -> Sequence[CommitMark] | None:
         """See `effects.CallService.commit_marks`; `answered` must follow if the call succeeds."""
         service = self._owner.service
@@ -111,10 +116,13 @@ class ServiceMarks:
             return None
         marks = dict(islice(self._pending.items(), OTHER_MARKS_MAX))
         for origin in frame.origins:
-            if (mark := self._pending.get(origin)) is not None:
-                marks[origin] = mark
-            elif (mark := self._latest.of(origin)) is not None and mark.replays_from is not None:
-                marks[origin] = mark._replace(committed=0, complete=())
+            # A mark of a newer term tells the service that the record's own term is over.
+            if (mark := self._latest.of_partition(unwrapped(origin))) is None:
+                continue
+            if mark.origin in self._pending:
+                marks[mark.origin] = self._pending[mark.origin]
+            elif mark.replays_from is not None:
+                marks[mark.origin] = mark._replace(committed=0, complete=())
         callers = self._context.callers
         self._in_calls = {one: sent for one, sent in self._in_calls.items() if one in callers}
         self._in_calls[call_id] = frame.count, list(marks.values())
