@@ -1,8 +1,10 @@
 """The CSV reader finds the header and the delimiter, or says which option decides."""
 
+import contextlib
 import csv
 import io
 import random
+import zlib
 
 import pytest
 
@@ -73,6 +75,12 @@ def test_decoration_does_not_change_the_rows(read, text, end):
         ("# a comment\nname\nAda\n", {"name": "Ada"}),
         ("Monthly report\nname,city\nAda,Bonn\n", {"name": "Ada", "city": "Bonn"}),
         ("From:,Bonn\nTo:,Nice\nid,n\n1,2\n", {"id": "1", "n": "2"}),
+        ("Exported:,2026-01-31\nid,n\n1,2\n3,4\n", {"id": "1", "n": "2"}),
+        ("Exported:,2026-01-31\nname,city\nAda,Bonn\n", {"name": "Ada", "city": "Bonn"}),
+        ("Key:,Value\nName:,Ada\nAge:,3\n", {"Key:": "Name:", "Value": "Ada"}),
+        ("id,name\n\n1,Ada\n2,Bob\n", {"id": "1", "name": "Ada"}),
+        ("name\n\nAda\n\nBob\n\nCy\n", {"name": "Ada"}),
+        ("name,city\n\nAda,Bonn\nBob,Bonn\n", {"name": "Ada", "city": "Bonn"}),
         ("a,b,a\n1,2,3\n", {"a_1": "1", "b": "2", "a": "3"}),
         ('a,b\n1," x"\n', {"a": "1", "b": " x"}),
         ("a,b\n1," + "x" * 200_000, {"a": "1", "b": "x" * 200_000}),
@@ -97,6 +105,14 @@ def test_an_unusual_header_is_found(read, text, first):
         ("Bank,X\nAccount,7\n\na,b,c\n1,2,3\n", {"header_line": 4}, {"a": "1", "b": "2", "c": "3"}),
         ("city\nBonn\n\nNice\na;b\n", {"header_line": 1}, {"city": "Bonn"}),
         ("all tags\na;b\nc;d\n", {"header_line": 1}, {"all tags": "a;b"}),
+        ("Monthly report\n\nemail\na@b.c\nd@e.f", {"header_line": 3}, {"email": "a@b.c"}),
+        ("Account,Cash\nCurrency,EUR\n\nid,n\n1,2\n3,4", {"header_line": 4}, {"id": "1", "n": "2"}),
+        ("Sales, March\n\na,b\nAnn,Bonn\nBob,Rome", {"header_line": 3}, {"a": "Ann", "b": "Bonn"}),
+        ("From:,Bonn\nTo:,Nice\na,b\nAnn,ok\n", {"header_line": 3}, {"a": "Ann", "b": "ok"}),
+        ("#tag\nfoo\nbar", {"header_line": 1}, {"#tag": "foo"}),
+        ("Name:,Comment\nAnn,ok\nBob,4", {"header_line": 1}, {"Name:": "Ann", "Comment": "ok"}),
+        ("# name,n\nAnn,ok\nBob,4", {"header_line": 1}, {"# name": "Ann", "n": "ok"}),
+        ("name,,\nx,a,b\ny,c,d", {"header_line": 1}, {"name": "x", "": ["a", "b"]}),
         ("1,Bonn\n2,Nice\n", {"columns": ["id", "city"]}, {"id": "1", "city": "Bonn"}),
     ],
 )
@@ -143,6 +159,44 @@ def test_offsets_from_release_0_2_resume_at_the_next_row(read, text, offsets, le
     """That release took a title for the header, so its first offset may be the real header's."""
     for offset, count in zip(offsets, left, strict=True):
         assert read(text, offset + 1) == ROWS[len(ROWS) - count :]
+
+
+@pytest.mark.parametrize(
+    ("start", "rest", "expected"),
+    [
+        ("#tag\nfoo\n", "bar\n", [{"#tag": "bar"}]),
+        ("Name:,Comment\nAnn,ok\n", "Bob,4\n", [{"Name:": "Bob", "Comment": "4"}]),
+        ("name\n\nAnn\n", "Bob\n", [{"name": "Bob"}]),
+        ("Exported:,2026-01-31\nid,n\n", "1,2\n", [{"id": "1", "n": "2"}]),
+    ],
+)
+def test_release_0_2_resumes_below_an_unusual_first_row(read, start, rest, expected):
+    offset = len(start) << 16 | zlib.crc32(start.encode()) & 0xFFFF
+    assert read(start + rest, offset + 1) == expected
+
+
+TOP_LINES = [
+    *("", "", ",", "Report", "Monthly report", "Monthly report,", "Sales, March", "Account,Cash"),
+    *("Exported:,2026-01-31", "Exported: today,", "By:,Ada", "#tag", "#id,n", "# a,b", "# a, b"),
+    *("// exported", "id,n", "name", "a,b,c", "land,2025"),
+]
+BODY_LINES = ["", "1,2", "3,4.5", "Ann,ok", "Bob,4", "foo", "7", "x,y,z", "1,2,3", "#fff,white"]
+
+
+def test_resuming_at_any_offset_gives_the_rest_of_the_first_read(tmp_path):
+    path, resumed = tmp_path / "rows.csv", 0
+    for seed in range(1000):
+        chance = random.Random(seed)
+        lines = chance.choices(TOP_LINES, k=chance.randint(1, 4))
+        lines += chance.choices(BODY_LINES, k=chance.randint(1, 5))
+        path.write_text("\n".join(lines).replace(",", chance.choice(",;")))
+        found = []
+        with contextlib.suppress(Busy):  # an ambiguous header, so there is no offset
+            found = list(csv_rows(path))
+        for place, (_, offset) in enumerate(found, 1):
+            assert list(csv_rows(path, offset + 1)) == found[place:], (seed, lines)
+            resumed += 1
+    assert resumed > 1000
 
 
 def test_a_final_cr_in_a_growing_file_may_become_crlf(read, monkeypatch):

@@ -20,6 +20,7 @@ _TITLES_MAX = 3
 _NUMERIC = re.compile(r"[-+(]?[$€£]?\s?\.?\d[\d\s.,:/'+\-TZeE]*[%)$€£]?|(?i:true|false)")
 _YEAR = re.compile(r"(19|20)\d\d")
 _FRACTION_OR_TIME = re.compile(r"\d[.,]\d+$|\d:\d\d")
+_TAG = re.compile(r"#\w.*|# \w+")  # a comment, or the header of a single column
 _COMMA_IN_TEXT = re.compile(r", |(?<=\d),(?=\d)")
 
 
@@ -95,7 +96,8 @@ def find_header(lines: Sequence[str], delimiter: str = "", *, resumed: bool = Fa
     Args:
         lines: The first lines of the file.
         delimiter: If it is known.
-        resumed: Rows of the file were read before, so a first row that fits is the header.
+        resumed: Rows of the file were read before. If the first row is one of two possible
+            headers, it stays the header, as it was for release 0.2.0.
 
     Raises:
         AmbiguousHeaderError: Two lines may be the header, or the file seems to have none.
@@ -106,8 +108,11 @@ def find_header(lines: Sequence[str], delimiter: str = "", *, resumed: bool = Fa
         return Header(len(lines) + 1, found)
     rows = _without_comments(rows, resumed)
     header = _below_titles(rows) or rows[0]
-    if not resumed or header is not rows[0]:
+    try:
         header = _checked(rows[rows.index(header) :])
+    except AmbiguousHeaderError as error:
+        if not resumed or rows[0].line not in error.lines:
+            raise
     return Header(header.line, found if header.count > 1 else delimiter or ",")
 
 
@@ -164,11 +169,13 @@ def _without_comments(rows: list[_Row], resumed: bool) -> list[_Row]:
         return rows[start:]
     is_prose = comment.filled == 1 or (", " in comment.text and ", " not in first.text)
     is_name = comment.text.lstrip("#/")[:1].isalpha() and not is_prose
-    if _names_columns(first, rows[start + 1 :]):
-        if not is_name:
-            return rows[start:]
-    elif is_prose and not first.numeric:
+    is_tag = first.count == 1 and _TAG.fullmatch(comment.text.strip()) and not first.after_blank
+    names_columns = _names_columns(first, rows[start + 1 :])
+    if is_prose and not is_tag and not first.numeric:
         return rows[start:]
+    if names_columns or (is_tag and not first.numeric):
+        if resumed and start == 1:
+            return rows
     elif is_name or _names_columns(comment, rows[start:]) or (resumed and start == 1):
         return rows[start - 1 :]
     raise _either(comment, first)
@@ -216,25 +223,56 @@ def _are_titles(above: Sequence[_Row], row: _Row, below: Sequence[_Row]) -> bool
         has_commas = ",".join(row.cells) in row.text.replace('"', "")
         is_sentence = " " in first.cells[0] and has_commas and len(above) == 1
         is_short = len(above) <= min(_TITLES_MAX, len(below) + 1)
-        is_clear = not is_split and is_short and (is_marked or (is_sentence and bool(below)))
+        # `name,,` may be a header with unnamed columns.
+        is_title = is_set_off or first.is_label or (is_marked and " " in first.cells[-1])
+        is_clear = not is_split and is_short and (is_title or (is_sentence and bool(below)))
     if not is_clear:
         raise _either(first, row)
     return True
 
 
+def _below_labels(rows: Sequence[_Row]) -> Sequence[_Row]:
+    """Drop leading rows like `Exported:,2026-01-31`, unless the first may be a header."""
+    count = next((place for place, row in enumerate(rows) if not row.is_label), 0)
+    if not count or rows[0].count == 1:
+        return rows
+    labels, row, below = rows[:count], rows[count], rows[count + 1 :]
+    if row.has_values:
+        return rows
+    names_columns = _names_columns(row, below)
+    if labels[0].has_values or (names_columns and (count > 1 or row.after_blank)):
+        return rows[count:]
+    if names_columns or count > 1:
+        raise _either(labels[0], row)
+    return rows
+
+
+def _after_preamble(rows: Sequence[_Row]) -> _Row | None:
+    """Return a row that may be the header because a blank line sets off the few rows above it."""
+    for place, row in enumerate(rows[1 : _ROWS_COMPARED + 1], 1):
+        below = rows[place + 1 : place + 1 + _ROWS_COMPARED]
+        if not row.after_blank or not below or below[0].after_blank:
+            continue
+        has_names = not row.numeric and len(set(row.cells)) == row.filled == len(row.cells)
+        if has_names and (_names_columns(row, below) or place <= _TITLES_MAX):
+            is_repeated = any(set(enumerate(row.cells)) & set(enumerate(b.cells)) for b in below)
+            if not is_repeated and all(len(one.cells) <= len(row.cells) for one in below):
+                return row
+    return None
+
+
 def _checked(rows: Sequence[_Row]) -> _Row:
     """Return the first row, unless it looks like data or like a title as wide as the table."""
+    rows = _below_labels(rows)
     first, *below = rows
+    if other := _after_preamble(rows):
+        raise _either(first, other)
     if not below or first.count == 1:
         return first
     second = below[0]
-    if first.is_label and first.count > 1 and second.is_label:
-        return _checked(below)
     if _names_columns(second, below[1:]) and second.filled == second.count:
         is_set_off = second.after_blank and not below[1].after_blank
         is_prose = ", " in first.text and ", " not in second.text
-        if first.is_label:
-            return second
         if first.has_values or is_set_off or is_prose:
             raise _either(first, second)
     numbers = [first.cells[place] for place in first.numeric]
