@@ -23,6 +23,7 @@ from typing import (
 )
 from uuid import UUID
 
+import numpy as np
 import pydantic
 import pytest
 from hypothesis import given, seed, settings
@@ -165,6 +166,14 @@ def decode_field(hint, text):
         (tuple[int], '["1"]', (1,)),
         (dict[int, bool], '{"1":"no"}', {1: False}),
         (collections.Counter[str], '{"a":2}', collections.Counter(a=2)),
+        (collections.Counter[str], '{"a":"1"}', collections.Counter(a=1)),
+        (collections.Counter[str], '{"a":0.5}', collections.Counter(a=0.5)),
+        (date, '"20240501"', date(2024, 5, 1)),
+        (datetime, '"20240501T1230"', datetime.fromisoformat("2024-05-01T12:30")),
+        (time, '"123005"', time(12, 30, 5)),
+        (np.datetime64, '"20240501"', np.datetime64("2024-05-01")),
+        (Decimal, '"NaN"', Decimal("NaN")),
+        (Decimal, '"-Infinity"', Decimal("-Infinity")),
         (Point, '{"x":"1","day":"2024-05-01"}', Point(1, date(2024, 5, 1))),
         (Stock, '{"count":"1","price":1.0,"x":0.5}', dict(count=1, price=Decimal("1.0"), x=0.5)),  # noqa: C408
         (Box[int], '{"item":"1"}', Box(1)),
@@ -186,6 +195,18 @@ def test_a_field_is_converted(hint, text, expected):
     assert repr(decode_field(hint, text)) == repr(expected)
 
 
+@pytest.mark.parametrize(("hint", "seen"), [(bool, True), (str, "true"), (Any, "true")])
+def test_post_init_gets_the_converted_field(hint, seen):
+    @dataclass
+    class Order:
+        cancelled: hint
+
+        def __post_init__(self):
+            self.seen = self.cancelled
+
+    assert codec_for(Order)(b'{"cancelled":"true"}').seen == seen
+
+
 @pytest.mark.parametrize(
     ("hint", "text", "reason"),
     [
@@ -197,6 +218,12 @@ def test_a_field_is_converted(hint, text, expected):
         (int, "1e999999999", "is not an int"),
         (float, '"nan"', "it: 'nan' is not a float"),
         (float, '"1,5"', "it: '1,5' is not a float"),
+        (datetime, '"1701011200123"', "it: '1701011200123' is not a datetime"),
+        (datetime, '"1701011200123.5"', "is not a datetime"),
+        (date, '"1701011200"', "it: '1701011200' is not a date"),
+        (time, '"1701011200"', "is not a time"),
+        (np.datetime64, '"1701011200123"', "is not a datetime64"),
+        (collections.Counter[str], '{"a":"x"}', "it.a: 'x'"),
         (bool, "2", "it: 2 is not a bool"),
         (bool, '"maybe"', "it: 'maybe' is not a bool"),
         (str, "[1]", "it: [1] is not a str"),

@@ -49,7 +49,7 @@ def conversion_for(kind: type[Any]) -> Conversion | None:
     if package in ("numpy", "pandas") and kind.__name__ in _NUMERIC_LIBRARIES:
         return lambda value: _NUMERIC_LIBRARIES[kind.__name__](kind, value)
     if issubclass(kind, date | time):
-        return kind.fromisoformat
+        return _iso(kind)
     for base in (str, int, float, Decimal, bytes):
         if issubclass(kind, base):
             return _subclass(kind, _CONVERSIONS[base])
@@ -178,9 +178,22 @@ def _array(_: type, value: Any) -> object:
     return np.array(json_text.with_floats(_of(list, value)))
 
 
+def _iso(kind: type[date | time]) -> Conversion:
+    """Return the conversion from ISO 8601; Python would read "1701011200" as a day in 1701."""
+    parse, digits_max = kind.fromisoformat, len("HHMMSS" if issubclass(kind, time) else "YYYYMMDD")
+
+    def moment(value: Any) -> date | time:
+        made = parse(value)
+        if len(value) > digits_max and value[: digits_max + 1].isdigit():
+            raise ValueError
+        return made
+
+    return moment
+
+
 def _timestamp(kind: Any, value: Any) -> object:
-    datetime.fromisoformat(value)  # pandas would guess at "01/02/2024"
-    return kind(value)
+    moment = _CONVERSIONS[datetime](value)  # pandas would guess at "01/02/2024"
+    return kind(moment.date().isoformat() if value.isdigit() else value)  # NumPy would read a year
 
 
 _CONVERSIONS: dict[type, Conversion] = {
@@ -188,9 +201,9 @@ _CONVERSIONS: dict[type, Conversion] = {
     float: _float,
     bool: _boolean,
     str: _text,
-    datetime: datetime.fromisoformat,
-    date: date.fromisoformat,
-    time: time.fromisoformat,
+    datetime: _iso(datetime),
+    date: _iso(date),
+    time: _iso(time),
     timedelta: _duration,
     Decimal: _decimal,
     UUID: lambda value: UUID(_of(str, value)),

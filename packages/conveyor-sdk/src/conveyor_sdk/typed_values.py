@@ -309,6 +309,8 @@ def _fixed_tuple(hint: Any, rules: _Rules) -> Maker:
 def _mapping(hint: Any, rules: _Rules) -> Maker:
     kind = typing.get_origin(hint) or hint
     key, item = (*typing.get_args(hint), Any, Any)[:2]
+    if kind is collections.Counter:
+        item = int | float  # a string becomes an int where it can; weights stay floats
     make, ready = _maker(item, _inside(rules)), _ready_types(item, rules)
     is_plain = issubclass(dict, kind)
     make_key = None if str in _ready_types(key, rules) else _key(key, rules)

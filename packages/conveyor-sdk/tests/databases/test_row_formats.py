@@ -114,6 +114,9 @@ def test_csv_cells_are_json_where_they_are_nested(kind, tmp_path):
         (Colour.RED, "red"),
         (pd.NaT, ""),
         (pd.NA, ""),
+        (float("nan"), ""),
+        (np.float64("nan"), ""),
+        (np.float32("nan"), ""),
         (Decimal("1.10"), "1.10"),
         (NOON, "2024-05-01 12:00:00+00:00"),
     ]
@@ -136,6 +139,15 @@ def test_two_writers_cannot_start_two_column_orders(tmp_path):
         write(ObjectDatabase, tmp_path, "x.csv", {"b": 3, "a": 4})
     write(ObjectDatabase, tmp_path, "x.csv", {"a": 1, "b": 2})
     assert contents(tmp_path) == [b"b,a\n3,4\n", b"b,a\n2,1\n"]
+
+
+@pytest.mark.parametrize("nan", [float("nan"), np.float64("nan"), np.float32("nan")])
+def test_nan_is_null_in_parquet_and_rejected_in_json_lines(tmp_path, nan):
+    write(ObjectDatabase, tmp_path, "a.parquet", {"city": nan, "x": 1.5}, {"city": "A", "x": nan})
+    rows = table(*contents(tmp_path)).to_pylist()
+    assert rows == [{"city": None, "x": 1.5}, {"city": "A", "x": None}]
+    with pytest.raises(ValueError, match="x: nan is not a JSON value"):
+        write(ObjectDatabase, tmp_path, "a.jsonl", {"x": nan})
 
 
 def test_parquet_keeps_values_and_types(tmp_path):

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import enum
 import importlib.util
+import math
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Context, Decimal, Inexact, InvalidOperation
@@ -48,6 +49,8 @@ def typed(value: Any, path: str = "") -> tuple[Any, Any]:
         ValueError: Parquet cannot hold the value unchanged.
     """
     kind: type = type(value)
+    if kind is float and math.isnan(value):  # a missing value of pandas, in a column of any type
+        return None, None
     if value is None or kind in _SCALARS:
         if kind is str:
             value.encode()  # rejects half a surrogate pair

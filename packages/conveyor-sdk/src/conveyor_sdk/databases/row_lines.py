@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import enum
 import gzip
+import math
 from collections.abc import Iterable, Mapping
 from datetime import date, time, timedelta
 from io import StringIO
@@ -62,7 +63,7 @@ def line_of(row: Any, name: str, row_format: RowFormat) -> bytes:
 
 
 def cells_of(fields: Mapping[Any, object]) -> dict[str, str]:
-    """Return the CSV cells of a row by column: null is empty, and a nested value is JSON.
+    """Return the CSV cells of a row by column: null and NaN are empty, and a nested value is JSON.
 
     Raises:
         ValueError: The row is empty, or a value has no form as text.
@@ -75,7 +76,7 @@ def cells_of(fields: Mapping[Any, object]) -> dict[str, str]:
 
 
 def _cell(column: object, value: object) -> str:
-    if value is None:
+    if value is None or (isinstance(value, float) and math.isnan(value)):
         return ""
     if isinstance(value, enum.Enum):
         return _cell(column, value.value)
