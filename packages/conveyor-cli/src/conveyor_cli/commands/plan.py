@@ -24,8 +24,8 @@ _WORDS = {
     wire.APPLY_OUTCOME_CREATED: ("new", "+", "green"),
     wire.APPLY_OUTCOME_UPDATED: ("changed", "~", "yellow"),
     wire.APPLY_OUTCOME_UNCHANGED: ("unchanged", " ", None),
-    wire.APPLY_OUTCOME_REFUSED: ("refused", "!", "red"),
-    wire.APPLY_OUTCOME_SKIPPED: ("valid, but not applied beside refused ones", " ", None),
+    wire.APPLY_OUTCOME_REFUSED: ("rejected", "!", "red"),
+    wire.APPLY_OUTCOME_SKIPPED: ("valid, but not applied beside rejected ones", " ", None),
 }
 
 
@@ -49,7 +49,7 @@ def plan(context: CommandContext, *, paths: Sequence[str], allow_reset: bool) ->
     sources that would be read again.
 
     It ends with exit code 0 if an apply would change nothing, with 6 if it would change something,
-    and with 1 if it would be refused.
+    and with 1 if it would be rejected.
     """
     manifests = read(paths)
     for warning in manifests.warnings:
@@ -83,7 +83,7 @@ def plan(context: CommandContext, *, paths: Sequence[str], allow_reset: bool) ->
     if refused:
         noun = "document is" if refused == 1 else "documents are"
         raise CommandFailed(
-            f"{refused} {noun} refused: an apply would change nothing",
+            f"{refused} {noun} rejected: an apply would change nothing",
             ExitCode.REFUSED,
             after_rejection(response, allow_reset=allow_reset),
         )
