@@ -97,7 +97,7 @@ def average_price(event: Record[dict], state: State) -> dict | None:
 
 
 @transform(database=remembered)
-def hot_items(event: Record[dict], state: State) -> Iterator[dict]:
+def hot_items(event: Record[dict], state: State) -> Iterator[Record[dict]]:
     """Query 5: which auctions had the most bids in the last 10 seconds, asked every 2 seconds?"""
     if event.type == "bid":
         counts = state.windows(sliding("10s", every="2s"), of=int)
@@ -107,15 +107,16 @@ def hot_items(event: Record[dict], state: State) -> Iterator[dict]:
 
 
 @hot_items.at_end
-def hottest_items(state: State) -> Iterator[dict]:
+def hottest_items(state: State) -> Iterator[Record[dict]]:
     """Of each 10 seconds that are over."""
     counts = state.windows(sliding("10s", every="2s"), of=int)
-    for end, ended in groupby(counts.closed(together=True), key=lambda count: count.end):
-        bids = {count.key: count.value for count in ended}
-        most = max(bids.values())
-        for auction, count in bids.items():
-            if count == most:
-                yield {"until": end, "auction": auction, "bids": most}
+    for time, group in groupby(counts.closed(together=True), key=lambda count: count.event_time):
+        ended = list(group)
+        most = max(count.value for count in ended)
+        for count in ended:
+            if count.value == most:
+                hottest = {"until": count.end, "auction": count.key, "bids": most}
+                yield Record(hottest, key=str(count.key), event_time=time)
 
 
 @transform(database=remembered)

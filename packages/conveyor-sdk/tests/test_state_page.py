@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from conveyor_sdk import Record
+from conveyor_sdk import Record, transform
 from conveyor_sdk.testing import run_pipeline, source_of
 
 PAGE = (Path(__file__).parents[3] / "docs" / "state.md").read_text()
@@ -27,10 +27,10 @@ def samples(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[st
     """What they declare, with empty states."""
     monkeypatch.setenv("CONVEYOR_STATE", str(tmp_path))
     names: dict[str, Any] = {}
-    for sample in re.findall(r"```python (?:clicks|payments).py\n(.*?)```", PAGE, re.DOTALL):
+    for sample in re.findall(r"```python (?:clicks|payments|shops).py\n(.*?)```", PAGE, re.DOTALL):
         exec(sample, names)
     yield names
-    for name in ("per_minute", "paid"):
+    for name in ("per_minute", "paid", "open_shops"):
         names[name].database.close()
 
 
@@ -42,6 +42,22 @@ def test_clicks_are_counted_by_minute(samples: dict[str, Any]) -> None:
         {"user": "ada", "minute": NOON.isoformat(), "clicks": 2},
         {"user": "ben", "minute": NOON.isoformat(), "clicks": 1},
     ]
+
+
+@pytest.mark.parametrize("disorder", [0, "1d"], ids=["closed by records", "closed by the end"])
+def test_an_aggregate_has_the_time_of_its_hour(
+    samples: dict[str, Any], disorder: int | str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Although `groupby` has already read the next hour, or the end of the list."""
+
+    @transform
+    def timed(record: Record[dict]) -> list[object]:
+        return [record.value["shops"], f"{record.event_time:%H:%M}"]
+
+    sales = source_of([at(0, "a"), at(5, "b"), at(65, "a"), at(200, "a"), at(201, "b")])
+    run = run_pipeline(sales, samples["open_shops"], timed, batch=1, max_out_of_orderness=disorder)
+    assert run.written == [[2, "12:59"], [1, "13:59"], [2, "15:59"]]
+    assert not caplog.messages
 
 
 def test_equal_prices_are_no_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

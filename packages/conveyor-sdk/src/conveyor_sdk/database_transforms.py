@@ -263,7 +263,7 @@ class DatabaseTransform(DatabaseService, Transform):
     def _outputs(self, request: TransformRequest, given: Mapping[str, object]) -> Outputs:
         """Have outputs that are made from a window get its event time and key."""
         state = given.get("state")
-        if isinstance(state, State) and not self.input.batched:
+        if isinstance(state, State):
             return ItemOutputs(request, state.emissions, has_record=True)
         return Outputs(request)
 

@@ -191,6 +191,16 @@ def test_a_time_in_the_repeated_hour_is_accepted(target):
     assert back.timestamp() == twice.timestamp()
 
 
+def test_a_window_converts_the_value_that_is_set():
+    @transform
+    def doubled(price: str, state: State):
+        window = state.window(tumbling("1h"), key="tea", of=Decimal)
+        window.value = price
+        return [repr(window.value * 2)]
+
+    assert run_pipeline(source_of(["1.10"]), doubled).written == [["Decimal('2.20')"]]
+
+
 def test_a_type_can_be_declared_for_existing_state(target):
     within(target, lambda state: state.values().update(tea=Decimal("1.10"), cup="free"))
     within(target, lambda state: state.values(of=Decimal).add({"tea": Decimal("0.20")}))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from datetime import UTC, datetime, timedelta
 from itertools import groupby
 
@@ -64,22 +65,31 @@ def nested(windows):
         yield window.value + 0 * sum(other.value for other in windows)
 
 
+def in_order(windows):
+    windows.sort(key=lambda window: window.key)
+    return loop(windows)
+
+
 EMITTERS = {
     "loop": loop,
     "nested": nested,
     "map": lambda windows: map(lambda window: window.value, windows),  # noqa: C417
-    "sorted": lambda windows: loop(sorted(windows, key=lambda window: window.key)),
+    "sort": in_order,
+    "dated": lambda windows: [
+        Record(one.value, key=one.key, event_time=one.event_time) for one in windows
+    ],
     "record": lambda windows: (Record(one.value, key=one.key) for one in windows),
 }
 
 
 @pytest.mark.parametrize("emit", EMITTERS)
-def test_hours_are_counted_into_their_own_day(emit):
+def test_hours_are_counted_into_their_own_day(emit, caplog):
     sales = [at(hour + 0.5, key) for hour in (0, 22, 23, 24, 25, 47) for key in ("tea", "cup")]
     stages = summing("1h", EMITTERS[emit]), summing("1d", loop), seen
     assert times(run(sales, *stages)) == [
         (3, key, hour) for hour in (24, 48) for key in ("cup", "tea")
     ]
+    assert not caplog.messages
 
 
 def test_a_stage_without_at_end_holds_the_next_stage_back():
@@ -100,21 +110,122 @@ def test_the_time_is_the_last_microsecond_unless_the_output_has_one():
     assert run([at(0.5)], summing("1h", dated), exact) == [START.isoformat()]
 
 
-def test_a_group_gets_its_own_time_though_groupby_reads_ahead():
-    def highest(windows):
-        for _, group in groupby(windows, key=lambda window: window.end):
-            values = [window.value for window in group]
-            yield max(values)
-            yield min(values)
+def by_start(windows):
+    return (group for _, group in groupby(windows, key=lambda window: window.start))
 
-    sales = [at(0.1), at(0.2), at(0.3, "cup"), at(1.5), at(2.5)]
-    stages = summing("1h", highest, together=True), seen
-    done = run_pipeline(source_of(sales), *stages, max_out_of_orderness="1d")
-    assert [(value, hour) for value, _, hour in times(done.written)] == [
-        *[(2, 1), (1, 1)],
-        *[(1, 2), (1, 2)],
-        *[(1, 3), (1, 3)],
-    ]
+
+def counted(windows):
+    totals = Counter()
+    for window in windows:
+        totals[window.start] += window.value
+    return totals.values()
+
+
+def running(windows):
+    start, total = None, 0
+    for window in windows:
+        if total and window.start != start:
+            yield total
+            total = 0
+        start, total = window.start, total + window.value
+    if total:
+        yield total
+
+
+UNKNOWN = {
+    "length of a group": lambda windows: (len(list(group)) for group in by_start(windows)),
+    "sum of a group": lambda windows: (sum(loop(group)) for group in by_start(windows)),
+    "group of a generator": lambda windows: (
+        len(list(group)) for group in by_start(one for one in windows)
+    ),
+    "list": lambda windows: [one.value for one in windows],
+    "sorted": lambda windows: loop(sorted(windows, key=lambda window: window.key)),
+    "counter": counted,
+    "running total": running,
+}
+
+
+@pytest.mark.parametrize("disorder", [0, "1d"], ids=["closed by records", "closed by the end"])
+@pytest.mark.parametrize("together", [False, True])
+@pytest.mark.parametrize("emit", UNKNOWN)
+def test_an_output_of_an_unknown_window_gets_one_warning(emit, together, disorder, caplog):
+    sales = source_of([at(23), at(23.1, "cup"), at(24.1), at(24.2), at(26), at(27)])
+    hours = summing("1h", UNKNOWN[emit], together=together)
+    assert sum(run_pipeline(sales, hours, batch=1, max_out_of_orderness=disorder).written) >= 5
+    (warning,) = caplog.messages
+    assert "Set event_time on the output" in warning
+
+
+def test_a_group_that_is_not_the_last_gets_the_warning_too(caplog):
+    def first_only(windows):
+        for group in by_start(windows):
+            yield len(list(group))
+            return
+
+    sales = source_of([at(23), at(23.1, "cup"), at(24.1)])
+    assert run_pipeline(sales, summing("1h", first_only), max_out_of_orderness="1d").written == [2]
+    assert "may be a later one" in caplog.text
+
+
+@pytest.mark.parametrize("together", [False, True])
+def test_a_loop_may_skip_windows_without_a_warning(together, caplog):
+    def large(windows):
+        for window in windows:
+            if window.value > 1:
+                yield window.value
+
+    sales = source_of([at(0.1), at(1.1), at(2.1, "cup"), at(2.2, "cup"), at(3.1)])
+    done = run_pipeline(
+        sales, summing("1h", large, together=together), seen, max_out_of_orderness="1d"
+    )
+    assert (times(done.written), caplog.messages) == ([(2, "cup", 3)], [])
+
+
+def hours_of(state, **options):
+    return state.windows(tumbling("1h")).closed(**options)
+
+
+def leave_early(state):
+    for window in hours_of(state):
+        return window.value
+    return None
+
+
+READERS = {
+    "sorted": lambda state: [*loop(sorted(hours_of(state), key=lambda window: window.start))],
+    "together": lambda state: [*loop(hours_of(state, together=True))],
+    "index": lambda state: (windows := hours_of(state)) and windows[-1].value,
+    "left early": leave_early,
+    "any": lambda state: any(timer.key == "tea" for timer in state.timers().due()),
+    "zip": lambda state: [*zip(hours_of(state), state.timers().due(), strict=False)],
+}
+
+
+@pytest.mark.parametrize("read", READERS)
+def test_a_record_keeps_its_key_and_time_after_reading_windows(read, caplog):
+    @transform
+    def own(record: Record[int], state):
+        state.window(tumbling("1h"), key=record.key).value = 1
+        state.timers().set(record.key, record.event_time + HOUR / 2)
+        READERS[read](state)
+        yield 0
+
+    written = run([at(0.5), at(2, "cup"), at(2.25, "pot")], own, seen)
+    assert times(written) == [(0, "tea", 0.5), (0, "cup", 2), (0, "pot", 2.25)]
+    (warning,) = caplog.messages
+    assert "gets the event time of the input record" in warning
+
+
+@pytest.mark.parametrize("form", [int, lambda total: b"%d" % total], ids=["JSON", "bytes"])
+def test_a_handler_of_batches_gets_the_warning(form, caplog):
+    @transform
+    def batches(records: list[Record[int]], state):
+        for record in records:
+            state.window(tumbling("1h"), key=record.key, time=record.event_time).value = 1
+        return [form(sum(loop(hours_of(state))))] * len(records)
+
+    assert sum(map(int, run([at(0.5), at(2), at(2.5)], batches))) == 1
+    assert "Set event_time on the output" in caplog.text
 
 
 def test_other_outputs_keep_the_time_and_key_of_their_record(caplog):
@@ -131,24 +242,6 @@ def test_other_outputs_keep_the_time_and_key_of_their_record(caplog):
         (-2, "pot", 2.5),
     ]
     assert not caplog.records
-
-
-def test_an_output_outside_the_loop_gets_one_warning(caplog):
-    collected = summing("1h", lambda windows: [one.value for one in windows], ends=False)
-    run([at(hour) for hour in range(5)], collected)
-    (warning,) = caplog.messages
-    assert "yield it inside the loop, or set Record(value, event_time=...)" in warning
-
-
-def test_a_plain_function_may_return_from_the_loop():
-    @transform
-    def first(record: Record[int], state):
-        state.window(tumbling("1h"), key=record.key).value = 1
-        for window in state.windows(tumbling("1h")).closed(1):
-            return [window.start.hour]
-        return None
-
-    assert times(run([at(0.5), at(2, "cup"), at(2.5, "cup")], first, seen)) == [([0], "tea", 1)]
 
 
 def test_timers_and_unmatched_rows_have_their_own_time_and_key():

@@ -2,8 +2,11 @@
 
 An output made from such an *item* gets the item's event time and key, and a failure is charged to
 the item instead of the record that happened to close it (`isolation`). The lists that `closed`,
-`due` and `unmatched` return report the item that a loop has reached. A window also reports when
-its key or value is read, which covers `sorted` and `groupby`.
+`due` and `unmatched` return report the item that a loop has reached.
+
+Only that position decides which item an output belongs to. What the handler has read cannot: after
+a loop, an aggregate of the windows looks the same as the record's own output. Such an output gets a
+warning, and so does one in a loop that may have read ahead, as `itertools.groupby` does.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from dis import opmap
 from types import CodeType
 from typing import Any, NamedTuple, TypeVar
 
@@ -18,6 +22,7 @@ from conveyor_sdk.databases.state_table import Entry
 from conveyor_sdk.state.advice import warn_once
 
 T = TypeVar("T")
+_GET_ITER = opmap["GET_ITER"]
 
 
 class Item(NamedTuple):
@@ -63,6 +68,31 @@ class Plan:
     only: frozenset[Hashable] | None = None
 
 
+@dataclass(slots=True, eq=False)
+class _Loop:
+    """A running iteration over items.
+
+    Attributes:
+        is_direct: A `for` iterates over the list itself, not over something that may read ahead.
+        item: The one that it has reached.
+        is_read: The handler has read the value of that window.
+        has_output: The handler has emitted something at that item.
+        has_skipped: The handler has emitted nothing at an earlier item.
+    """
+
+    is_direct: bool
+    item: Item
+    is_read: bool = False
+    has_output: bool = False
+    has_skipped: bool = False
+
+    @property
+    def may_be_ahead(self) -> bool:
+        """Whether an output may be made from the skipped items instead of the current one."""
+        is_in_use = self.is_direct and (self.is_read or self.item.noun != "window")
+        return self.has_skipped and not is_in_use
+
+
 class Emissions:
     """The items of one `State`.
 
@@ -85,26 +115,24 @@ class Emissions:
         self.has_withheld = False
         self.is_involved = False
         self._record: int | None = None
-        self._taken: list[Item] = []
-        """For the current record, unless a loop over them has emitted something."""
-        self._current: Item | None = None
-        """Where the innermost loop is."""
+        self._count = 0
+        """How many items were taken for the current record."""
+        self._latest: dict[str, Item] = {}
+        """The latest of them in each state, unless a loop has emitted that state's outputs."""
+        self._loops: list[_Loop] = []
+        """The innermost last."""
         self._left_at: Item | None = None
         """Where the latest loop was left before its end."""
-        self._read: Item | None = None
-        """The last one that was read since the previous output, where no loop identifies it."""
-        self._group: Item | None = None
-        """The source of the previous output, if it was a group and no loop has advanced since."""
 
     @property
     def suspect(self) -> Item | None:
         """The item that the function was working on when it stopped."""
-        return self._current or self._left_at
+        return self._loops[-1].item if self._loops else self._left_at
 
     def begin(self) -> None:
         """Forget the items of the previous record, or of the previous call of a function."""
-        self._record, self._taken = self.place(), []
-        self._current = self._left_at = self._read = self._group = None
+        self._record, self._count, self._left_at = self.place(), 0, None
+        self._latest, self._loops = {}, []
 
     def offer(
         self, items: Sequence[Item], make: Callable[[Item], T], keep: Callable[[Entry], None]
@@ -123,7 +151,10 @@ class Emissions:
             made = [(make(item), item) for item in items]
         else:
             made = self._planned(self.plan, items, make, keep)
-        self._taken += [item for _, item in made]
+        self._count += len(made)
+        for _, item in made:
+            if item.moment >= self._latest.get(item.name, item).moment:
+                self._latest[item.name] = item
         return made
 
     def _planned(
@@ -154,23 +185,44 @@ class Emissions:
                     self.offered[unit] = None
         return made
 
-    def loop(self, values: Iterable[T], items: Mapping[int, Item]) -> Iterator[T]:
-        """Yield values, and track the item of each; `items` has them by the `id` of the value."""
-        outer, self._left_at = self._current, None
+    def loop(
+        self, values: Iterable[T], items: Mapping[int, Item], *, is_direct: bool
+    ) -> Iterator[T]:
+        """Yield values, and track the item of each.
+
+        Args:
+            values: Of a `TrackedList`.
+            items: By the `id` of their value.
+            is_direct: See `_Loop`.
+        """
+        loops, self._left_at = self._loops, None
+        loop: _Loop | None = None
         try:
             for value in values:
-                self._current, self._group = items.get(id(value), outer), None
+                item = items.get(id(value))
+                if item is None:  # the handler has added it to the list
+                    if loop is not None:
+                        loops.remove(loop)
+                    loop = None
+                elif loop is None:
+                    loops.append(loop := _Loop(is_direct, item))
+                else:
+                    loop.has_skipped |= not loop.has_output
+                    loop.item, loop.is_read, loop.has_output = item, False, False
                 yield value
         except GeneratorExit:
-            self._left_at = self._current
+            if loop is not None and loops is self._loops:
+                self._left_at = loop.item
             raise
         finally:
-            self._current, self._group = outer, None
+            if loop is not None:
+                loops.remove(loop)
 
     def note_read(self, item: Item) -> None:
-        """Note that the function has read the key or the value of a window."""
-        if item.is_grouped or self._current is None:
-            self._read = item
+        """Note that the function has read the value of a window."""
+        for loop in self._loops:
+            if loop.item is item:
+                loop.is_read = True
 
     def source(self, record: int | None, *, warns: bool) -> Item | None:
         """Return the item that the next output is made from, if any.
@@ -179,32 +231,29 @@ class Emissions:
             record: The index of the record that the handler has; None: the function has none.
             warns: The output has no event time of its own, so a doubt deserves a warning.
         """
-        if record != self._record:
-            return None
-        current, read, left_at = self._current, self._read, self._left_at
-        self._read = self._left_at = None
-        if current is not None and not current.is_grouped:
-            self._taken = []
-            return current
-        found = read or self._group or current or left_at  # `groupby` loops one window ahead
-        if found is None:
-            return self._collected(record is not None, warns) if self._taken else None
-        if found.is_grouped:
-            self._taken, self._group = [], found
-        return found
+        if record != self._record:  # those of an earlier record, or of a handler of batches
+            return self._outside(True, warns) if self._record is None else None
+        left_at, self._left_at = self._left_at, None
+        if not self._loops:
+            if record is None and left_at is not None and self._count == 1:
+                return left_at  # a plain function has returned from the loop
+            return self._outside(record is not None, warns)
+        loop = self._loops[-1]
+        item, loop.has_output = loop.item, True
+        if loop.may_be_ahead:
+            if warns:
+                _warn(item, f"the {item.noun} that the loop has reached, which may be a later one")
+        elif record is None or not item.is_grouped:  # a group's total may follow the loop
+            self._latest.pop(item.name, None)
+        return item
 
-    def _collected(self, has_record: bool, warns: bool) -> Item | None:
-        """Return the source of an output that follows items, but is outside any loop over them."""
-        latest = max(self._taken, key=lambda item: item.moment)
-        if warns and (has_record or any(item.moment != latest.moment for item in self._taken)):
-            fallback = "the input record" if has_record else f"the latest {latest.noun}"
-            warn_once(
-                (latest.name, "collected"),
-                f"An output follows the {latest.noun}s of state {latest.name!r} outside the loop"
-                f" over them, so it gets the event time of {fallback}. If it is made from a"
-                f" {latest.noun}, yield it inside the loop, or set Record(value, event_time=...).",
-            )
-        self._taken = [] if has_record else [latest]
+    def _outside(self, has_record: bool, warns: bool) -> Item | None:
+        """Return the source of an output that is outside any loop over items."""
+        if not self._latest:
+            return None
+        latest = max(self._latest.values(), key=lambda item: item.moment)
+        if warns:
+            _warn(latest, "the input record" if has_record else f"the latest {latest.noun}")
         return None if has_record else latest._replace(key=None)
 
 
@@ -218,10 +267,22 @@ class TrackedList(list[T]):
         self._items = {id(value): item for value, item in made}
 
     def __iter__(self) -> Iterator[T]:
-        return self._emissions.loop(super().__iter__(), self._items)
+        caller = sys._getframe(1)
+        is_direct = caller.f_code.co_code[caller.f_lasti] == _GET_ITER
+        return self._emissions.loop(super().__iter__(), self._items, is_direct=is_direct)
 
     def __reversed__(self) -> Iterator[T]:
-        return self._emissions.loop(super().__reversed__(), self._items)
+        return self._emissions.loop(super().__reversed__(), self._items, is_direct=False)
+
+
+def _warn(item: Item, fallback: str) -> None:
+    warn_once(
+        (item.name, "unknown source"),
+        f"Cannot tell whether an output is made from one of the {item.noun}s of state"
+        f" {item.name!r}, so it gets the event time of {fallback}. Set event_time on the output:"
+        f" Record(value, key=..., event_time=...). Or yield it in a plain for loop over the"
+        f" {item.noun}s; to aggregate windows, use closed(together=True) and window.event_time.",
+    )
 
 
 def _running_code() -> Iterator[CodeType]:

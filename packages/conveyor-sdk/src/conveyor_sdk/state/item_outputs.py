@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 from conveyor_sdk.clock import TICK
@@ -53,6 +54,15 @@ class ItemOutputs(Outputs):
             super().add(parent, dated)
         else:
             super().add(parent, value, self._inherited(parent, item))
+
+    def add_bytes(
+        self, parents: Sequence[int], others: list[bytes], values: list[object], place: int
+    ) -> int:
+        """See `Outputs`. A handler of batches gets the warning of `Emissions.source` here too."""
+        end = super().add_bytes(parents, others, values, place)
+        if end > place and self._emissions.is_involved:
+            self._emissions.source(parents[place], warns=True)
+        return end
 
     def _inherited(self, parent: int, item: Item) -> bytes:
         """Return the fields of a plain output: type and headers are those of the input."""

@@ -57,6 +57,10 @@ class ValueType:
             )
         return text
 
+    def stored(self, value: object) -> tuple[str, Any]:
+        """Return `text`, and the value converted to the declared type, if there is one."""
+        return self.text(value), value
+
     def read(self, stored: Any, key: str) -> Any:
         """Return the value of parsed JSON.
 
@@ -85,19 +89,23 @@ class DeclaredType(ValueType):
 
     def text(self, value: object) -> str:
         """See `ValueType`."""
+        return self.stored(value)[0]
+
+    def stored(self, value: object) -> tuple[str, Any]:
+        """See `ValueType`."""
         try:
             text = json_text.dumps(value).decode()
         except (TypeError, ValueError, RecursionError) as error:
             raise self._rejected(value, fault_in(value) or text_of(error)) from error
         if value is None or type(value) is self._exact:
-            return text
+            return text, value
         try:
             back = self._make(value_of(text))
         except (TypeError, ValueError) as error:
             raise self._rejected(value, text_of(error)) from error
         if difference := _difference(value, back, ""):
             raise self._rejected(value, difference)
-        return text
+        return text, back
 
     def read(self, stored: Any, key: str) -> Any:
         """See `ValueType`."""

@@ -44,8 +44,6 @@ class Window:
     @property
     def key(self) -> Any:
         """The key. A closed window has it as JSON does, but with tuples for arrays."""
-        if self._on_read is not None:
-            self._on_read()
         return self._key
 
     @property
@@ -59,6 +57,11 @@ class Window:
         return time_of(self._stretch[1])
 
     @property
+    def event_time(self) -> datetime:
+        """Its last microsecond: the event time for outputs that are made from it."""
+        return time_of(self._stretch[1] - 1)
+
+    @property
     def value(self) -> Any:
         """What is stored for the window, as `of=` declares it or else as JSON has it."""
         if self._on_read is not None:
@@ -69,8 +72,9 @@ class Window:
     def value(self, value: object) -> None:
         if self._entries is None:
             raise ValueError(f"{self} is closed: its value cannot change any more")
-        self._entries.put(Entry(self._text, *self._stretch, self._type.text(value)))
-        self._value = value
+        text, converted = self._type.stored(value)
+        self._entries.put(Entry(self._text, *self._stretch, text))
+        self._value = converted
 
     def __repr__(self) -> str:
         return f"<window of {self._key!r}, {self.start:%Y-%m-%d %H:%M:%S} to {self.end:%H:%M:%S}>"
@@ -133,14 +137,15 @@ class Windows(EndedEntries):
     def closed(self, most: int = TAKEN_MAX, *, together: bool = False) -> list[Window]:
         """Return windows that are complete, the earliest first, and forget them.
 
-        An output emitted in a loop over them gets the window's key, and its last microsecond as
-        event time. A window for which the loop fails becomes a dead letter.
+        An output emitted in a loop over them gets the window's key, and its `event_time`. A window
+        for which the loop fails becomes a dead letter.
 
         Args:
             most: So many at a time, or fewer if their values are long; the next look has the
                 others. What a handler makes of one record has to find room in one answer.
-            together: Never part windows that end at the same moment, however many there are: for
-                what compares their keys, such as the highest count of each hour.
+            together: Never part windows that end at the same moment, however many there are:
+                required to aggregate across keys, such as the highest count of each hour. Set
+                `event_time` on such an output.
         """
         taken = self._take(most, together=together)
         if not taken:
