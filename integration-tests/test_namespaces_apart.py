@@ -144,6 +144,7 @@ async def test_what_is_elsewhere_and_what_is_not_are_answered_alike(
                 if rpc.service not in served or rpc.name in LEAVING:
                     continue
                 for base in requests_about(rpc):
+                    await said(asking, rpc, base)  # The first one may change what it is about.
                     for place, write in text_fields(base):
                         pairs = [(one, one.replace("bank", "bonk")) for one in THERE]
                         requests = [with_text(base, write, one) for pair in pairs for one in pair]
@@ -153,7 +154,7 @@ async def test_what_is_elsewhere_and_what_is_not_are_answered_alike(
                             for there, missing in zip(heard[::2], heard[1::2], strict=True)
                             if there.replace("bonk", "bank") != missing.replace("bonk", "bank")
                         ]
-        assert not different
+        assert not different, [(*one[:2], one[2][-300:], one[3][-300:]) for one in different]
         state = {
             kind: [one.name for one in (await admin.list(kind, namespace="bank")).resources]
             for kind in ("Pipeline", "Sidecar", "Service")
