@@ -12,8 +12,8 @@ from collections.abc import Callable
 
 from conveyor_sidecar.core.lanes.custody import PendingAck
 
-TIMEOUT_MS = 10_000
-"""A barrier is not repeated when a link breaks: it only saves space."""
+TIMEOUT_MS = 60_000
+"""Enough for the marks of thousands of partitions. A barrier that is lost is not repeated."""
 OPEN_MAX = 64
 """Barriers that one lane waits for."""
 

@@ -30,7 +30,7 @@ from conveyor_sidecar.core.timers import Timer
 
 IDLE_MS = 1_000
 """How long a mark waits for a call with records."""
-OTHER_MARKS_MAX = 256
+OTHER_MARKS_MAX = 1_024
 """Marks in one call for partitions that have no record in it."""
 
 
