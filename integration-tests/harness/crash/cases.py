@@ -348,10 +348,10 @@ spec:
         """Fix the bugs, and redrive until no sidecar has a dead letter."""
         name = self._case.name
         self._failpoint.mark.with_name(FIXED).touch()
-        for process in (one for pods in self._pods.values() for one in pods):
-            if not process.running:  # a sidecar that was killed has dead letters on its disk
-                process.start()
         sidecars = [one for pods in self._pods.values() for one in pods[1::2]]
+        for sidecar in sidecars:
+            if not sidecar.running:  # It has dead letters on its disk.
+                sidecar.start()
         folders = [Path(one.environment["CONVEYOR_DATA_DIR"]) for one in sidecars]
         outcome.redriven = sum(map(count_dead_letters, folders))
         while any(map(count_dead_letters, folders)):
