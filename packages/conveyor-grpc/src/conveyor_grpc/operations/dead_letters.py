@@ -206,6 +206,16 @@ async def redrive_request(
     for stage in status.stages:
         request.instances.extend([one.instance for one in stage.instances])
     request.stages.extend(stage.stage for stage in status.stages if stage.kind != "Source")
+    # A completed pipeline gets instances only once the redrive has begun, and perhaps not on the
+    # sidecar that has the letters. So that sidecar tries all those that could run the stage.
+    if unassigned := [one for one in status.stages if not one.instances and one.kind != "Source"]:
+        sidecars = (await client.list("Sidecar", namespace=namespace)).resources
+        endpoints = {one.sidecar.sidecar_id: one.sidecar.endpoint for one in sidecars}
+        for found in (await client.list("Service", namespace=namespace)).resources:
+            endpoint = endpoints.get(found.service.sidecar_id)
+            for stage in unassigned:
+                if endpoint and found.service.description.name == stage.service_name:
+                    request.instances.add(stage=stage.stage, sidecar_endpoint=endpoint)
     return request
 
 
