@@ -1,22 +1,23 @@
-"""The witness of stalls: what was the loop doing while it stood still?
+"""Find out which code blocks the event loop.
 
-What for: afterwards nobody can say; while it lasts the loop cannot look. So a thread does, when the
-loop has not given a sign for too long, and remembers where the loop's thread is.
+A blocked loop cannot inspect itself, and afterwards the evidence is gone. A thread therefore takes
+one snapshot of the loop's stack (`thread_stack`) when the loop misses its heartbeat.
 
-Rules kept: one look for each stall, no user code is called, and a sign costs a read of the clock.
-What holds the interpreter's lock for the whole time cannot be seen; the line before it is.
+Code that holds the GIL for the whole stall cannot be observed while it runs.
 """
 
 from __future__ import annotations
 
-import sys
+import logging
 import threading
 import time
-import traceback
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from conveyor_raft.thread_stack import stack_of
+
+_log = logging.getLogger(__name__)
 _FRAMES = 3
 
 
@@ -34,7 +35,10 @@ class LoopStallTracer:
     def __enter__(self) -> Self:
         self._watched = threading.get_ident()
         self._beat = time.monotonic()
-        self._thread.start()
+        try:
+            self._thread.start()
+        except RuntimeError as error:
+            _log.warning("Stall reports will not name the blocking code: %s", error)
         return self
 
     def __exit__(
@@ -63,10 +67,7 @@ class LoopStallTracer:
 
 def where_is(thread: int) -> str:
     """Return the innermost lines of a thread, as `file:line function`."""
-    frame = sys._current_frames().get(thread)
-    if frame is None:
-        return ""
-    innermost = traceback.extract_stack(frame)[-_FRAMES:]
     return " < ".join(
-        f"{Path(one.filename).name}:{one.lineno} {one.name}" for one in reversed(innermost)
+        f"{Path(code.co_filename).name}:{line} {code.co_name}"
+        for code, line in stack_of(thread)[:_FRAMES]
     )

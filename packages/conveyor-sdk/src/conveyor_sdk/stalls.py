@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import sys
 import sysconfig
 import threading
 import time
 from pathlib import Path
-from types import FrameType
+
+from conveyor_sdk.thread_stack import stack_of
 
 _log = logging.getLogger(__name__)
 
@@ -45,7 +45,10 @@ class StallWatch:
         watch = threading.Thread(
             target=self._watch, args=(threading.get_ident(),), name="stalls", daemon=True
         )
-        watch.start()
+        try:
+            watch.start()
+        except RuntimeError as error:
+            _log.warning("Code that blocks the event loop will not be reported: %s", error)
 
     def stop(self) -> None:
         """End; called on the loop."""
@@ -62,7 +65,7 @@ class StallWatch:
             still_s = now - self._ran
             if still_s < STILL_S:
                 continue
-            place = _place(sys._current_frames().get(loop_thread))
+            place = _place(loop_thread)
             if place and now - self._said.get(place, -AGAIN_S) >= AGAIN_S:
                 self._said[place] = now
                 _log.warning(
@@ -75,11 +78,9 @@ class StallWatch:
                 )
 
 
-def _place(frame: FrameType | None) -> str:
-    """Where user code is in a stack, innermost first; empty: it is not there."""
-    while frame is not None:
-        code = frame.f_code
+def _place(thread: int) -> str:
+    """Return the innermost line of user code in a thread's stack, or an empty string."""
+    for code, line in stack_of(thread):
         if not code.co_filename.startswith(_NOT_USERS):
-            return f"{code.co_filename}:{frame.f_lineno} in {code.co_name}"
-        frame = frame.f_back
+            return f"{code.co_filename}:{line} in {code.co_name}"
     return ""
