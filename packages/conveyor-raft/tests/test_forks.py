@@ -68,3 +68,64 @@ def test_a_node_starts_again_while_workers_of_its_killed_process_live(
             os.killpg(first.pid, 0)  # The worker is there.
         finally:
             os.killpg(first.pid, signal.SIGKILL)
+
+
+USED_IN_A_CHILD = """
+import asyncio, os, threading
+import conveyor_raft, sys
+from conveyor_raft import ForkedProcess, KeyValueCommand, KeyValueStateMachine, RaftConfig
+
+loop = asyncio.new_event_loop()
+threading.Thread(target=loop.run_forever, daemon=True).start()
+
+def call(coroutine):
+    return asyncio.run_coroutine_threadsafe(coroutine, loop).result(60)
+
+kind = getattr(conveyor_raft, sys.argv[1])
+node = call(kind.new(RaftConfig(node_id=1, data_dir="data"), KeyValueStateMachine()))
+call(node.wait_for_leader(timeout=60))
+unstarted = conveyor_raft.RaftNode(RaftConfig(node_id=2), KeyValueStateMachine())
+put, bound_before = KeyValueCommand.put("k", b"v"), node.propose
+
+async def use_unstarted():
+    async with unstarted:
+        await unstarted.propose(put)
+
+if not os.fork():
+    print(node.is_leader, node.leader_id, "forked child" in node.status().stopped_because)
+    for operation in (
+        lambda: call(node.propose(put)),
+        lambda: asyncio.run(node.propose(put)),
+        lambda: asyncio.run(bound_before(put)),
+        lambda: node.propose_nowait(put),
+        lambda: call(node.propose_many([put])),
+        lambda: asyncio.run(node.state()),
+        lambda: call(node.wait_for_leader()),
+        lambda: call(node.wait_stopped()),
+        lambda: call(node.shutdown()),
+        node.session,
+        node.watch,
+    ):
+        try:
+            operation()
+        except ForkedProcess as error:
+            print(f"runs in process {os.getppid()}" in str(error))
+    asyncio.run(use_unstarted())
+    print("child done", flush=True)
+    os._exit(0)
+os.wait()
+call(node.propose(put))
+print(node.is_leader)
+call(node.shutdown())
+"""
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("kind", ["RaftNode", "IsolatedRaftNode"])
+def test_a_node_raises_in_a_forked_child_and_keeps_running_in_the_parent(
+    kind: str, tmp_path: Path
+) -> None:
+    """As under `gunicorn --preload`, the node's event loop runs in a thread of the parent."""
+    program = [sys.executable, "-c", USED_IN_A_CHILD, kind]
+    output = subprocess.check_output(program, cwd=tmp_path, text=True, timeout=120)
+    assert output.splitlines() == ["False None True", *["True"] * 11, "child done", "True"]

@@ -91,6 +91,10 @@ class TransferFailed(RaftError):
         self.reason = reason
 
 
+class ForkedProcess(RaftError, RuntimeError):
+    """A forked child called a node that runs in its parent. The call had no effect."""
+
+
 class ReadError(RaftError):
     """A read could not be answered as consistently as it was asked for; nothing has happened."""
 

@@ -8,6 +8,7 @@ waits is told, and disk and port are released.
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -28,6 +29,7 @@ from conveyor_raft.core.types import EntryKind, Identity, LogIndex, Member, Node
 from conveyor_raft.driver import Driver
 from conveyor_raft.errors import (
     Corrupt,
+    ForkedProcess,
     FormationError,
     NodeStopped,
     NotReady,
@@ -86,11 +88,32 @@ class NodeLifecycle(Generic[C, R, S]):
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread = 0
         self._fail: asyncio.Future[None] | None = None
+        self._parents_driver: Driver[C, R, S] | None = None
 
     @property
     def started(self) -> bool:
         """Whether `start` was called, ever."""
         return self._supervisor is not None
+
+    @property
+    def forked(self) -> bool:
+        """Whether this is a forked child's copy of a node that runs in the parent."""
+        return isinstance(self.failure, ForkedProcess)
+
+    def leave_to_parent(self) -> None:
+        """In a forked child, mark a running node as stopped without touching its disk or peers."""
+        if self._supervisor is None or self._supervisor.done() or self.forked:
+            return
+        self.failure = ForkedProcess(
+            f"Raft node {self.own.node_id} runs in process {os.getppid()} and cannot be used in"
+            " a forked child. Call it in that process, or start the node after the fork (with"
+            " gunicorn, in the worker instead of under --preload)."
+        )
+        self.closing = True
+        self.events = EventLog(self.own.node_id)
+        self.events.close()
+        # The reference keeps finalizers from closing the parent's files.
+        self._parents_driver, self.driver = self.driver, None
 
     def list_peers(self, peers: Peers, *, joining: bool = False) -> None:
         """Name the peers, before the start and instead of the constructor."""
@@ -141,7 +164,7 @@ class NodeLifecycle(Generic[C, R, S]):
 
     async def end(self) -> None:
         """Stop, and wait until it has stopped. Safe to call twice."""
-        if self._supervisor is not None:
+        if self._supervisor is not None and not self.forked:
             if not self.closing:
                 self._supervisor.cancel()
             self.closing = True
@@ -171,13 +194,15 @@ class NodeLifecycle(Generic[C, R, S]):
         """
         # Asking for the running loop is a call of the system, so it is left for when it matters.
         at_home = self._loop is None or (get_ident() == self._thread and self._loop.is_running())
-        if not at_home and _running_loop() is not self._loop:
+        if not at_home and _running_loop() is not self._loop and not self.forked:
             raise RuntimeError(
                 "this node lives on another event loop, and nothing was done. From another thread,"
                 " call asyncio.run_coroutine_threadsafe(node.propose(command), loop).result(), with"
                 " the loop on which the node was started"
             )
         if self.failure is not None:
+            if self.forked:
+                raise ForkedProcess(str(self.failure))
             raise ShuttingDown(f"this node has stopped; try another one ({in_words(self.failure)})")
         if self.closing:
             raise ShuttingDown("this node is stopping; try another one")
@@ -247,7 +272,8 @@ class NodeLifecycle(Generic[C, R, S]):
                 started.set_exception(self.failure)
         finally:
             self.closing = True  # From here on it ends by itself; nobody may cut it short.
-            await run_to_the_end(self._release())
+            if not self.forked:
+                await run_to_the_end(self._release())
 
     def _admit(self, driver: Driver[C, R, S], asker: Member) -> None:
         """Add a node that asks for it, if this node leads; it asks again if it was not added."""

@@ -21,11 +21,13 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, Self, TypeVar, get_args
+from weakref import WeakValueDictionary
 
 from conveyor_raft.admin_service import serve_operators
 from conveyor_raft.client_session import ClientSession, SessionToken, client_session
@@ -36,6 +38,7 @@ from conveyor_raft.core.messages import SnapshotMeta
 from conveyor_raft.core.types import LogIndex, Member, MembershipStatus, NodeId, RaftRole, Term
 from conveyor_raft.driver import Driver
 from conveyor_raft.errors import (
+    ForkedProcess,
     InvalidChange,
     NoQuorum,
     PayloadTooLarge,
@@ -79,6 +82,15 @@ _ASYNC_READ = (
     "read takes a function that returns at once, and this one is `async def`; have it return what"
     " you need of the state, and go on with that after the read"
 )
+_NODES: WeakValueDictionary[int, RaftNode[Any, Any, Any]] = WeakValueDictionary()
+
+
+def _disable_nodes_in_child() -> None:
+    for node in list(_NODES.values()):
+        node._disable_after_fork()
+
+
+os.register_at_fork(after_in_child=_disable_nodes_in_child)
 
 
 class RaftNode(Generic[C, R, S]):
@@ -103,6 +115,7 @@ class RaftNode(Generic[C, R, S]):
         self.network = RaftNetwork(config.node_id, peers)
         self._deadlines = Deadlines(config.propose_timeout_ms / 1000)
         self._life = self._new_life(SessionLayer(state_machine), peers, storage, transport)
+        _NODES[id(self)] = self
 
     @classmethod
     async def new(
@@ -189,7 +202,8 @@ class RaftNode(Generic[C, R, S]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await self.shutdown(transfer=error is None)
+        if not self._life.forked:
+            await self.shutdown(transfer=error is None)
 
     async def wait_stopped(self) -> None:
         """Return when the node was shut down; raise `NodeStopped` when it stopped by itself."""
@@ -643,6 +657,24 @@ class RaftNode(Generic[C, R, S]):
         )
         life.offered.append(partial(serve_operators, self))
         return life
+
+    def _disable_after_fork(self) -> None:
+        """In a forked child, make every operation raise as soon as it is called.
+
+        A check inside the coroutines would not do: a child that submits one to the node's event
+        loop waits forever, because the loop's thread does not survive the fork.
+        """
+        self._life.leave_to_parent()
+        if not self._life.forked:
+            return
+
+        def reject(*args: object, **kwargs: object) -> NoReturn:
+            raise ForkedProcess(str(self._life.failure))
+
+        for name, member in vars(RaftNode).items():
+            waits = inspect.iscoroutinefunction(member) or name in {"session", "watch"}
+            if waits and not name.startswith("_"):
+                setattr(self, name, reject)
 
     def _propose(self, command: C, traceparent: str | None) -> asyncio.Future[R]:
         return self._life.running().propose(self._encode(command), traceparent)
