@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from datetime import timedelta
 
@@ -80,3 +81,33 @@ def test_memory_is_bounded():
     for number in range(NAMES_MAX + 10):
         balancer.select([service("a", name=f"n{number}")])
     assert len(balancer._places) == NAMES_MAX
+
+
+@pytest.mark.parametrize("method", ["select", "select_weighted"])
+@pytest.mark.parametrize("lists", [("abc", "def"), ("abc", "bcd", "a"), ("ab", "abcdef")])
+def test_lists_that_alternate_are_each_balanced(method, lists):
+    pick = getattr(LoadBalancer(), method)
+    picks = {ids: Counter() for ids in lists}
+    for _ in range(600):
+        for ids in lists:
+            picks[ids][pick([service(one) for one in ids])] += 1
+    for ids, counts in picks.items():
+        assert counts == {f"{one}:1": pytest.approx(600 / len(ids), abs=2) for one in ids}
+
+
+@pytest.mark.parametrize(("method", "share"), [("select", 1), ("select_weighted", 3)])
+def test_lists_that_never_repeat_starve_no_instance(method, share):
+    pick, picks = getattr(LoadBalancer(), method), Counter()
+    chance = random.Random(1)
+    zones = [
+        [service(f"{zone}{n}", weight="3" if n < 15 else "1") for n in range(30)] for zone in "ab"
+    ]
+    for _ in range(1_200):
+        for zone in zones:
+            picks[pick(chance.sample(zone, 20))] += 1
+    light = 1_200 / (15 * share + 15)
+    assert picks == {
+        one.endpoint: pytest.approx(light * (share if weight_of(one) == 3 else 1), abs=3)
+        for zone in zones
+        for one in zone
+    }

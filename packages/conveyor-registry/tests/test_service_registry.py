@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import timedelta
 
 import pytest
 
 from conveyor_raft.errors import CommandRejected, NotLeader
 from conveyor_raft.router import ServiceHealth, ServiceType
-from conveyor_registry import InvalidRegistration, NotRegistered, ServiceRegistry
+from conveyor_registry import GroupCoordinator, InvalidRegistration, NotRegistered, ServiceRegistry
 
 pytestmark = pytest.mark.asyncio
 
@@ -137,3 +138,83 @@ async def test_a_follower_refuses_writes_and_answers_queries(registry, world):
     world.raft.is_leader = True
     await registry.heartbeat("s1")
     assert registry.liveness.leading
+
+
+async def members(groups):
+    return [member.member_id for member in (await groups.get_group("g")).members]
+
+
+async def test_cleanup_evicts_only_members_that_send_no_heartbeats(world, clock):
+    """The coordinator and the registry share nothing but the node, not even a clock."""
+    groups = GroupCoordinator.new(world.raft)
+    registry = ServiceRegistry(world.raft, clock=clock)
+    await register(registry, "service", group_id="g")
+    for member in ("beating", "service", "silent"):
+        await groups.join_group("g", member, "kafka-source", ["t"], partitions=4)
+    for clock.now in range(5_000, 100_000, 5_000):
+        await groups.heartbeat("g", "beating")
+        await registry.heartbeat("service")
+        await registry.cleanup_expired()
+    assert await members(groups) == ["beating", "service"]
+
+
+async def test_cleanup_sees_heartbeats_sent_to_another_registry_of_the_node(world, registry, clock):
+    cleaner = ServiceRegistry(world.raft, clock=clock)
+    await register(registry)
+    for clock.now in range(0, 200_000, 10_000):
+        await registry.heartbeat("s1")
+        assert await cleaner.cleanup_expired() == []
+        assert (await cleaner.get_service("s1")).health is ServiceHealth.HEALTHY
+
+
+async def test_a_follower_rejects_the_heartbeat_of_a_member(world):
+    """The leader would evict a member whose heartbeats a follower accepted."""
+    groups = GroupCoordinator(world.raft)
+    await groups.join_group("g", "m", "kafka-source", ["t"])
+    world.raft.is_leader = False
+    with pytest.raises(NotLeader):
+        await groups.heartbeat("g", "m")
+
+
+async def test_a_reelected_leader_grants_full_leases(world, registry, clock):
+    """Even if the registry was not called while another node received the heartbeats."""
+    world.raft.term = 1
+    groups = GroupCoordinator(world.raft)
+    await register(registry)
+    await groups.join_group("g", "m", "kafka-source", ["t"])
+    world.raft.term, clock.now = 3, 600_000
+    assert await registry.cleanup_expired() == []
+    assert await members(groups) == ["m"]
+
+
+@pytest.mark.parametrize("health", [ServiceHealth.UNHEALTHY, ServiceHealth.DEGRADED])
+async def test_only_a_heartbeat_changes_a_reported_health(registry, health):
+    await register(registry)
+    await registry.heartbeat("s1", health, "database down")
+    for step in (registry.cleanup_expired, lambda: register(registry), registry.cleanup_expired):
+        await step()
+        service = await registry.get_service("s1")
+        assert (service.health, service.health_reason) == (health, "database down")
+    await registry.heartbeat("s1")
+    assert (await registry.get_service("s1")).health is ServiceHealth.HEALTHY
+
+
+async def test_a_registration_does_not_undo_a_health_report_in_flight(world, registry, monkeypatch):
+    await register(registry)
+    propose = world.raft.propose
+
+    async def slow(command, timeout):
+        await asyncio.sleep(0)
+        return await propose(command)
+
+    monkeypatch.setattr(world.raft, "propose", slow)
+    await asyncio.gather(registry.heartbeat("s1", ServiceHealth.UNHEALTHY), register(registry))
+    assert (await registry.get_service("s1")).health is ServiceHealth.UNHEALTHY
+
+
+async def test_registering_again_ends_an_expired_lease(registry, clock):
+    await register(registry)
+    clock.now = 30_000
+    await registry.cleanup_expired()
+    await register(registry)
+    assert (await registry.get_service("s1")).health is ServiceHealth.HEALTHY

@@ -47,6 +47,16 @@ async def test_heartbeats_keep_it_and_report_its_health(cluster: Any) -> None:
 
 
 @pytest.mark.asyncio
+async def test_registering_again_keeps_the_reported_health(cluster: Any) -> None:
+    """Only a heartbeat changes it."""
+    await cluster.registry.register("s", KAFKA, "10.0.0.1:50051")
+    await cluster.registry.heartbeat("s", wire.SERVICE_HEALTH_UNHEALTHY, "database down")
+    await cluster.registry.register("s", KAFKA, "10.0.0.1:50051")
+    (found,) = await cluster.registry.list_services()
+    assert (found.health, found.health_reason) == (wire.SERVICE_HEALTH_UNHEALTHY, "database down")
+
+
+@pytest.mark.asyncio
 @pytest.mark.parametrize("lease_s", [0.5, 4000])
 async def test_a_lease_out_of_bounds_is_refused(cluster: Any, lease_s: float) -> None:
     """A lease lasts from one second to one hour."""

@@ -20,6 +20,7 @@ from conveyor_raft.errors import CommandRejected
 from conveyor_raft.router import Outcome, RouterCommand, RouterState
 from conveyor_registry.core.groups import joining, leaving, partition_names_of
 from conveyor_registry.errors import Contended, InvalidRegistration, NotRegistered
+from conveyor_registry.heartbeat_hub import hub_of
 from conveyor_registry.liveness import Liveness
 from conveyor_registry.model import nearest
 from conveyor_registry.port import RaftPort
@@ -36,7 +37,9 @@ class GroupCoordinator:
 
     Args:
         raft_node: The replicated log; joins and leaves belong to the leader.
-        liveness: The leader's memory, which expires silent members; None: nobody expires.
+        liveness: An additional `Liveness` that receives the members' heartbeats. Every
+            `ServiceRegistry` of the same node receives them anyway, and its `cleanup_expired`
+            evicts members that send none.
         clock: Monotonic milliseconds.
     """
 
@@ -48,6 +51,7 @@ class GroupCoordinator:
         clock: Callable[[], int] = monotonic_ms,
     ) -> None:
         self._raft = raft_node
+        self._hub = hub_of(raft_node)
         self._liveness = liveness
         self._clock = clock
 
@@ -95,8 +99,7 @@ class GroupCoordinator:
                 raise InvalidRegistration.of(f"member {member_id!r}", error) from error
 
         await self._change(group_id, change)
-        if self._liveness is not None:
-            self._liveness.beat_member(group_id, member_id, self._clock())
+        self._renew(group_id, member_id)
         return await self.get_assignment(group_id, member_id)
 
     async def leave_group(self, group_id: str, member_id: str) -> bool:
@@ -117,10 +120,12 @@ class GroupCoordinator:
 
         Raises:
             NotRegistered: join (again).
+            conveyor_raft.NotLeader: only the leader tracks heartbeats; the error names it.
         """
+        if not self._raft.is_leader:
+            await self._propose(RouterCommand.Noop())  # Raises with the leader's address.
         assignment = await self.get_assignment(group_id, member_id)
-        if self._liveness is not None:
-            self._liveness.beat_member(group_id, member_id, self._clock())
+        self._renew(group_id, member_id)
         return assignment
 
     async def get_assignment(self, group_id: str, member_id: str) -> PartitionAssignment:
@@ -160,6 +165,11 @@ class GroupCoordinator:
                 offset=offset,
             )
         )
+
+    def _renew(self, group_id: str, member_id: str) -> None:
+        self._hub.member_heartbeat(group_id, member_id)
+        if self._liveness is not None:
+            self._liveness.beat_member(group_id, member_id, self._clock())
 
     async def _change(
         self, group_id: str, change: Callable[[RouterState], RouterCommand | None]

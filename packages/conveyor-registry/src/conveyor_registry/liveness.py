@@ -40,6 +40,7 @@ from conveyor_registry.core.leases import (
     silence,
     suspects,
 )
+from conveyor_registry.core.reported_health import lease_expired
 
 K = TypeVar("K")
 T = TypeVar("T", ServiceRecord, SidecarRecord)
@@ -115,9 +116,14 @@ class Liveness:
 
     # Heartbeats
 
-    def beat_service(self, service_id: str, now_ms: int) -> None:
-        """A service was heard of; the caller has checked that it is registered."""
+    def beat_service(self, service_id: str, now_ms: int, registered_revision: int = 0) -> None:
+        """A service was heard of; the caller has checked that it is registered.
+
+        Without `registered_revision`, a new registration's lease starts at the next `decide`.
+        """
         _note(self._services, service_id, now_ms)
+        if registered_revision:
+            self._services[service_id].registered_revision = registered_revision
 
     def beat_sidecar(self, sidecar_id: str, now_ms: int) -> None:
         """A sidecar was heard of; the caller has checked that this boot of it is registered."""
@@ -202,7 +208,11 @@ class Liveness:
 
     def _service_commands(self, state: RouterState, now_ms: int) -> list[RouterCommand]:
         own = {key: row for key, row in state.services.items() if not row.sidecar_id}
-        verdicts = [v for v in map(judge, _leases(self._services, own, now_ms)) if v is not None]
+        verdicts = [
+            verdict
+            for verdict in map(judge, _leases(self._services, own, now_ms))
+            if verdict is not None and (verdict.step != HEALTHY or lease_expired(own[verdict.id]))
+        ]
         commands: list[RouterCommand] = [
             RouterCommand.UpdateServiceHealth(
                 service_id=verdict.id, health=_HEALTH[verdict.step], reason=verdict.reason

@@ -4,23 +4,31 @@ What for: callers that know a list of services and want one. Healthy ones are ta
 none, those that may still work (degraded, unknown); if there are none either, all of them, because
 health can be wrong about everybody at once (Envoy's panic mode) and no answer never is right.
 
-Rules kept: a list is recognised by its services' name; the balancer remembers one place per name,
-for a bounded number of names (the ones used last).
+Each distinct set of candidates has its own rotation, so lists that alternate do not disturb each
+other. A set that is new continues from what its instances received before, so lists that keep
+changing starve no instance either. Both memories are bounded and drop the least recently used.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import count
+from typing import TypeVar
 
 from conveyor_raft.router import ServiceHealth
 from conveyor_registry.core.balance import after, heaviest
 from conveyor_registry.views import RegisteredService
 
 NAMES_MAX = 1_024
+"""How many lists keep their own rotation."""
+INSTANCES_MAX = 100_000
 WEIGHT_LABEL = "weight"
 WEIGHT_MAX = 1_000_000
+
+K = TypeVar("K")
+V = TypeVar("V")
 
 
 @dataclass(slots=True)
@@ -29,11 +37,21 @@ class _Place:
     credit: dict[str, int] = field(default_factory=dict)
 
 
+@dataclass(slots=True)
+class _History:
+    """What one instance has received, across all lists."""
+
+    last_pick: int = 0
+    credit: int = 0
+
+
 class LoadBalancer:
     """Round robin and smooth weighted round robin over registered services."""
 
     def __init__(self) -> None:
-        self._places: OrderedDict[str, _Place] = OrderedDict()
+        self._places: OrderedDict[tuple[str, frozenset[str]], _Place] = OrderedDict()
+        self._histories: OrderedDict[str, _History] = OrderedDict()
+        self._picks = count(1)
 
     @classmethod
     def new(cls) -> LoadBalancer:
@@ -45,8 +63,12 @@ class LoadBalancer:
         chosen = _choices(services)
         if not chosen:
             return None
-        place = self._place(services)
-        place.last = after(list(chosen), place.last)
+        place = self._place(chosen)
+        if place.last is None:
+            place.last = min(sorted(chosen), key=lambda one: self._history(one).last_pick)
+        else:
+            place.last = after(list(chosen), place.last)
+        self._history(place.last).last_pick = next(self._picks)
         return chosen[place.last].endpoint
 
     def select_weighted(self, services: Sequence[RegisteredService]) -> str | None:
@@ -60,16 +82,31 @@ class LoadBalancer:
         if not chosen:
             return None
         weights = {service_id: weight_of(one) for service_id, one in chosen.items()}
-        best = heaviest(weights, self._place(services).credit)
+        credit = self._place(chosen).credit
+        if not credit:
+            credit.update({one: self._history(one).credit for one in chosen})
+        best = heaviest(weights, credit)
+        for service_id, amount in credit.items():
+            self._history(service_id).credit = amount
         return None if best is None else chosen[best].endpoint
 
-    def _place(self, services: Sequence[RegisteredService]) -> _Place:
-        name = min(one.service_name for one in services)
-        place = self._places.setdefault(name, _Place())
-        self._places.move_to_end(name)
-        if len(self._places) > NAMES_MAX:
-            self._places.popitem(last=False)
-        return place
+    def _place(self, chosen: Mapping[str, RegisteredService]) -> _Place:
+        name = min(one.service_name for one in chosen.values())
+        return _use(self._places, (name, frozenset(chosen)), _Place, NAMES_MAX)
+
+    def _history(self, service_id: str) -> _History:
+        return _use(self._histories, service_id, _History, INSTANCES_MAX)
+
+
+def _use(cache: OrderedDict[K, V], key: K, kind: type[V], size_max: int) -> V:
+    """Return an entry of an LRU cache, and create it if it is missing."""
+    if key in cache:
+        cache.move_to_end(key)
+    else:
+        cache[key] = kind()
+        if len(cache) > size_max:
+            cache.popitem(last=False)
+    return cache[key]
 
 
 def weight_of(service: RegisteredService) -> int:

@@ -25,9 +25,12 @@ from conveyor_raft.router import (
     RouterCommand,
     RouterState,
     ServiceHealth,
+    ServiceRecord,
     ServiceType,
 )
+from conveyor_registry.core.reported_health import keeping_health
 from conveyor_registry.errors import InvalidRegistration, NotRegistered
+from conveyor_registry.heartbeat_hub import hub_of
 from conveyor_registry.liveness import Liveness
 from conveyor_registry.model import nearest
 from conveyor_registry.port import RaftPort
@@ -66,6 +69,9 @@ class ServiceRegistry:
         self._shared = liveness is not None
         self._lease = lease
         self._clock = clock
+        self._term: object = None
+        self._hub = hub_of(raft_node)
+        self._hub.listeners.add(self)
 
     @classmethod
     def new(cls, raft_node: RaftPort) -> ServiceRegistry:
@@ -91,7 +97,9 @@ class ServiceRegistry:
         lease: timedelta | None = None,
         namespace: str = "default",
     ) -> timedelta:
-        """Register a service that has no sidecar; again is the same as once.
+        """Register a service that has no sidecar, or update its registration.
+
+        A service keeps the health that it last reported; only `heartbeat` changes that.
 
         Returns:
             The lease: to be renewed by heartbeats, at best three times as often.
@@ -115,9 +123,11 @@ class ServiceRegistry:
             )
         except ValidationError as error:
             raise InvalidRegistration.of(f"service {service_id!r}", error) from error
-        await self._propose(command)
-        self._remember(await self._raft.state())
-        self._liveness.beat_service(service_id, self._clock())
+        async with self._hub.health_lock(service_id):
+            known = (await self._lead()).services.get(service_id)
+            await self._propose(keeping_health(command, known))
+        if (record := (await self._raft.state()).services.get(service_id)) is not None:
+            self._hub.service_heartbeat(record)
         return granted
 
     async def deregister(self, service_id: str) -> bool:
@@ -132,6 +142,8 @@ class ServiceRegistry:
     ) -> timedelta:
         """Note that a service is alive; only a change of its health is recorded.
 
+        If the service is a member of its `group_id` under its own ID, this renews that too.
+
         Returns:
             The lease, counted from now.
 
@@ -143,13 +155,17 @@ class ServiceRegistry:
         record = state.services.get(service_id)
         if record is None:
             raise NotRegistered("service", service_id, nearest(service_id, state.services))
-        self._liveness.beat_service(service_id, self._clock())
+        self._hub.service_heartbeat(record)
+        group = state.groups.get(record.group_id)
+        if group is not None and group.member(service_id) is not None:
+            self._hub.member_heartbeat(record.group_id, service_id)
         if (record.health, record.health_reason) != (health, reason):
-            await self._propose(
-                RouterCommand.UpdateServiceHealth(
-                    service_id=service_id, health=health, reason=reason
+            async with self._hub.health_lock(service_id):
+                await self._propose(
+                    RouterCommand.UpdateServiceHealth(
+                        service_id=service_id, health=health, reason=reason
+                    )
                 )
-            )
         return timedelta(milliseconds=record.lease_ms)
 
     async def cleanup_expired(self) -> list[str]:
@@ -215,24 +231,37 @@ class ServiceRegistry:
         """The healthy services that have all these labels."""
         return await self.get_services(labels=labels, healthy=True)
 
+    # Called by the node's `HeartbeatHub`
+
+    def on_service_heartbeat(self, service: ServiceRecord) -> None:
+        """Renew a service's lease in this registry's memory."""
+        if self._liveness.leading:  # Otherwise `begin` grants every service a full lease.
+            self._liveness.beat_service(
+                service.service_id, self._clock(), service.registered_revision
+            )
+
+    def on_member_heartbeat(self, group_id: str, member_id: str) -> None:
+        """Renew a group member's lease in this registry's memory."""
+        if self._liveness.leading:  # Otherwise `begin` grants every member a full lease.
+            self._liveness.beat_member(group_id, member_id, self._clock())
+
     # Within
 
     async def _lead(self) -> RouterState:
-        """The state, on the leader."""
-        self._remember(await self._raft.state())
-        if not self._raft.is_leader:
-            # The log knows best who leads: it refuses, and says where to go.
+        """Return the leader's current state; raise `NotLeader` on any other node."""
+        # The node may have lost and regained leadership since the last call. The heartbeats of
+        # that time went to another leader, so a new term starts with a new memory.
+        term = getattr(self._raft, "term", None)
+        if not self._raft.is_leader or term != self._term:
+            if not self._shared:
+                self._liveness.end()
+            # A follower raises with the leader's address; a new leader applies earlier entries.
             await self._propose(RouterCommand.Noop())
-        return await self._raft.state()
-
-    def _remember(self, state: RouterState) -> None:
-        """Begin or end an own memory of heartbeats as leadership changed."""
-        if self._shared or self._liveness.leading == self._raft.is_leader:
-            return
-        if self._raft.is_leader:
+            self._term = term
+        state = await self._raft.state()
+        if not self._shared and not self._liveness.leading:
             self._liveness.begin(state, self._clock())
-        else:
-            self._liveness.end()
+        return state
 
     async def _propose(self, command: RouterCommand) -> Outcome:
         return await self._raft.propose(command, timeout=DEADLINE_S)

@@ -31,6 +31,7 @@ from conveyor_grpc.wire import registry_pb2 as wire
 from conveyor_grpc.wire.registry_pb2_grpc import RegistryServiceServicer
 from conveyor_raft.router import RouterCommand, ServiceHealth, ServiceRecord
 from conveyor_registry import GroupCoordinator, ServiceRegistry, model
+from conveyor_registry.core.reported_health import keeping_health
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.identity.reach import may_change, sees
 from conveyor_sdk.wire.info_pb2 import KIND_UNSPECIFIED
@@ -66,7 +67,7 @@ class RegistryServicer(RegistryServiceServicer):
         if known is not None and not may_change(known):
             raise DeniedError(f"a service {request.service_id!r:.80} is somebody else's")
         async with self._room(request.namespace, services=int(known is None)):
-            outcome = await plane.propose(command)
+            outcome = await plane.propose(keeping_health(command, known))
         plane.liveness.beat_service(request.service_id, plane.now_ms())
         return wire.RegisterResponse(
             lease=duration(lease_ms),

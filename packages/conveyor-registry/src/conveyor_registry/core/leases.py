@@ -4,7 +4,7 @@ The rules, which hold for services, sidecars and members of groups alike (a memb
 
 * silent for one lease: unhealthy;
 * silent for two leases more: removed;
-* heard of again while unhealthy: healthy.
+* heard of again after its lease expired: healthy (see `reported_health`).
 
 A new leader has heard of nobody, so it begins as if everybody had just spoken: a full lease for
 all. Who was recorded as unhealthy has used its one lease, and has the two others left.
@@ -29,6 +29,8 @@ GUARD_SHARE = 0.3
 GUARD_COUNT_MIN = 5
 OVERDUE_SHARE = 0.5
 """Of a lease."""
+SILENCE_PREFIX = "not heard of for "
+"""Identifies an expired lease in stored health reasons, so it must not change."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +75,7 @@ def judge(lease: Lease) -> LeaseDecision | None:
 def silence(lease: Lease) -> str:
     """The reason in words."""
     return (
-        f"not heard of for {lease.silent_ms / 1_000:.1f} s,"
+        f"{SILENCE_PREFIX}{lease.silent_ms / 1_000:.1f} s,"
         f" its lease is {lease.lease_ms / 1_000:.1f} s"
     )
 
