@@ -10,6 +10,8 @@ Rules kept:
   twice, and a server that takes both is refused.
 * S3 may answer a put with 409 while another call of the same key is under way, though there is no
   object in the end; so of "there is one", the store makes sure.
+* A server may close an idle connection without notice, as MinIO does after it rejects a conditional
+  put. A read, list or delete that meets such a connection is retried at once.
 * A thread of obstore that has just brought an answer may still need the interpreter, and aborts the
   process if that is gone. So a process that has used a bucket leaves it a moment before it ends.
 """
@@ -21,7 +23,8 @@ import atexit
 import builtins
 import re
 import time
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TypeVar
 
 import obstore
 from obstore import exceptions
@@ -39,7 +42,11 @@ _REFUSALS = (
 )
 _STATUS = re.compile(r"status code: (\d)")
 _UNREACHED = re.compile(r"kind: Connect\b")
+_DISCONNECTED = re.compile(r"kind: (Request|Interrupted)\b")
+_CLOSED_CONNECTIONS_MAX = 8
 _LAST_MOMENT_S = 0.05
+
+T = TypeVar("T")
 
 # https://github.com/PyO3/pyo3-async-runtimes/issues/40: there is nothing that one could wait for.
 atexit.register(time.sleep, _LAST_MOMENT_S)
@@ -79,10 +86,13 @@ class BucketStore:
 
     async def read(self, key: str) -> bytes | None:
         """Return an object, or None."""
+
+        async def get() -> bytes:
+            response = await obstore.get_async(self._store, key)
+            return bytes(await response.bytes_async())
+
         try:
-            async with asyncio.timeout(self._timeout):
-                answer = await obstore.get_async(self._store, key)
-                return bytes(await answer.bytes_async())
+            return await self._idempotent(get)
         except FileNotFoundError as error:
             if "NoSuchBucket" in str(error):
                 raise _told(error, key) from error
@@ -94,19 +104,18 @@ class BucketStore:
         """Return the keys that begin with `prefix`, sorted."""
         folder = prefix.rpartition("/")[0]
         try:
-            async with asyncio.timeout(self._timeout):
-                pages = [page async for page in obstore.list(self._store, folder or None)]
+            found = await self._idempotent(
+                lambda: obstore.list(self._store, folder or None).collect_async()
+            )
         except Exception as error:
             raise _told(error, prefix) from error
-        keys = (found["path"] for page in pages for found in page)
-        return sorted(key for key in keys if key.startswith(prefix))
+        return sorted(one["path"] for one in found if one["path"].startswith(prefix))
 
     async def delete(self, keys: Iterable[str]) -> None:
         """Remove objects."""
         names = builtins.list(keys)
         try:
-            async with asyncio.timeout(self._timeout):
-                await obstore.delete_async(self._store, names)
+            await self._idempotent(lambda: obstore.delete_async(self._store, names))
         except FileNotFoundError:  # some stores stop at the first that is not there
             for name in names if len(names) > 1 else ():
                 await self.delete([name])
@@ -115,6 +124,17 @@ class BucketStore:
 
     def watch(self, prefix: str) -> None:
         """Return None: a bucket does not tell."""
+
+    async def _idempotent(self, request: Callable[[], Awaitable[T]]) -> T:
+        """Send a request that is safe to repeat, again if its connection turns out to be closed."""
+        async with asyncio.timeout(self._timeout):
+            for _ in range(_CLOSED_CONNECTIONS_MAX):
+                try:
+                    return await request()
+                except exceptions.GenericError as error:
+                    if not _DISCONNECTED.search(str(error)):
+                        raise
+            return await request()
 
     async def _put(self, key: str, body: bytes) -> bool:
         """Write an object if there is none; return whether the server says so."""
