@@ -46,17 +46,17 @@ class ProcessFailedError(RuntimeError):
 def free_ports(count: int) -> list[int]:
     """Return `count` different loopback ports that nobody listens on now.
 
-    They are held together until all are chosen, so no two are equal. Another program may still take
-    one before it is used; whoever binds it then says so.
+    Each port is left in TIME_WAIT. For about a minute the kernel assigns it to no other socket,
+    while a server that sets SO_REUSEADDR, as gRPC and asyncio do, can bind it.
     """
-    sockets = [socket.socket() for _ in range(count)]
-    try:
-        for each in sockets:
-            each.bind(("127.0.0.1", 0))
-        return [each.getsockname()[1] for each in sockets]
-    finally:
-        for each in sockets:
-            each.close()
+    with contextlib.ExitStack() as stack:
+        ports = []
+        for _ in range(count):
+            listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+            with socket.create_connection(listener.getsockname()):
+                listener.accept()[0].close()
+            ports.append(listener.getsockname()[1])
+        return ports
 
 
 def usual_or_free_port(usual: int) -> int:
