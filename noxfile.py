@@ -302,6 +302,11 @@ def run_browser(session: nox.Session, *arguments: str) -> None:
     run_tests(session, DASHBOARD, *arguments)
 
 
+def fetch_servers(session: nox.Session) -> None:
+    """Fetch the real servers into their cache, outside the timeout of any test."""
+    session.run("python", "-m", "harness.servers", env={"PYTHONPATH": "integration-tests"})
+
+
 def run_integration(session: nox.Session, *arguments: str) -> None:
     # A cluster waits more than it works, so others have room beside it.
     workers = ("-n", str((os.cpu_count() or 1) + 1), "--dist", "loadfile")
@@ -319,6 +324,7 @@ def tests(session: nox.Session) -> None:
     with part(session, "build and unit"):
         uv(session, "pip", "install", "--no-deps", "--reinstall", *build_wheels(session))
         run_standalone(session)
+        fetch_servers(session)
         run_unit(session, *QUICK, *(f"--ignore={path}" for path in SIMULATIONS))
     # What uses one processor runs beside what uses all, and waits for nobody's time-outs.
     with beside(session, run_static, run_compat, run_kubernetes, install_browser):
@@ -373,6 +379,7 @@ print("conveyor-raft works alone")
 def unit(session: nox.Session, package: str) -> None:
     """One package's unit tests on one Python, against its wheel."""
     install_wheels(session)
+    fetch_servers(session)
     session.run("pytest", "-q", f"packages/{package}/tests", *session.posargs)
 
 
@@ -399,9 +406,7 @@ def minimums(session: nox.Session) -> None:
         "hypothesis",
         "jsonschema",
         "aiohttp",
-        "moto[s3]",
-        "flask",
-        "flask-cors",
+        "boto3",
     )
     run_unit(session, *session.posargs)
 
@@ -568,7 +573,16 @@ def images(session: nox.Session) -> None:
 def integration(session: nox.Session) -> None:
     """Real clusters: processes, sockets, disks and kill -9; `-- -k name` picks a test."""
     install_wheels(session)
+    fetch_servers(session)
     run_integration(session, *session.posargs)
+
+
+@nox.session
+def servers(session: nox.Session) -> None:
+    """Every test that uses real Kafka, PostgreSQL, PgBouncer or MinIO; `-- -k name` picks some."""
+    install_wheels(session)
+    fetch_servers(session)
+    run_unit(session, "integration-tests", "-m", "servers", *session.posargs)
 
 
 @nox.session

@@ -3,8 +3,8 @@
     python benchmarks/control_plane_stores.py [--json FILE] [--runs 5] [--seconds 0.5]
 
 Creations have a peer on the same medium in the same run as their baseline: obstore's local store,
-which does not flush, beside our directory; boto3 beside our bucket, both against a moto server in
-this process; the Raft node itself beside the store on it. The baseline of a take-over is the time
+which does not flush, beside our directory; boto3 beside our bucket, both against MinIO on
+loopback; the Raft node itself beside the store on it. The baseline of a take-over is the time
 within which the lease's rhythm promises one.
 """
 
@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import logging
 import os
+import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -39,6 +39,9 @@ from conveyor_control import (
 )
 from conveyor_raft import KeyValueCommand, KeyValueStateMachine
 from conveyor_raft.testing import memory_cluster, wait_for_leader
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "integration-tests"))
+from harness.servers.minio import CREDENTIALS, REGION, minio
 
 BODY = b"x" * 256
 IN_FLIGHT = 8
@@ -72,26 +75,15 @@ def of(store: ControlStore) -> Create:
 @contextmanager
 def s3() -> Iterator[tuple[Create, Create]]:
     """Start an S3-compatible server; yield our way to create objects there, and boto3's."""
-    import boto3  # noqa: PLC0415 - slow to import
-    from moto.server import ThreadedMotoServer  # noqa: PLC0415
-
-    logging.getLogger("werkzeug").setLevel(logging.ERROR)  # it tells each request
-    os.environ |= {"AWS_ACCESS_KEY_ID": "bench", "AWS_SECRET_ACCESS_KEY": "bench"}
-    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-    server.start()
-    try:
-        host, port = server.get_host_and_port()
-        endpoint = f"http://{host}:{port}"
-        client = boto3.client("s3", endpoint_url=endpoint, region_name="us-east-1")
-        client.create_bucket(Bucket="control")
+    os.environ |= CREDENTIALS
+    with minio() as server, closing(server.client()) as client:
+        server.make_bucket("control")
 
         def put(key: str) -> None:
             client.put_object(Bucket="control", Key=key, Body=BODY, IfNoneMatch="*")
 
-        store = open_store(f"s3://control/ours?endpoint={endpoint}&region=us-east-1")
+        store = open_store(f"s3://control/ours?endpoint={server.endpoint}&region={REGION}")
         yield of(store), lambda key: asyncio.to_thread(put, key)
-    finally:
-        server.stop()
 
 
 @asynccontextmanager
@@ -104,7 +96,7 @@ async def backends(folder: Path) -> AsyncIterator[dict[str, tuple[Create, Create
             yield {
                 "memory": (of(MemoryStore()), None),
                 "directory": (of(DirectoryStore(folder / "ours")), of(obstore_directory)),
-                "S3 (moto)": (ours, boto),
+                "S3 (MinIO)": (ours, boto),
                 "three Raft nodes in one process": (
                     of(RaftStore(leader)),
                     lambda key: leader.propose(KeyValueCommand.put(key, BODY)),

@@ -32,7 +32,7 @@ from conveyor_sdk.state import State, tumbling
 from conveyor_sdk.wire import record_pb2, transform_pb2
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "integration-tests"))
-from harness.postgresql import postgresql
+from harness.servers.postgresql import postgresql
 
 CASES = {
     "counts": "a count for each key",

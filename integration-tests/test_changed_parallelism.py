@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter
-from collections.abc import Iterator
 from pathlib import Path
 
 import psycopg
 import pytest
 from harness.apps import app
 from harness.deployment import deployed
-from harness.postgresql import postgresql
 
 from conveyor_cli.processes import wait_until
 
@@ -36,15 +34,9 @@ LATEST = 300
 """So many rows tell which instances work."""
 
 
-@pytest.fixture
-def server() -> Iterator[str]:
-    with postgresql() as uri:
-        yield uri
-
-
 @pytest.mark.long
 async def test_counts_and_windows_are_exact_from_one_instance_to_three_to_two(
-    tmp_path: Path, server: str
+    tmp_path: Path, postgresql: str
 ) -> None:
     """One of the three is killed, and one of the two with its sidecar."""
     path, end = tmp_path / "results.sqlite", tmp_path / "end"
@@ -52,7 +44,7 @@ async def test_counts_and_windows_are_exact_from_one_instance_to_three_to_two(
     with table:
         table.execute("CREATE TABLE results (kind, product, number, value)")
     environment = {
-        "SPREAD_STATE": server,
+        "SPREAD_STATE": postgresql,
         "SPREAD_OUTPUT": str(path),
         "SPREAD_END": str(end),
         "HEARTBEAT_INTERVAL_SECS": "1",

@@ -6,6 +6,7 @@ import asyncio
 import json
 import re
 import shlex
+import signal
 import sqlite3
 import sys
 from collections.abc import AsyncIterator
@@ -14,12 +15,12 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-import boto3
 import pytest
 from harness.apps import app
 from harness.deployment import Deployment, deployed
+from harness.servers.minio import CREDENTIALS, REGION, MinioServer
 
-from conveyor_cli.processes import LocalProcess, free_ports, wait_until
+from conveyor_cli.processes import LocalProcess, wait_until
 
 pytestmark = pytest.mark.asyncio
 
@@ -312,19 +313,21 @@ async def test_a_switch_may_be_killed_and_its_savepoint_outlives_it(tmp_path: Pa
 
 
 @pytest.mark.long
+@pytest.mark.servers
 @pytest.mark.timeout(400)
 async def test_a_store_that_is_missing_or_slow_stops_checkpoints_alone(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
     """An S3 server is not there, then comes, then stands still; `why` and `status` say which."""
-    keys = {"AWS_ACCESS_KEY_ID": "app", "AWS_SECRET_ACCESS_KEY": "none", "AWS_REGION": "us-east-1"}
+    keys = {**CREDENTIALS, "AWS_REGION": REGION}
     for name, value in keys.items():
         monkeypatch.setenv(name, value)
     async with counting(tmp_path) as (running, table):
         await running.apply(PIPELINE.replace("label, ", ""))
         await more_records(table)
-        (port,) = free_ports(1)
-        url = f"s3://kept/prod?endpoint=http://127.0.0.1:{port}"
+        server = MinioServer(tmp_path)
+        request.addfinalizer(server.stop)
+        url = f"s3://kept/prod?endpoint={server.endpoint}"
         version = (await running.admin.pipeline_status("sums")).version
         often = "--to", url, "--every", "2s", "--keep", "2"
         command = command_line(running, "checkpoint", "trigger", "sums", *often)
@@ -335,21 +338,17 @@ async def test_a_store_that_is_missing_or_slow_stops_checkpoints_alone(
         await more_records(table)
         assert (await running.admin.pipeline_status("sums")).version == version, "it never rested"
 
-        moto = [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", f"{port}"]
-        server = running.cluster.add("s3", moto)
-        server.start()
-        await wait_until(lambda: "Running on" in server.tail(), "S3", timeout_seconds=90)
-        with closing(boto3.client("s3", endpoint_url=url.partition("=")[2])) as client:
-            await asyncio.to_thread(client.create_bucket, Bucket="kept")
+        await asyncio.to_thread(server.start)
+        await asyncio.to_thread(server.make_bucket, "kept")
         said = await running.tells(
             "the last checkpoint was stored in s3://kept/prod", "why", "sums"
         )
         assert "no checkpoint is stored" not in said
 
-        server.pause()
+        server.send_signal(signal.SIGSTOP)
         await running.tells("s3://kept/prod is slow", "why", "sums")
         await more_records(table)
-        server.resume()
+        server.send_signal(signal.SIGCONT)
         assert "s3://kept/prod is slow" in taking.log.read_text()
         stored = taking.log.read_text().count("rested")
         await wait_until(

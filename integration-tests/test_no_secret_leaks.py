@@ -17,8 +17,8 @@ from typing import Any
 import boto3
 import pytest
 from harness.apps import app
+from harness.servers.minio import CREDENTIALS, REGION, MinioServer
 from harness.traces import TraceReceiver
-from moto.server import ThreadedMotoServer
 
 from conveyor_cli.processes import (
     LocalCluster,
@@ -39,11 +39,7 @@ spec:
     - {id: ledger, sink: ledger, config: {url: "postgres://app:${env:PGPASSWORD}@db/x"}}
 """
 REFERENCE = "no connection with postgres://app:${env:PGPASSWORD}@db/x"
-STORE = {
-    "AWS_ACCESS_KEY_ID": "app",
-    "AWS_SECRET_ACCESS_KEY": "marked-store-secret-5678",
-    "AWS_REGION": "us-east-1",
-}
+STORE = {**CREDENTIALS, "AWS_REGION": REGION}
 PASSWORD, KEY = "marked-password-4711", "marked-key-0815"
 PRIVATE = "marked-payload-1234"
 _ZLIB = re.compile(rb"\x78[\x01\x5e\x9c\xda]")
@@ -62,18 +58,10 @@ class WholeTraces(TraceReceiver):
 
 
 @pytest.fixture
-def bucket() -> Iterator[str]:
+def bucket(minio: MinioServer) -> str:
     """The URL of an empty bucket, whose secret is marked."""
-    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-    server.start()
-    host, port = server.get_host_and_port()
-    try:
-        url = f"s3://kept?endpoint=http://{host}:{port}"
-        with closing(_client(url)) as client:
-            client.create_bucket(Bucket="kept")
-        yield url
-    finally:
-        server.stop()
+    minio.make_bucket("kept")
+    return f"s3://kept?endpoint={minio.endpoint}"
 
 
 class Secured:

@@ -28,7 +28,7 @@ from harness.crash.matrix import CASES, NAMED, QUICK, Case
 from harness.crash.roles import ARMED
 from harness.deployment import deployed
 from harness.kafka import kafka
-from harness.postgresql import postgresql
+from harness.servers.postgresql import postgresql
 
 AT_A_TIME = 3
 ROUTERS = {

@@ -69,7 +69,7 @@ from harness.crash.roles import (
 )
 from harness.deployment import Deployment
 from harness.kafka import make_topic
-from harness.postgresql import make_database
+from harness.servers.postgresql import make_database
 
 COUNT = 10_000
 """Records in each partition."""

@@ -1,6 +1,6 @@
 """Every backend, for tests that must hold on all: `store` is each in turn, with faults to choose.
 
-The S3 server is moto on a loopback port, with credentials that are good for nothing else.
+The S3 server is MinIO on a loopback port, with credentials that are good for nothing else.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from uuid import uuid4
 import obstore.store
 import pytest
 import pytest_asyncio
+from harness.servers.minio import CREDENTIALS, MinioServer
 
 from conveyor_control.cluster_server import ClusterServer
 from conveyor_control.store.base import ControlStore
@@ -41,33 +42,10 @@ BACKENDS = ["memory", "directory", "obstore", "s3", "raft", "raft follower", "ra
 
 
 @pytest.fixture(scope="session")
-def s3_endpoint() -> Iterator[str]:
+def s3_endpoint(minio: MinioServer) -> str:
     """An S3-compatible server with the bucket `control`."""
-    from moto.server import ThreadedMotoServer
-
-    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-    server.start()
-    host, port = server.get_host_and_port()
-    endpoint = f"http://{host}:{port}"
-    try:
-        _make_bucket(endpoint)
-        yield endpoint
-    finally:
-        server.stop()
-
-
-def _make_bucket(endpoint: str) -> None:
-    import boto3
-
-    client = boto3.client(
-        "s3",
-        endpoint_url=endpoint,
-        region_name="us-east-1",
-        aws_access_key_id="test",
-        aws_secret_access_key="test",
-    )
-    client.create_bucket(Bucket="control")
-    client.close()
+    minio.make_bucket("control")
+    return minio.endpoint
 
 
 @pytest_asyncio.fixture
@@ -83,8 +61,8 @@ def _credentials() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         for name in ("ENDPOINT", "ENDPOINT_URL", "ENDPOINT_URL_S3", "SESSION_TOKEN"):
             patch.delenv(f"AWS_{name}", raising=False)
-        for name in ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY"):
-            patch.setenv(f"AWS_{name}", "test")
+        for name, value in CREDENTIALS.items():
+            patch.setenv(name, value)
         yield
 
 

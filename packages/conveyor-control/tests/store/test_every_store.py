@@ -68,10 +68,15 @@ async def test_a_lost_answer_is_found_out_by_reading(store: FaultyStore) -> None
     assert await store.read("mine") == b"me"
 
 
+@pytest.mark.parametrize("store", ["directory", "obstore", "s3"], indirect=True)
+async def test_a_store_that_must_be_polled_has_no_event(store: FaultyStore) -> None:
+    assert store.watch("row/") is None
+
+
+@pytest.mark.parametrize("store", ["memory", "raft", "raft follower", "raft client"], indirect=True)
 async def test_a_change_sets_the_event_of_who_watches(store: FaultyStore) -> None:
     event = store.watch("row/")
-    if event is None:
-        pytest.skip("this backend does not tell")
+    assert event is not None
     await store.create("other/1", b"")
     assert not event.is_set()
     await store.create("row/1", b"")

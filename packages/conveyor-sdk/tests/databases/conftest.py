@@ -9,7 +9,8 @@ from typing import Any
 
 import psycopg
 import pytest
-from harness.postgresql import postgresql as server_of_postgresql
+from harness.servers.minio import CREDENTIALS, REGION, MinioServer
+from harness.servers.postgresql import make_database
 
 from conveyor_sdk.carrier import Origin, encode_call, lineage
 from conveyor_sdk.carrier.requests import record_field, request_parts
@@ -48,13 +49,6 @@ class Target:
             return int(found[0])
 
 
-@pytest.fixture(scope="session")
-def postgresql(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A server of its own; returns how to reach it."""
-    with server_of_postgresql(tmp_path_factory.mktemp("pg")) as uri:
-        yield uri
-
-
 @pytest.fixture(params=["sqlite", "postgresql"])
 def target(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Target]:
     """An empty database."""
@@ -69,41 +63,16 @@ def _target(request: pytest.FixtureRequest, tmp_path: Path) -> Target:
         return Target("sqlite", SqliteDatabase(path), lambda: sqlite3.connect(path))
     server = request.getfixturevalue("postgresql")
     name = f"t{abs(hash(request.node.nodeid))}"
-    with psycopg.connect(server, autocommit=True) as connection:
-        connection.execute(f"CREATE DATABASE {name}")
-    uri = server.replace("/postgres?", f"/{name}?")
+    uri = make_database(server, name)
     return Target("postgresql", PostgresDatabase(uri), lambda: psycopg.connect(uri))
 
 
 @pytest.fixture(scope="session")
-def bucket() -> Iterator[dict[str, str]]:
-    """An S3-compatible server with a bucket; returns how to reach it."""
-    import boto3
-    from moto.server import ThreadedMotoServer
-
-    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-    server.start()
-    host, port = server.get_host_and_port()
-    options = {
-        "AWS_ENDPOINT_URL": f"http://{host}:{port}",
-        "AWS_REGION": "us-east-1",
-        "AWS_ACCESS_KEY_ID": "test",
-        "AWS_SECRET_ACCESS_KEY": "test",
-        "AWS_ALLOW_HTTP": "true",
-    }
-    try:
-        client = boto3.client(
-            "s3",
-            endpoint_url=options["AWS_ENDPOINT_URL"],
-            region_name="us-east-1",
-            aws_access_key_id="test",
-            aws_secret_access_key="test",
-        )
-        client.create_bucket(Bucket="lake")
-        client.close()
-        yield options
-    finally:
-        server.stop()
+def bucket(minio: MinioServer) -> dict[str, str]:
+    """The storage options of an S3-compatible server with the bucket `lake`."""
+    minio.make_bucket("lake")
+    options = {"AWS_ENDPOINT_URL": minio.endpoint, "AWS_REGION": REGION, "AWS_ALLOW_HTTP": "true"}
+    return options | CREDENTIALS
 
 
 CallOf = Callable[..., bytes]

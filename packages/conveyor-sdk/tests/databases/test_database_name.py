@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness.postgresql import make_database
+from harness.servers.postgresql import make_database
 from harness.staged_files import StagedFiles
 
 from conveyor_sdk import sink, transform

@@ -10,7 +10,7 @@ from typing import Any
 
 import psycopg
 import pytest
-from harness.postgresql import make_database
+from harness.servers.postgresql import make_database
 
 from conveyor_sdk import Busy, Context, DefinitionError, Partial, Reject, sink
 from conveyor_sdk.carrier import LINEAGE_BYTES

@@ -20,6 +20,7 @@ from threading import Event, Thread
 from typing import Any
 
 import pytest
+from harness.servers.minio import CREDENTIALS
 
 from conveyor_sdk import DefinitionError, Reject, sink, transform
 from conveyor_sdk.calls import run_unwaiting
@@ -83,8 +84,8 @@ class Bucket(Folder):
 
 @pytest.fixture(autouse=True)
 def credentials(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "test")
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "test")
+    for name, value in CREDENTIALS.items():
+        monkeypatch.setenv(name, value)
 
 
 @pytest.fixture(params=["folder", pytest.param("bucket", marks=pytest.mark.long)])

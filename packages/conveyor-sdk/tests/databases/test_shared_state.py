@@ -19,7 +19,7 @@ from typing import Any
 
 import psycopg
 import pytest
-from harness.postgresql import make_database
+from harness.servers.postgresql import make_database
 
 from conveyor_sdk import Record, Reject, transform
 from conveyor_sdk.calls import run_unwaiting
@@ -103,7 +103,7 @@ class Instance(PostgresDatabase):
     """
 
     def __init__(self, stage: Stage, handler: Handler) -> None:
-        super().__init__(f"{stage.uri}&application_name=instance")
+        super().__init__(f"{stage.uri}?application_name=instance")
         self._stage = stage
         self.asked: list[int] = []
         self.on_commit: Callable[[Sequence[int]], object] = len

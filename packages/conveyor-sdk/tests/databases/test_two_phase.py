@@ -14,7 +14,7 @@ from typing import Any
 
 import psycopg
 import pytest
-from harness.postgresql import make_database
+from harness.servers.postgresql import make_database
 from harness.staged_files import STEPS, StagedFiles
 
 from conveyor_sdk import DefinitionError, Reject, sink, transform

@@ -1,0 +1,30 @@
+"""Fetch every server and print its version, so that no test waits for a download."""
+
+from __future__ import annotations
+
+import sys
+
+from harness.servers import minio, pgbouncer, postgresql
+from harness.servers.programs import ServerUnavailableError, servers_are_required
+
+SERVERS = {
+    "PostgreSQL": postgresql.version,
+    "PgBouncer": pgbouncer.version,
+    "MinIO": minio.version,
+}
+
+
+def main() -> int:
+    """Return the exit code: 1 if a server is required and unavailable."""
+    is_complete = True
+    for name, version in SERVERS.items():
+        try:
+            print(name, version(), flush=True)
+        except ServerUnavailableError as error:
+            print(f"{name} is unavailable: {error}", flush=True)
+            is_complete = False
+    return int(servers_are_required() and not is_complete)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
