@@ -52,7 +52,7 @@ def test_rows_are_written_in_every_form() -> None:
         "00:00:00Z",
         "1",
     ]
-    assert printed("table", ROWS.slice(0, 0)).stderr == "no rows\n"
+    assert printed("table", ROWS.slice(0, 0)).stderr == "no rows on the sidecars that responded\n"
     sums = pa.table({"total": [Decimal(2**70)], "price": [Decimal("1.50")]})
     assert json.loads(printed("json", sums).stdout)["rows"] == [{"total": 2**70, "price": "1.50"}]
 

@@ -18,18 +18,27 @@ import pyarrow as pa
 from pyarrow.csv import write_csv
 from pyarrow.parquet import write_table
 
+from conveyor_cli.csv_formulas import escape_formula
 from conveyor_cli.output import print_data, print_lines, table
 
 FORMS = ("table", "json", "csv", "parquet")
 
 
-def print_arrow(rows: pa.Table, form: str, *, kind: str, missing: Mapping[str, str]) -> None:
+def print_arrow(
+    rows: pa.Table,
+    form: str,
+    *,
+    kind: str,
+    missing: Mapping[str, str],
+    escape_formulas: bool = True,
+) -> None:
     """Print rows; of these forms only JSON has room for what is missing."""
     if form == "parquet":
         write_table(rows, pa.PythonFile(sys.stdout.buffer, "w"))
         sys.stdout.buffer.flush()
     elif form == "csv":
-        write_csv(_in_text(rows), sys.stdout.buffer)
+        texts = _in_text(rows)
+        write_csv(_without_formulas(texts) if escape_formulas else texts, sys.stdout.buffer)
         sys.stdout.buffer.flush()
     elif form == "json":
         cells = [{name: _plain(cell) for name, cell in row.items()} for row in rows.to_pylist()]
@@ -40,7 +49,7 @@ def print_arrow(rows: pa.Table, form: str, *, kind: str, missing: Mapping[str, s
         cells_of = ([_cell(cell) for cell in row.values()] for row in rows.to_pylist())
         print_lines(table(columns, cells_of))
     else:
-        click.echo("no rows", err=True)
+        click.echo("no rows on the sidecars that responded" if missing else "no rows", err=True)
 
 
 def is_binary_for_people(form: str) -> bool:
@@ -62,11 +71,27 @@ def text_of(data: bytes) -> str:
 def _in_text(rows: pa.Table) -> pa.Table:
     """Return a table of which every cell can stand in CSV."""
     for place, field in enumerate(rows.schema):
-        if pa.types.is_binary(field.type) or pa.types.is_nested(field.type):
+        if not _is_written_by_arrow(field.type):
             cells = (_plain(cell) for cell in rows.column(place).to_pylist())
             texts = [None if cell is None else str(cell) for cell in cells]
             rows = rows.set_column(place, field.name, pa.array(texts, pa.string()))
     return rows
+
+
+def _is_written_by_arrow(kind: pa.DataType) -> bool:
+    """Whether a column holds plain strings, or values that cannot contain text."""
+    types = pa.types
+    checks = (types.is_string, types.is_primitive, types.is_decimal, types.is_null)
+    return any(check(kind) for check in checks) and not types.is_interval(kind)
+
+
+def _without_formulas(rows: pa.Table) -> pa.Table:
+    """Return a table in which no string and no column name is a spreadsheet formula."""
+    for place, field in enumerate(rows.schema):
+        if pa.types.is_string(field.type):
+            texts = [text and escape_formula(text) for text in rows.column(place).to_pylist()]
+            rows = rows.set_column(place, field.name, pa.array(texts, pa.string()))
+    return rows.rename_columns([escape_formula(name) for name in rows.column_names])
 
 
 def _plain(cell: Any) -> Any:

@@ -11,6 +11,7 @@ from conveyor_cli.duration_param import DurationParam
 from conveyor_cli.errors import ExitCode, shown
 from conveyor_cli.lines import Group, Printable, Text
 from conveyor_cli.output import print_data, print_lines, table
+from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.overview.data import VERDICTS, span_data
 from conveyor_grpc.overview.figures import Data, age_of, count, iso_of
@@ -25,7 +26,7 @@ from conveyor_raft.cli.lazy_group import examples
         "conveyor audit flights --json",
     ),
 )
-@click.argument("pipeline")
+@click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
 @click.option("-n", "--namespace", default="", help="Where it is. [default: default]")
 @click.option(
     "--since",
@@ -35,6 +36,7 @@ from conveyor_raft.cli.lazy_group import examples
 )
 @click.option("--json", "as_json", is_flag=True, help="The same as -o json.")
 @connected_command
+@qualified_pipeline
 def audit(
     context: CommandContext, *, pipeline: str, namespace: str, since: float | None, as_json: bool
 ) -> None:

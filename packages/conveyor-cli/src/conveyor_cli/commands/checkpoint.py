@@ -30,7 +30,9 @@ from conveyor_cli.duration_param import DurationParam
 from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_cli.output import print_data
 from conveyor_cli.positions import position_text
+from conveyor_cli.qualified_names import qualified_pipeline, split_name
 from conveyor_grpc.clients import RouterAdminClient
+from conveyor_grpc.overview.figures import typed_name
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_raft.cli.output import print_table, size_of, time_of
 from conveyor_registry.model import DEFAULT_NAMESPACE
@@ -67,7 +69,7 @@ def checkpoint() -> None:
         "conveyor checkpoint trigger shop --to s3://backups/prod --every 1h --keep 24",
     ),
 )
-@click.argument("pipeline")
+@click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
 @click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
 @click.option(
     "--to",
@@ -87,6 +89,7 @@ def checkpoint() -> None:
 )
 @wait_option
 @connected_command
+@qualified_pipeline
 def trigger(
     context: CommandContext,
     *,
@@ -331,7 +334,7 @@ def restore_command(
     """
     with read(saved) as found:
         namespace, _, name = found.header.pipeline.partition("/")
-        place = Place(namespace, pipeline or name)
+        place = Place(*split_name(pipeline or name, namespace))
         moment = time_of(found.header.taken_ms)
         if not yes and sys.stdin.isatty():
             click.confirm(f"Have pipeline {place.name} go on from {moment}?", abort=True, err=True)
@@ -342,7 +345,7 @@ def restore_command(
             )
         )
     if context.output == "table":
-        paused = f"stays paused: `conveyor resume {place.name}` has it go on from"
+        paused = f"stays paused: `conveyor resume {typed_name(str(place))}` has it go on from"
         click.echo(f"pipeline {place.name} {'goes on from' if runs else paused} {moment}")
     else:
         data = {

@@ -14,6 +14,7 @@ from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.forecast_views import FORECAST_S, forecast_data, forecast_lines
 from conveyor_cli.kind_param import KindParam
 from conveyor_cli.output import print_data
+from conveyor_cli.qualified_names import split_name
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import NotFoundError
 from conveyor_grpc.wire import admin_pb2 as wire
@@ -32,7 +33,7 @@ _KINDS = {f"{kind.lower()}s": kind for kind in DOCUMENT_KINDS}
     ),
 )
 @click.argument("kind", type=KindParam(_KINDS), required=False)
-@click.argument("name", required=False)
+@click.argument("name", required=False, metavar="[[NAMESPACE/]NAME]")
 @click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
 @click.option(
     "-f",
@@ -148,7 +149,9 @@ def _keys(
     if not kind or not name:
         raise click.UsageError("give KIND and NAME, or -f")
     kind = _KINDS[kind]
-    return [DocumentKey(kind, name if kind == "Namespace" else namespace, name)]
+    if kind == "Namespace":
+        return [DocumentKey(kind, name, name)]
+    return [DocumentKey(kind, *split_name(name, namespace))]
 
 
 def _data(

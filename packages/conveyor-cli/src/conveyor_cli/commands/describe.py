@@ -13,6 +13,7 @@ from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.kind_param import KindParam
 from conveyor_cli.lines import Group, Printable, Text
 from conveyor_cli.output import print_data, print_lines, table
+from conveyor_cli.qualified_names import resolve_name, split_name
 from conveyor_cli.resources import document_of, group_data, namespace_data
 from conveyor_cli.views import VIEWS
 from conveyor_grpc.clients import RouterAdminClient
@@ -34,7 +35,7 @@ _KINDS: Mapping[str, str] = {
     ),
 )
 @click.argument("kind", type=KindParam(_KINDS))
-@click.argument("name")
+@click.argument("name", metavar="[NAMESPACE/]NAME")
 @click.option("-n", "--namespace", default="", help="Where it is. [default: default]")
 @connected_command
 def describe(context: CommandContext, *, kind: str, name: str, namespace: str) -> None:
@@ -44,13 +45,15 @@ def describe(context: CommandContext, *, kind: str, name: str, namespace: str) -
     known by its id, or by its name when no other has it.
     """
     if kind == "pipelines":
+        namespace, name = split_name(name, namespace)
         _describe_pipeline(context, name, namespace)
         return
 
     async def work(client: RouterAdminClient) -> wire.Resource:
+        where, bare = await resolve_name(client, kind, name, namespace)
         if kind == "services":
-            return await _service(client, name, namespace)
-        return await client.get(_KINDS[kind], name, namespace=namespace)
+            return await _service(client, bare, where)
+        return await client.get(_KINDS[kind], bare, namespace=where)
 
     resource = context.run(work)
     data = _data(resource)

@@ -15,6 +15,7 @@ from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.login import sidecar_channel
 from conveyor_cli.output import print_data, print_lines
+from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.operations.dead_letters import (
     Answers,
@@ -29,6 +30,7 @@ from conveyor_grpc.operations.dead_letters import (
 from conveyor_grpc.operations.dead_letters import redrive as redriving
 from conveyor_grpc.operations.letter_data import groups as groups_of
 from conveyor_grpc.operations.letter_data import letter as letter_data
+from conveyor_grpc.overview.figures import dead_letters_command
 from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DEFAULT_NAMESPACE
@@ -58,7 +60,7 @@ def _selecting(function: Command) -> Command:
     """The pipeline, and the options that choose among its letters."""
     for option in reversed(
         (
-            click.argument("pipeline"),
+            click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE"),
             click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True),
             click.option("--stage", default="", help="Only letters that this stage gave up."),
             click.option("--group", default="", help="Only one group; see `conveyor dlq ls`."),
@@ -94,6 +96,7 @@ _letters_option = click.option(
 )
 @_selecting
 @connected_command
+@qualified_pipeline
 def ls(
     context: CommandContext,
     *,
@@ -130,10 +133,11 @@ def ls(
         "conveyor dlq show flights 5e0c11aa -o json | jq -r .record.payload_base64 | base64 -d",
     ),
 )
-@click.argument("pipeline")
+@click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
 @click.argument("letter", metavar="LETTER|GROUP")
 @click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
 @connected_command
+@qualified_pipeline
 def show(context: CommandContext, *, pipeline: str, letter: str, namespace: str) -> None:
     """Show one dead letter whole: record, reason, stack trace, where it came from.
 
@@ -168,7 +172,7 @@ def show(context: CommandContext, *, pipeline: str, letter: str, namespace: str)
         raise CommandFailed(
             f"{name} has no dead letter {letter!r}",
             ExitCode.NOT_FOUND,
-            f"`conveyor dlq ls {pipeline}` lists what there is",
+            f"`{dead_letters_command(name)}` lists what there is",
         )
     data = letter_data(chosen, found)
     if context.output == "table":
@@ -201,6 +205,7 @@ def show(context: CommandContext, *, pipeline: str, letter: str, namespace: str)
 )
 @click.option("--dry-run", is_flag=True, help="Say what would be sent; send nothing.")
 @connected_command
+@qualified_pipeline
 def redrive(
     context: CommandContext,
     *,
@@ -258,6 +263,7 @@ def redrive(
 @_letters_option
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 @connected_command
+@qualified_pipeline
 def drop(
     context: CommandContext,
     *,

@@ -25,7 +25,7 @@ INTERVAL_S = 0.25
         "conveyor drain pod-a --cancel",
     ),
 )
-@click.argument("sidecar")
+@click.argument("sidecar", metavar="[NAMESPACE/]SIDECAR")
 @click.option("--cancel", is_flag=True, help="Let it have work again.")
 @click.option(
     "--wait/--no-wait",
@@ -43,7 +43,12 @@ def drain(context: CommandContext, *, sidecar: str, cancel: bool, wait: bool) ->
     patience_s = context.timeout_s if context.timeout_given else PATIENCE_S
 
     async def work(client: RouterAdminClient) -> list[str]:
+        nonlocal sidecar
         known = (await client.list("Sidecar")).resources
+        if all(one.name != sidecar for one in known):
+            sidecar = {f"{one.namespace}/{one.name}": one.name for one in known}.get(
+                sidecar, sidecar
+            )
         workers = {one.name for one in known if one.sidecar.worker_of == sidecar}
         for name in (sidecar, *sorted(workers)):
             await client.drain_sidecar(name, cancel=cancel)

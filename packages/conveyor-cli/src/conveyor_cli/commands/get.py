@@ -9,6 +9,7 @@ from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.kind_param import KindParam
 from conveyor_cli.lines import Printable
 from conveyor_cli.output import dumped, print_data, print_lines, table
+from conveyor_cli.qualified_names import resolve_name
 from conveyor_cli.resources import document_of
 from conveyor_cli.views import VIEWS, View
 from conveyor_cli.watching import watch
@@ -25,7 +26,7 @@ from conveyor_raft.cli.lazy_group import examples
     ),
 )
 @click.argument("kind", type=KindParam(VIEWS))
-@click.argument("name", required=False, default="")
+@click.argument("name", required=False, default="", metavar="[[NAMESPACE/]NAME]")
 @click.option("-n", "--namespace", default="", help="Only this namespace. [default all]")
 @click.option("-w", "--watch", "watching", is_flag=True, help="Show changes until Ctrl-C.")
 @click.option(
@@ -55,7 +56,7 @@ def get(
     view = VIEWS[kind]
 
     async def fetch(client: RouterAdminClient) -> list[Any]:
-        return await view.fetch(client, namespace, name)
+        return await view.fetch(client, *await resolve_name(client, kind, name, namespace))
 
     def render(found: list[Any]) -> Printable:
         now = time.time()

@@ -4,6 +4,7 @@ import click
 
 from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.output import print_data
+from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_grpc.operations.enabled_pipelines import enable
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_raft.cli.lazy_group import examples
@@ -13,9 +14,10 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
 @click.command(
     epilog=examples("conveyor pause flights", "conveyor status flights     until it is Stopped")
 )
-@click.argument("pipeline")
+@click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
 @click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
 @connected_command
+@qualified_pipeline
 def pause(context: CommandContext, *, pipeline: str, namespace: str) -> None:
     """Have a pipeline read no more; what it has read comes to its end.
 
@@ -25,9 +27,10 @@ def pause(context: CommandContext, *, pipeline: str, namespace: str) -> None:
 
 
 @click.command(epilog=examples("conveyor resume flights"))
-@click.argument("pipeline")
+@click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
 @click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
 @connected_command
+@qualified_pipeline
 def resume(context: CommandContext, *, pipeline: str, namespace: str) -> None:
     """Have a paused pipeline go on from its positions."""
     _enable(context, namespace, pipeline, enabled=True)

@@ -11,6 +11,7 @@ from conveyor_cli.data_effects import can_ask
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.leftovers import Leftover, Survey, delete_leftovers, find_leftovers
 from conveyor_cli.output import print_data
+from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.core.data_effects import counted
@@ -18,7 +19,7 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
 
 
 @click.command(epilog=examples("conveyor purge shop --dry-run", "conveyor purge shop --yes"))
-@click.argument("pipeline")
+@click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
 @click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
 @click.option(
     "--incarnation",
@@ -29,6 +30,7 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
 @click.option("--dry-run", is_flag=True, help="List what would be removed; change nothing.")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 @connected_command
+@qualified_pipeline
 def purge(
     context: CommandContext,
     *,

@@ -13,6 +13,7 @@ from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.options import OutputFormat, Shared
 from conveyor_cli.output import print_data
 from conveyor_cli.pushed_lines import NoRecordError, read, record_of
+from conveyor_cli.qualified_names import split_name
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_sdk import PushClient, PushError, PushOutcome, Record, Reject, SdkError
 from conveyor_sdk.csv_reader import CsvOptions
@@ -29,7 +30,7 @@ SAID_MAX = 5
         "tail -f app.log | conveyor push log-lines",
     ),
 )
-@click.argument("source")
+@click.argument("source", metavar="[NAMESPACE/]SOURCE")
 @click.argument("file", type=click.File("rb"), default="-")
 @click.option("--csv", "as_csv", is_flag=True, help="Each row is a record, by the header's names.")
 @csv_flags
@@ -69,9 +70,15 @@ def push(
     """
     shared = Shared(None, output, None).over(ctx.obj if isinstance(ctx.obj, Shared) else Shared())
     pushing = _Pushing()
+    namespace, name = split_name(source, "")
+    if namespace:
+        own, pipeline = split_name(pipeline or "*", namespace)
+        if own != namespace:
+            raise click.UsageError(f"{source} and {own}/{pipeline} are in different namespaces")
+        pipeline = f"{own}/{pipeline}"
 
     async def run() -> None:
-        client = PushClient(source, pipeline=pipeline, sidecar=sidecar)
+        client = PushClient(name, pipeline=pipeline, sidecar=sidecar)
         async with client:
             try:
                 async for number, value in read(file, as_csv=as_csv, options=options):

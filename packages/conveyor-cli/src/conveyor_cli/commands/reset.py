@@ -7,6 +7,7 @@ import click
 from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.data_effects import can_ask, effect_data, effect_lines
 from conveyor_cli.output import print_data
+from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DEFAULT_NAMESPACE
@@ -18,12 +19,13 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
         "conveyor reset shop --stage totals --yes",
     ),
 )
-@click.argument("pipeline")
+@click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
 @click.option("--stage", "stages", multiple=True, required=True, help="A transform; repeatable.")
 @click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
 @click.option("--dry-run", is_flag=True, help="Say what would happen; change nothing.")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask on a terminal.")
 @connected_command
+@qualified_pipeline
 def reset(
     context: CommandContext,
     *,

@@ -70,6 +70,12 @@ def _tables_help() -> str:
 @click.option(
     "-o", "--output", type=click.Choice(FORMS), help="Form of the output. [default table]"
 )
+@click.option(
+    "--escape-formulas/--no-escape-formulas",
+    default=True,
+    help="In CSV, put an apostrophe before text that a spreadsheet would evaluate, such as =1+2."
+    " [default: escape]",
+)
 @connection_options
 @click.pass_context
 def scan(
@@ -82,6 +88,7 @@ def scan(
     sql: str | None,
     partial: bool,
     output: str | None,
+    escape_formulas: bool,
     endpoint: str | None,
     timeout: float | None,
 ) -> None:
@@ -111,7 +118,7 @@ def scan(
     rows, missing = _read(context, table, wanted, partial=partial)
     if sql is not None:
         rows = _asked(name, rows, sql).slice(0, limit)
-    print_arrow(rows, form, kind=name, missing=missing)
+    print_arrow(rows, form, kind=name, missing=missing, escape_formulas=escape_formulas)
     for reason in missing.values():
         click.secho(f"not all rows are here: {shown(reason)}", fg="yellow", err=True)
 

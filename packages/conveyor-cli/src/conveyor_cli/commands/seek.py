@@ -11,6 +11,7 @@ from conveyor_cli.data_effects import can_ask, effect_data, effect_lines
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.output import print_data
 from conveyor_cli.positions import START, PositionError, check, position_text, sought
+from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_grpc.wire import checkpoint_pb2
@@ -44,7 +45,7 @@ class PositionParam(click.ParamType[str]):
         "conveyor seek flights --stage archive --partition a.csv --partition b.csv --to start",
     ),
 )
-@click.argument("pipeline")
+@click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
 @click.option(
     "--to",
     "target",
@@ -65,6 +66,7 @@ class PositionParam(click.ParamType[str]):
 @click.option("--dry-run", is_flag=True, help="Say what would happen; change nothing.")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask on a terminal.")
 @connected_command
+@qualified_pipeline
 def seek(
     context: CommandContext,
     *,

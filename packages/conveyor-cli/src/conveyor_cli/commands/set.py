@@ -14,6 +14,7 @@ from conveyor_cli.errors import CommandFailed, ExitCode, failure_of
 from conveyor_cli.lines import Text
 from conveyor_cli.login import sidecar_channel
 from conveyor_cli.output import print_data, print_lines, table
+from conveyor_cli.qualified_names import resolve_name
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import RouterAdminClient, SettingsClient
 from conveyor_grpc.errors import ControlError, NotFoundError
@@ -131,7 +132,8 @@ async def _reached(
             raise NotFoundError(f"there is no router {name!r}, but {', '.join(sorted(routers))}")
         yield SettingsClient(cluster.channel, routers[name], timeout_s=cluster.timeout_s)
         return
-    endpoint = (await cluster.routers.get("Sidecar", name)).sidecar.endpoint
+    namespace, name = await resolve_name(cluster.routers, "sidecars", name, "")
+    endpoint = (await cluster.routers.get("Sidecar", name, namespace=namespace)).sidecar.endpoint
     async with sidecar_channel(endpoint) as channel:
         yield SettingsClient(channel, timeout_s=cluster.timeout_s)
 

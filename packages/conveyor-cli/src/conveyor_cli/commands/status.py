@@ -6,6 +6,7 @@ from conveyor_cli.cluster_view import IN_FULL_MAX, rendered
 from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_cli.output import print_data, print_lines
+from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_cli.watching import watch
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.overview.cluster import ClusterView, look
@@ -20,7 +21,7 @@ from conveyor_raft.cli.lazy_group import examples
         "conveyor status -o json",
     ),
 )
-@click.argument("pipeline", required=False, default="")
+@click.argument("pipeline", required=False, default="", metavar="[[NAMESPACE/]PIPELINE]")
 @click.option("-n", "--namespace", default="", help="Only this namespace. [default all]")
 @click.option("-w", "--watch", "watching", is_flag=True, help="Show changes until Ctrl-C.")
 @click.option(
@@ -32,6 +33,7 @@ from conveyor_raft.cli.lazy_group import examples
     help="How often --watch looks.",
 )
 @connected_command
+@qualified_pipeline
 def status(
     context: CommandContext, *, pipeline: str, namespace: str, watching: bool, interval: float
 ) -> None:

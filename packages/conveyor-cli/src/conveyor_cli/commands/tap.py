@@ -13,9 +13,10 @@ from conveyor_cli.duration_param import DurationParam
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.login import sidecar_channel
 from conveyor_cli.output import SCHEMA_VERSION, dumped
+from conveyor_cli.qualified_names import check_namespace, explicit_namespace
 from conveyor_cli.tapped_records import as_line
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.errors import ControlError
+from conveyor_grpc.errors import ControlError, DeniedError, NotFoundError
 from conveyor_grpc.operations.dead_letters import possible_holders
 from conveyor_grpc.operations.tapped_records import as_data, passing, stages_shown
 from conveyor_grpc.wire import taps_pb2 as wire
@@ -27,11 +28,12 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
     epilog=examples(
         "conveyor tap flights                              whatever passes",
         "conveyor tap flights/enrich --limit 10            what one stage gets",
+        "conveyor tap shop/clicks/enrich                   in another namespace",
         "conveyor tap flights --filter 'key == \"UA\"'       some of it",
         "conveyor tap flights --mask email -o json | jq    for another program",
     ),
 )
-@click.argument("place", metavar="PIPELINE[/STAGE]")
+@click.argument("place", metavar="[NAMESPACE/]PIPELINE[/STAGE]")
 @click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
 @click.option("--limit", type=click.IntRange(1), help="End after so many records.")
 @click.option(
@@ -68,15 +70,11 @@ def tap(
     much. With a source's name you see what the stages behind it get. The sidecars are
     asked themselves, so their addresses must be reachable from here.
     """
-    name, _, stage = place.partition("/")
     look = _Look(context, limit, fields)
 
     async def work(client: RouterAdminClient) -> None:
-        request = wire.TapRequest(
-            pipeline=f"{namespace}/{name}",
-            stages=await stages_shown(client, namespace, name, stage),
-            filter=predicate,
-        )
+        pipeline, stages = await _target(client, place, namespace)
+        request = wire.TapRequest(pipeline=pipeline, stages=stages, filter=predicate)
         sidecars = await possible_holders(client, request.pipeline)
         places = [one.endpoint for one in sidecars if not one.successor]
         if not places:
@@ -98,6 +96,44 @@ def tap(
         if look.passed > look.shown:
             looked_at = f"{look.looked_at} of {look.passed} records were looked at"
             click.echo(f"{looked_at}, {look.shown} shown", err=True)
+
+
+async def _target(
+    client: RouterAdminClient, place: str, namespace: str
+) -> tuple[str, Sequence[str]]:
+    """Return the pipeline and the stages that the argument names.
+
+    `a/b` is stage b of pipeline a if that exists, and otherwise pipeline b of namespace a.
+    """
+    match place.removesuffix("/").split("/"):
+        case [name]:
+            readings = [(namespace, name, "")]
+        case [first, second] if first:
+            readings = [(namespace, first, second), (first, second, "")]
+        case [own, name, stage] if own and name and stage:
+            check_namespace(place, own)
+            readings = [(own, name, stage)]
+        case _:
+            raise click.UsageError(f"{place!r} is not valid: use [NAMESPACE/]PIPELINE[/STAGE]")
+    found: list[tuple[str, Sequence[str]]] = []
+    errors: list[ControlError] = []
+    for own, name, stage in readings:
+        try:
+            found.append((f"{own}/{name}", await stages_shown(client, own, name, stage)))
+        except (NotFoundError, DeniedError) as error:
+            errors.append(error)
+    if not found:
+        raise type(errors[0])("; ".join(error.message for error in errors))
+    pipeline = found[0][0]
+    check_namespace(place, pipeline.partition("/")[0])
+    if len(found) > 1 and not explicit_namespace():
+        own, name, _ = readings[1]
+        click.echo(
+            f"showing stage {name} of {pipeline}; for pipeline {own}/{name}, use"
+            f" `conveyor tap {name} -n {own}`",
+            err=True,
+        )
+    return found[0]
 
 
 def _say_trouble(endpoint: str, error: ControlError) -> None:

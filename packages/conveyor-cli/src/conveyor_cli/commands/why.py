@@ -6,6 +6,7 @@ from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.errors import ExitCode, shown
 from conveyor_cli.lines import Text
 from conveyor_cli.output import print_data, print_lines
+from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.overview.diagnosis import diagnose
 from conveyor_grpc.overview.why import Explanation
@@ -18,9 +19,10 @@ from conveyor_raft.cli.lazy_group import examples
         "conveyor why flights -o json",
     ),
 )
-@click.argument("pipeline")
+@click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
 @click.option("-n", "--namespace", default="", help="Where it is. [default: default]")
 @connected_command
+@qualified_pipeline
 def why(context: CommandContext, *, pipeline: str, namespace: str) -> None:
     """Say in one sentence why a pipeline is slow or stuck, with the evidence.
 

@@ -22,10 +22,14 @@ def age(seconds: float | None) -> str:
     return f"{int(seconds)}s"
 
 
+def typed_name(pipeline: str) -> str:
+    """Return the shortest form of a pipeline's ID that commands accept."""
+    return pipeline.removeprefix("default/")
+
+
 def dead_letters_command(pipeline: str) -> str:
     """Return the command that lists the dead letters of a pipeline, which is named by its id."""
-    namespace, _, name = pipeline.partition("/")
-    return f"conveyor dlq ls {name}" + ("" if namespace == "default" else f" -n {namespace}")
+    return f"conveyor dlq ls {typed_name(pipeline)}"
 
 
 def count(number: float) -> str:

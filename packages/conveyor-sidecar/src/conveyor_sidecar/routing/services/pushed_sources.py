@@ -177,12 +177,12 @@ class PushedSources:
 
         Args:
             source: Its name in manifests.
-            pipeline: Its id, or its name alone; empty: of any pipeline.
+            pipeline: Its ID, its name alone or `NAMESPACE/*`; empty: of any pipeline.
         """
         return {
             stage
             for stage, name in self._sources.items()
-            if name == source and pipeline in ("", stage[0], stage[0].partition("/")[2])
+            if name == source and (not pipeline or pipeline in _names_of(stage[0]))
         }
 
     def is_running(self, source: str, pipeline: str = "") -> bool:
@@ -381,3 +381,9 @@ class PushedSources:
     def _changed_now(self) -> None:
         self._changed.set()
         self._changed = asyncio.Event()
+
+
+def _names_of(pipeline_id: str) -> tuple[str, ...]:
+    """Return everything by which a push can select a pipeline."""
+    namespace, _, name = pipeline_id.partition("/")
+    return pipeline_id, name, f"{namespace}/*"
