@@ -956,6 +956,7 @@ class ClusterStatusResponse(_message.Message):
     CERTIFICATE_BEGINS_FIELD_NUMBER: _builtins.int
     AUTHORITY_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
+    DASHBOARD_URL_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     """who answers"""
     role: _builtins.str
@@ -989,6 +990,8 @@ class ClusterStatusResponse(_message.Message):
     """how long its disk has needed of late for a write that lasts"""
     dashboard_address: _builtins.str
     """where browsers see the cluster; empty: this router shows it to none"""
+    dashboard_url: _builtins.str
+    """of the dashboard behind a reverse proxy; empty: use dashboard_address"""
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]: ...
     @_builtins.property
@@ -1051,10 +1054,11 @@ class ClusterStatusResponse(_message.Message):
         certificate_begins: _timestamp_pb2.Timestamp | None = ...,
         authority: _sidecar_pb2.Validity | None = ...,
         settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        dashboard_url: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["authority", b"authority", "certificate_begins", b"certificate_begins", "certificate_expires", b"certificate_expires", "clock", b"clock"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "authority", b"authority", "certificate_begins", b"certificate_begins", "certificate_expires", b"certificate_expires", "clock", b"clock", "cluster_id", b"cluster_id", "command_level", b"command_level", "commit_index", b"commit_index", "dashboard_address", b"dashboard_address", "disk_bytes", b"disk_bytes", "disk_free_bytes", b"disk_free_bytes", "disk_obstacle", b"disk_obstacle", "flush_ms", b"flush_ms", "held_expiries", b"held_expiries", "last_log_index", b"last_log_index", "leader_address", b"leader_address", "leader_id", b"leader_id", "members", b"members", "network_trusted", b"network_trusted", "node_id", b"node_id", "pipelines", b"pipelines", "revision", b"revision", "role", b"role", "services", b"services", "settings", b"settings", "sidecars", b"sidecars", "snapshot_index", b"snapshot_index", "suspicion", b"suspicion", "term", b"term", "told_tables", b"told_tables", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "authority", b"authority", "certificate_begins", b"certificate_begins", "certificate_expires", b"certificate_expires", "clock", b"clock", "cluster_id", b"cluster_id", "command_level", b"command_level", "commit_index", b"commit_index", "dashboard_address", b"dashboard_address", "dashboard_url", b"dashboard_url", "disk_bytes", b"disk_bytes", "disk_free_bytes", b"disk_free_bytes", "disk_obstacle", b"disk_obstacle", "flush_ms", b"flush_ms", "held_expiries", b"held_expiries", "last_log_index", b"last_log_index", "leader_address", b"leader_address", "leader_id", b"leader_id", "members", b"members", "network_trusted", b"network_trusted", "node_id", b"node_id", "pipelines", b"pipelines", "revision", b"revision", "role", b"role", "services", b"services", "settings", b"settings", "sidecars", b"sidecars", "snapshot_index", b"snapshot_index", "suspicion", b"suspicion", "term", b"term", "told_tables", b"told_tables", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1183,6 +1187,7 @@ class PipelineStatusResponse(_message.Message):
     COUNTERS_COMPLETE_FIELD_NUMBER: _builtins.int
     DEAD_LETTERS_KEPT_FIELD_NUMBER: _builtins.int
     CHECKPOINTS_FIELD_NUMBER: _builtins.int
+    SILENT_SIDECARS_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     pipeline: _builtins.str
     version: _builtins.int
@@ -1218,6 +1223,10 @@ class PipelineStatusResponse(_message.Message):
     def checkpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___CheckpointReport]:
         """as far as this leader was told"""
 
+    @_builtins.property
+    def silent_sidecars(self) -> _containers.RepeatedCompositeFieldContainer[Global___SilentSidecar]:
+        """what they contribute to the figures above is stale or missing"""
+
     def __init__(
         self,
         *,
@@ -1234,14 +1243,92 @@ class PipelineStatusResponse(_message.Message):
         counters_complete: _builtins.bool = ...,
         dead_letters_kept: _builtins.int = ...,
         checkpoints: _abc.Iterable[Global___CheckpointReport] | None = ...,
+        silent_sidecars: _abc.Iterable[Global___SilentSidecar] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["counters_since", b"counters_since", "summary", b"summary"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoints", b"checkpoints", "counters_complete", b"counters_complete", "counters_since", b"counters_since", "dead_letters_kept", b"dead_letters_kept", "edges", b"edges", "imbalances", b"imbalances", "pipeline", b"pipeline", "positions", b"positions", "problems", b"problems", "revision", b"revision", "stages", b"stages", "summary", b"summary", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoints", b"checkpoints", "counters_complete", b"counters_complete", "counters_since", b"counters_since", "dead_letters_kept", b"dead_letters_kept", "edges", b"edges", "imbalances", b"imbalances", "pipeline", b"pipeline", "positions", b"positions", "problems", b"problems", "revision", b"revision", "silent_sidecars", b"silent_sidecars", "stages", b"stages", "summary", b"summary", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PipelineStatusResponse: _TypeAlias = PipelineStatusResponse  # noqa: Y015
+
+@_typing.final
+class SilentSidecar(_message.Message):
+    """A sidecar that runs stages of a pipeline or holds its dead letters, and has no current report."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SIDECAR_ID_FIELD_NUMBER: _builtins.int
+    SILENT_MS_FIELD_NUMBER: _builtins.int
+    STAGES_FIELD_NUMBER: _builtins.int
+    DEAD_LETTERS_FIELD_NUMBER: _builtins.int
+    REMOVED_FIELD_NUMBER: _builtins.int
+    sidecar_id: _builtins.str
+    silent_ms: _builtins.int
+    """since its last heartbeat; unset: this leader has received none"""
+    dead_letters: _builtins.int
+    """by its last heartbeat"""
+    removed: _builtins.bool
+    """no longer registered; its dead letters are not in dead_letters_kept"""
+    @_builtins.property
+    def stages(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """that are assigned to it"""
+
+    def __init__(
+        self,
+        *,
+        sidecar_id: _builtins.str = ...,
+        silent_ms: _builtins.int | None = ...,
+        stages: _abc.Iterable[_builtins.str] | None = ...,
+        dead_letters: _builtins.int = ...,
+        removed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_silent_ms", b"_silent_ms", "silent_ms", b"silent_ms"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_silent_ms", b"_silent_ms", "dead_letters", b"dead_letters", "removed", b"removed", "sidecar_id", b"sidecar_id", "silent_ms", b"silent_ms", "stages", b"stages"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__silent_ms: _TypeAlias = _typing.Literal["silent_ms"]  # noqa: Y015
+    _WhichOneofArgType__silent_ms: _TypeAlias = _typing.Literal["_silent_ms", b"_silent_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__silent_ms) -> _WhichOneofReturnType__silent_ms | None: ...
+
+Global___SilentSidecar: _TypeAlias = SilentSidecar  # noqa: Y015
+
+@_typing.final
+class RecentCounts(_message.Message):
+    """What a stage has counted in about the last minute."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    WINDOW_MS_FIELD_NUMBER: _builtins.int
+    RECORDS_IN_FIELD_NUMBER: _builtins.int
+    RECORDS_OUT_FIELD_NUMBER: _builtins.int
+    FILTERED_FIELD_NUMBER: _builtins.int
+    DEAD_LETTERED_FIELD_NUMBER: _builtins.int
+    DROPPED_FIELD_NUMBER: _builtins.int
+    window_ms: _builtins.int
+    records_in: _builtins.int
+    records_out: _builtins.int
+    filtered: _builtins.int
+    dead_lettered: _builtins.int
+    dropped: _builtins.int
+    def __init__(
+        self,
+        *,
+        window_ms: _builtins.int = ...,
+        records_in: _builtins.int = ...,
+        records_out: _builtins.int = ...,
+        filtered: _builtins.int = ...,
+        dead_lettered: _builtins.int = ...,
+        dropped: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead_lettered", b"dead_lettered", "dropped", b"dropped", "filtered", b"filtered", "records_in", b"records_in", "records_out", b"records_out", "window_ms", b"window_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecentCounts: _TypeAlias = RecentCounts  # noqa: Y015
 
 @_typing.final
 class StageStatus(_message.Message):
@@ -1255,13 +1342,14 @@ class StageStatus(_message.Message):
     TOTAL_FIELD_NUMBER: _builtins.int
     RECORDS_PER_SECOND_FIELD_NUMBER: _builtins.int
     DATABASE_FIELD_NUMBER: _builtins.int
+    RECENT_FIELD_NUMBER: _builtins.int
     stage: _builtins.str
     kind: _builtins.str
     service_name: _builtins.str
     wanted: _builtins.int
     """instances; 0: all that are registered"""
     records_per_second: _builtins.float
-    """records in, between the last two heartbeats; unset: not known yet"""
+    """records in, between the last two heartbeats or, if few, in `recent`; unset: not known"""
     database: _builtins.str
     """that its instances have to have, as in Call; empty: any"""
     @_builtins.property
@@ -1269,6 +1357,10 @@ class StageStatus(_message.Message):
     @_builtins.property
     def total(self) -> _sidecar_pb2.StageCounters:
         """over all instances and boots that reported"""
+
+    @_builtins.property
+    def recent(self) -> Global___RecentCounts:
+        """unset: not known"""
 
     def __init__(
         self,
@@ -1281,10 +1373,11 @@ class StageStatus(_message.Message):
         total: _sidecar_pb2.StageCounters | None = ...,
         records_per_second: _builtins.float | None = ...,
         database: _builtins.str = ...,
+        recent: Global___RecentCounts | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "records_per_second", b"records_per_second", "total", b"total"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "recent", b"recent", "records_per_second", b"records_per_second", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "database", b"database", "instances", b"instances", "kind", b"kind", "records_per_second", b"records_per_second", "service_name", b"service_name", "stage", b"stage", "total", b"total", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second", "database", b"database", "instances", b"instances", "kind", b"kind", "recent", b"recent", "records_per_second", b"records_per_second", "service_name", b"service_name", "stage", b"stage", "total", b"total", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__records_per_second: _TypeAlias = _typing.Literal["records_per_second"]  # noqa: Y015
     _WhichOneofArgType__records_per_second: _TypeAlias = _typing.Literal["_records_per_second", b"_records_per_second"]  # noqa: Y015

@@ -856,6 +856,7 @@ class StageCounters(_message.Message):
     RELEASED_FIELD_NUMBER: _builtins.int
     WATERMARK_FIELD_NUMBER: _builtins.int
     UNREAD_FIELD_NUMBER: _builtins.int
+    STALLED_MS_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     stage: _builtins.str
     records_in: _builtins.int
@@ -896,6 +897,8 @@ class StageCounters(_message.Message):
     """now: source: ended, and their position is not committed"""
     unread: _builtins.int
     """now: source: partitions that the service cannot read; last_error says why"""
+    stalled_ms: _builtins.int
+    """now: how long an instance has called its service, across timeouts and retries, without"""
     @_builtins.property
     def released(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """now: source: partitions that the table in force drains, and nothing of them is left here;"""
@@ -935,10 +938,11 @@ class StageCounters(_message.Message):
         released: _abc.Iterable[_builtins.str] | None = ...,
         watermark: Global___StageWatermark | None = ...,
         unread: _builtins.int = ...,
+        stalled_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["watermark", b"watermark"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "calls", b"calls", "calls_open", b"calls_open", "credit_wait_ms", b"credit_wait_ms", "dead_lettered", b"dead_lettered", "deserted", b"deserted", "dropped", b"dropped", "duplicates", b"duplicates", "filtered", b"filtered", "last_error", b"last_error", "letters_refused", b"letters_refused", "oldest_call_ms", b"oldest_call_ms", "oldest_open_ms", b"oldest_open_ms", "open_bytes", b"open_bytes", "open_records", b"open_records", "pipeline", b"pipeline", "put_off", b"put_off", "records_in", b"records_in", "records_out", b"records_out", "released", b"released", "retried", b"retried", "stage", b"stage", "uncommitted", b"uncommitted", "unread", b"unread", "watermark", b"watermark"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "calls", b"calls", "calls_open", b"calls_open", "credit_wait_ms", b"credit_wait_ms", "dead_lettered", b"dead_lettered", "deserted", b"deserted", "dropped", b"dropped", "duplicates", b"duplicates", "filtered", b"filtered", "last_error", b"last_error", "letters_refused", b"letters_refused", "oldest_call_ms", b"oldest_call_ms", "oldest_open_ms", b"oldest_open_ms", "open_bytes", b"open_bytes", "open_records", b"open_records", "pipeline", b"pipeline", "put_off", b"put_off", "records_in", b"records_in", "records_out", b"records_out", "released", b"released", "retried", b"retried", "stage", b"stage", "stalled_ms", b"stalled_ms", "uncommitted", b"uncommitted", "unread", b"unread", "watermark", b"watermark"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1004,6 +1008,8 @@ class EdgeAccount(_message.Message):
     GIVEN_UP_FIELD_NUMBER: _builtins.int
     SPILL_REFUSED_FIELD_NUMBER: _builtins.int
     SET_ASIDE_FIELD_NUMBER: _builtins.int
+    OUTSTANDING_FIELD_NUMBER: _builtins.int
+    OLDEST_OUTSTANDING_MS_FIELD_NUMBER: _builtins.int
     pipeline: _builtins.str
     edge: _builtins.str
     """"producer->consumer"; a stage's name: what came into it, and what has left it"""
@@ -1034,6 +1040,10 @@ class EdgeAccount(_message.Message):
     """by a slow edge, on lanes that ended before that; not sent again"""
     spill_refused: _builtins.str
     """now: why the edge cannot spill, so that it blocks; empty: it can, or need not"""
+    outstanding: _builtins.int
+    """now: records queued, spilled or sent, and not acknowledged; unset: not reported (before 0.3.0)"""
+    oldest_outstanding_ms: _builtins.int
+    """now: how long the oldest of them has been on the edge"""
     @_builtins.property
     def set_aside(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """now: consumers that fail far more than the others and get single records, with the reason"""
@@ -1058,12 +1068,16 @@ class EdgeAccount(_message.Message):
         given_up: _builtins.int = ...,
         spill_refused: _builtins.str = ...,
         set_aside: _abc.Iterable[_builtins.str] | None = ...,
+        outstanding: _builtins.int | None = ...,
+        oldest_outstanding_ms: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_outstanding", b"_outstanding", "outstanding", b"outstanding"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed", b"confirmed", "disagreements", b"disagreements", "edge", b"edge", "given_up", b"given_up", "lanes", b"lanes", "lanes_open", b"lanes_open", "lanes_starved", b"lanes_starved", "missing", b"missing", "pipeline", b"pipeline", "problem", b"problem", "returned", b"returned", "sent", b"sent", "set_aside", b"set_aside", "spill_refused", b"spill_refused", "surplus", b"surplus", "unconfirmed_ms", b"unconfirmed_ms", "unproven", b"unproven"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_outstanding", b"_outstanding", "confirmed", b"confirmed", "disagreements", b"disagreements", "edge", b"edge", "given_up", b"given_up", "lanes", b"lanes", "lanes_open", b"lanes_open", "lanes_starved", b"lanes_starved", "missing", b"missing", "oldest_outstanding_ms", b"oldest_outstanding_ms", "outstanding", b"outstanding", "pipeline", b"pipeline", "problem", b"problem", "returned", b"returned", "sent", b"sent", "set_aside", b"set_aside", "spill_refused", b"spill_refused", "surplus", b"surplus", "unconfirmed_ms", b"unconfirmed_ms", "unproven", b"unproven"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__outstanding: _TypeAlias = _typing.Literal["outstanding"]  # noqa: Y015
+    _WhichOneofArgType__outstanding: _TypeAlias = _typing.Literal["_outstanding", b"_outstanding"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__outstanding) -> _WhichOneofReturnType__outstanding | None: ...
 
 Global___EdgeAccount: _TypeAlias = EdgeAccount  # noqa: Y015
 
