@@ -54,8 +54,10 @@ control.v1.DeadLetters/Redrive oA oA
 control.v1.IdentityService/CreateToken oA oA
 control.v1.IdentityService/DeleteToken ofA oA
 control.v1.IdentityService/Join - -
+control.v1.IdentityService/ListAccess oA oA
 control.v1.IdentityService/ListTokens ofA oA
 control.v1.IdentityService/Renew sbrofAR sroAR
+control.v1.IdentityService/ReportCertificates R R
 control.v1.IdentityService/Revoke oA oA
 control.v1.ObjectStore/Create - -
 control.v1.ObjectStore/Delete - -

@@ -50,8 +50,9 @@ def add_settings_service(server: Server, settings: LiveSettings[RouterSettings])
 
 def add_identity_service(
     server: Server, plane: ControlPlane, own: OwnIdentity, security: RouterSecuritySection
-) -> None:
+) -> IdentityServicer:
     """Add what gives certificates; of secured routers only."""
     servicer = IdentityServicer(plane, own, security)
     identity_pb2_grpc.add_IdentityServiceServicer_to_server(servicer, server.open())
     server.offers([IDENTITY_SERVICE])
+    return servicer

@@ -128,7 +128,9 @@ async def test_who_is_revoked_takes_nobody_of_another_namespace_along(
     speak_as(BOB)
     own: Any = SimpleNamespace(authority=None)
     servicer = identity_service.IdentityServicer(cluster.leader.plane, own, SECURITY)
-    request = identity_pb2.RevokeRequest(role="sidecar", name="bank-1", namespace="shop")
+    request = identity_pb2.RevokeRequest(
+        role="sidecar", name="bank-1", namespace="shop", force=True
+    )
     await servicer.Revoke(request, None)  # type: ignore[arg-type]
     state = await cluster.leader.state()
     assert "bank-1" in state.sidecars
@@ -155,7 +157,7 @@ async def test_who_was_revoked_joins_again_when_his_certificate_would_be_believe
         token_id=token.token_id, public_key=token.public_key, role="reader"
     )
     await servicer.CreateToken(creation, None)  # type: ignore[arg-type]
-    revocation = identity_pb2.RevokeRequest(role="reader", name="eve")
+    revocation = identity_pb2.RevokeRequest(role="reader", name="eve", force=True)
     await servicer.Revoke(revocation, None)  # type: ignore[arg-type]
     speak_as(Principal(Role.NEWCOMER, token.token_id))
     joining = identity_pb2.JoinRequest(request=request_for(new_key()), name="eve")

@@ -313,7 +313,7 @@ async def test_after_a_lost_majority_the_lost_are_revoked_and_others_join(router
         with pytest.raises(RefusedError, match="members --remove 2"):
             await revoke("router", "2", namespace="", reason="")
         for lost in "13":
-            await revoke("router", lost, namespace="", reason="lost")
+            await revoke("router", lost, namespace="", reason="lost", force=True)
     await routers.until_all_say(UNAUTHENTICATED, 3)
     for number in (3, 4):
         await routers.join(number)

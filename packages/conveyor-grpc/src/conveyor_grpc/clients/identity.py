@@ -88,12 +88,39 @@ class IdentityClient:
         )
         return response.existed
 
-    async def revoke(self, role: str, name: str, *, namespace: str, reason: str) -> None:
-        """Have none of the certificates believed that somebody has so far."""
-        request = wire.RevokeRequest(role=role, name=name, namespace=namespace, reason=reason)
-        await self._channel.call(
+    async def revoke(
+        self, role: str, name: str, *, namespace: str, reason: str, force: bool = False
+    ) -> wire.RevokeResponse:
+        """Have all current certificates of an identity rejected.
+
+        Raises:
+            NotFoundError: the routers do not know the identity, and `force` is false.
+        """
+        request = wire.RevokeRequest(
+            role=role, name=name, namespace=namespace, reason=reason, force=force
+        )
+        return await self._channel.call(
             lambda channel: IdentityServiceStub(channel).Revoke,
             request,
+            timeout_s=self._timeout_s,
+            repeatable=True,
+        )
+
+    async def access(self, *, namespace: str = "") -> Sequence[wire.Access]:
+        """Return the identities that have access, and those that are revoked."""
+        response = await self._channel.call(
+            lambda channel: IdentityServiceStub(channel).ListAccess,
+            wire.ListAccessRequest(namespace=namespace),
+            timeout_s=self._timeout_s,
+            repeatable=True,
+        )
+        return response.identities
+
+    async def report_certificates(self, seen: Sequence[wire.SeenCertificate]) -> None:
+        """Tell the leader which certificates this router has issued or seen."""
+        await self._channel.call(
+            lambda channel: IdentityServiceStub(channel).ReportCertificates,
+            wire.ReportCertificatesRequest(certificates=seen),
             timeout_s=self._timeout_s,
             repeatable=True,
         )

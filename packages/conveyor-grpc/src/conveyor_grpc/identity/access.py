@@ -73,6 +73,8 @@ _SERVICES: Mapping[str, Mapping[str, frozenset[Role]]] = {
         "ListTokens": _OPERATORS,
         "DeleteToken": _OPERATORS,
         "Revoke": _OPERATORS,
+        "ListAccess": _OPERATORS,
+        "ReportCertificates": _ROUTERS,
     },
     "conveyor.control.v1.DeadLetters": {
         "ListGroups": _READERS,
@@ -104,7 +106,15 @@ ALLOWED: Mapping[str, frozenset[Role]] = {
 """Roles by a method's full name."""
 
 _OF_ITSELF = "/conveyor.control.v1.Settings/"
-_OF_ALL = frozenset({"ListRequest", "WatchEventsRequest", "CreateTokenRequest", "RevokeRequest"})
+_OF_ALL = frozenset(
+    {
+        "ListRequest",
+        "WatchEventsRequest",
+        "CreateTokenRequest",
+        "RevokeRequest",
+        "ListAccessRequest",
+    }
+)
 """Requests that mean every namespace if they name none; elsewhere that is `default`."""
 _FOUND_ANYWHERE = frozenset({"Service", "Sidecar"})
 """Kinds of which `Get` finds one in every namespace if it names none."""

@@ -274,6 +274,10 @@ class Credentials:
             raise ValueError(reason)
         return known
 
+    def recent_callers(self) -> tuple[Caller, ...]:
+        """Return the callers whose certificates were verified recently, revoked ones included."""
+        return tuple(self._callers.values())
+
     def _may_join(self, known: Caller) -> bool:
         """Whether the token is still valid by which somebody was proved; true without one."""
         if known.principal.role is not Role.NEWCOMER:

@@ -64,6 +64,16 @@ class IdentityServiceStub(object):
                 request_serializer=conveyor__grpc_dot_wire_dot_identity__pb2.RevokeRequest.SerializeToString,
                 response_deserializer=conveyor__grpc_dot_wire_dot_identity__pb2.RevokeResponse.FromString,
                 _registered_method=True)
+        self.ListAccess = channel.unary_unary(
+                '/conveyor.control.v1.IdentityService/ListAccess',
+                request_serializer=conveyor__grpc_dot_wire_dot_identity__pb2.ListAccessRequest.SerializeToString,
+                response_deserializer=conveyor__grpc_dot_wire_dot_identity__pb2.ListAccessResponse.FromString,
+                _registered_method=True)
+        self.ReportCertificates = channel.unary_unary(
+                '/conveyor.control.v1.IdentityService/ReportCertificates',
+                request_serializer=conveyor__grpc_dot_wire_dot_identity__pb2.ReportCertificatesRequest.SerializeToString,
+                response_deserializer=conveyor__grpc_dot_wire_dot_identity__pb2.ReportCertificatesResponse.FromString,
+                _registered_method=True)
 
 
 class IdentityServiceServicer(object):
@@ -103,7 +113,21 @@ class IdentityServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Revoke(self, request, context):
-        """Believe none of the certificates that somebody has so far. A sidecar is removed, too.
+        """Reject all current certificates of an identity. A sidecar is also removed. NOT_FOUND if the routers do not know the identity.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListAccess(self, request, context):
+        """The identities that have access, and those that are revoked.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReportCertificates(self, request, context):
+        """A follower tells the leader which certificates it has issued or seen.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -141,6 +165,16 @@ def add_IdentityServiceServicer_to_server(servicer, server):
                     servicer.Revoke,
                     request_deserializer=conveyor__grpc_dot_wire_dot_identity__pb2.RevokeRequest.FromString,
                     response_serializer=conveyor__grpc_dot_wire_dot_identity__pb2.RevokeResponse.SerializeToString,
+            ),
+            'ListAccess': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListAccess,
+                    request_deserializer=conveyor__grpc_dot_wire_dot_identity__pb2.ListAccessRequest.FromString,
+                    response_serializer=conveyor__grpc_dot_wire_dot_identity__pb2.ListAccessResponse.SerializeToString,
+            ),
+            'ReportCertificates': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReportCertificates,
+                    request_deserializer=conveyor__grpc_dot_wire_dot_identity__pb2.ReportCertificatesRequest.FromString,
+                    response_serializer=conveyor__grpc_dot_wire_dot_identity__pb2.ReportCertificatesResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -305,6 +339,60 @@ class IdentityService(object):
             '/conveyor.control.v1.IdentityService/Revoke',
             conveyor__grpc_dot_wire_dot_identity__pb2.RevokeRequest.SerializeToString,
             conveyor__grpc_dot_wire_dot_identity__pb2.RevokeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListAccess(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/conveyor.control.v1.IdentityService/ListAccess',
+            conveyor__grpc_dot_wire_dot_identity__pb2.ListAccessRequest.SerializeToString,
+            conveyor__grpc_dot_wire_dot_identity__pb2.ListAccessResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReportCertificates(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/conveyor.control.v1.IdentityService/ReportCertificates',
+            conveyor__grpc_dot_wire_dot_identity__pb2.ReportCertificatesRequest.SerializeToString,
+            conveyor__grpc_dot_wire_dot_identity__pb2.ReportCertificatesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -40,7 +40,11 @@ class IdentityServiceStub:
     ListTokens: _grpc.UnaryUnaryMultiCallable[_identity_pb2.ListTokensRequest, _identity_pb2.ListTokensResponse]
     DeleteToken: _grpc.UnaryUnaryMultiCallable[_identity_pb2.DeleteTokenRequest, _identity_pb2.DeleteTokenResponse]
     Revoke: _grpc.UnaryUnaryMultiCallable[_identity_pb2.RevokeRequest, _identity_pb2.RevokeResponse]
-    """Believe none of the certificates that somebody has so far. A sidecar is removed, too."""
+    """Reject all current certificates of an identity. A sidecar is also removed. NOT_FOUND if the routers do not know the identity."""
+    ListAccess: _grpc.UnaryUnaryMultiCallable[_identity_pb2.ListAccessRequest, _identity_pb2.ListAccessResponse]
+    """The identities that have access, and those that are revoked."""
+    ReportCertificates: _grpc.UnaryUnaryMultiCallable[_identity_pb2.ReportCertificatesRequest, _identity_pb2.ReportCertificatesResponse]
+    """A follower tells the leader which certificates it has issued or seen."""
 
 @_typing.type_check_only
 class IdentityServiceAsyncStub(IdentityServiceStub):
@@ -54,7 +58,11 @@ class IdentityServiceAsyncStub(IdentityServiceStub):
     ListTokens: _aio.UnaryUnaryMultiCallable[_identity_pb2.ListTokensRequest, _identity_pb2.ListTokensResponse]  # type: ignore[assignment]
     DeleteToken: _aio.UnaryUnaryMultiCallable[_identity_pb2.DeleteTokenRequest, _identity_pb2.DeleteTokenResponse]  # type: ignore[assignment]
     Revoke: _aio.UnaryUnaryMultiCallable[_identity_pb2.RevokeRequest, _identity_pb2.RevokeResponse]  # type: ignore[assignment]
-    """Believe none of the certificates that somebody has so far. A sidecar is removed, too."""
+    """Reject all current certificates of an identity. A sidecar is also removed. NOT_FOUND if the routers do not know the identity."""
+    ListAccess: _aio.UnaryUnaryMultiCallable[_identity_pb2.ListAccessRequest, _identity_pb2.ListAccessResponse]  # type: ignore[assignment]
+    """The identities that have access, and those that are revoked."""
+    ReportCertificates: _aio.UnaryUnaryMultiCallable[_identity_pb2.ReportCertificatesRequest, _identity_pb2.ReportCertificatesResponse]  # type: ignore[assignment]
+    """A follower tells the leader which certificates it has issued or seen."""
 
 class IdentityServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -101,6 +109,22 @@ class IdentityServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _identity_pb2.RevokeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_identity_pb2.RevokeResponse, _abc.Awaitable[_identity_pb2.RevokeResponse]]:
-        """Believe none of the certificates that somebody has so far. A sidecar is removed, too."""
+        """Reject all current certificates of an identity. A sidecar is also removed. NOT_FOUND if the routers do not know the identity."""
+
+    @_abc_1.abstractmethod
+    def ListAccess(
+        self,
+        request: _identity_pb2.ListAccessRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_identity_pb2.ListAccessResponse, _abc.Awaitable[_identity_pb2.ListAccessResponse]]:
+        """The identities that have access, and those that are revoked."""
+
+    @_abc_1.abstractmethod
+    def ReportCertificates(
+        self,
+        request: _identity_pb2.ReportCertificatesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_identity_pb2.ReportCertificatesResponse, _abc.Awaitable[_identity_pb2.ReportCertificatesResponse]]:
+        """A follower tells the leader which certificates it has issued or seen."""
 
 def add_IdentityServiceServicer_to_server(servicer: IdentityServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

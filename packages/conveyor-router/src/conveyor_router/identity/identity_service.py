@@ -10,8 +10,10 @@ from __future__ import annotations
 import hashlib
 import time
 import uuid
+from collections.abc import Sequence
 from dataclasses import dataclass
 
+from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -20,6 +22,7 @@ from conveyor_grpc.convert.services import timestamp
 from conveyor_grpc.errors import (
     DeniedError,
     InvalidRequestError,
+    NotFoundError,
     NotReadyError,
     RefusedError,
     UnauthenticatedError,
@@ -39,11 +42,18 @@ from conveyor_raft.router.commands import (
     DeleteJoinToken,
     DeregisterSidecar,
     RevokeIdentity,
-    SingleCommand,
 )
+from conveyor_raft.transport.certificates import PeerCertificate
 from conveyor_router.control_plane import ControlPlane
+from conveyor_router.identity.access_list import Access, access_list, namesakes, nothing_to_revoke
+from conveyor_router.identity.known_certificates import KnownCertificates
 from conveyor_router.identity.own_identity import OwnIdentity
-from conveyor_router.identity.removed_routers import readmission, revocation, revoked_routers
+from conveyor_router.identity.removed_routers import (
+    readmission,
+    revocation,
+    revocations,
+    revoked_routers,
+)
 from conveyor_router.identity.token_review import ReviewUnavailable, TokenRefused, review
 
 TOKEN_LIFETIME_S, TOKEN_LIFETIME_MAX_S = 3_600.0, 365 * 86_400.0
@@ -66,6 +76,7 @@ class IdentityServicer(_Servicer):
         self._plane = plane
         self._own = own
         self._security = security
+        self.certificates = KnownCertificates(plane)
 
     async def Join(self, request: wire.JoinRequest, context: Context) -> wire.JoinResponse:  # noqa: N802
         """Give the holder of a join token a certificate."""
@@ -97,10 +108,10 @@ class IdentityServicer(_Servicer):
 
     async def Renew(self, request: wire.RenewRequest, context: Context) -> wire.RenewResponse:  # noqa: N802
         """Give the caller his next certificate, or one to a further process of a sidecar."""
-        principal = _required_caller()
+        principal, state = _required_caller(), await self._plane.node.state()
+        self._check_not_revoked(state, context)
         if request.worker:
             principal = _worker(principal, request.worker)
-            state = await self._plane.node.state()
             record = state.sidecars.get(principal.name)
             if record is None or record.worker_of != _required_caller().name:
                 self._check_name(principal, state)
@@ -158,45 +169,97 @@ class IdentityServicer(_Servicer):
     async def Revoke(  # noqa: N802
         self, request: wire.RevokeRequest, context: Context
     ) -> wire.RevokeResponse:
-        """Believe none of the certificates that somebody has so far."""
-        revoker = _required_caller()
-        role = _role(request.role)
-        if role is Role.ROUTER:
-            await self._revoke_router(_principal(role, request.name, ""), revoker, request.reason)
-            return wire.RevokeResponse()
-        principal = _principal(role, request.name, request.namespace or revoker.namespace)
+        """Reject all current certificates of an identity; an unknown one only with `force`."""
+        revoker, role = _required_caller(), _role(request.role)
+        namespace = "" if role is Role.ROUTER else request.namespace or revoker.namespace
+        principal = _principal(role, request.name, namespace)
         if revoker.namespace not in {"", principal.namespace}:
             raise DeniedError(f"{revoker} has no access to {principal}")
-        commands: list[SingleCommand] = [
-            RevokeIdentity(
-                identity=principal.path,
-                until_ms=self._plane.wall_ms() + round(self._lifetime_s * 1000),
-                reason=f"by {revoker}: {request.reason}"[:1024],
-            )
-        ]
-        if role is Role.SIDECAR:
-            commands += [
-                DeregisterSidecar(sidecar_id=one.sidecar_id)
-                for one in (await self._plane.leader_state()).sidecars.values()
-                if one.namespace == principal.namespace
-                and principal.path in Principal(role, one.sidecar_id, one.namespace).revoked_with
-            ]
-        await self._plane.propose(RouterCommand.Batch(commands=tuple(commands)))
-        return wire.RevokeResponse()
+        state = await self._plane.leader_state()
+        before = self._access(state, revoker.namespace)
+        if not request.force and (why := nothing_to_revoke(principal, before)):
+            raise NotFoundError(f"nothing was revoked: {why}")
+        affected = [one for who, one in before.items() if principal.path in who.revoked_with]
+        reason = f"by {revoker}{': ' if request.reason else ''}{request.reason}"[:1024]
+        if role is Role.ROUTER:
+            await self._revoke_router(principal, reason)
+        else:
+            await self._plane.propose(self._revocation(principal, affected, state, reason))
+        after = self._access(await self._plane.node.state(), revoker.namespace)
+        return wire.RevokeResponse(
+            checked=True,
+            revoked=[
+                after[one.principal].message()
+                for one in affected
+                if one.revocation is None and one.principal in after
+            ],
+            already_revoked=principal in before and before[principal].revocation is not None,
+            namesakes=[after[one].message() for one in namesakes(principal, after)],
+        )
 
-    async def _revoke_router(self, router: Principal, revoker: Principal, reason: str) -> None:
-        """Shut out one that is gone without having been removed, as with a lost majority."""
-        if revoker.namespace:
-            raise DeniedError(f"{revoker} has no access to {router}")
+    async def ListAccess(  # noqa: N802
+        self, request: wire.ListAccessRequest, context: Context
+    ) -> wire.ListAccessResponse:
+        """List who has access and who is revoked, within the caller's namespace if there is one."""
+        state = await self._plane.leader_state()
+        found = self._access(state, _required_caller().namespace or request.namespace)
+        order = sorted(found, key=lambda one: (one.role, one.namespace, one.name))
+        return wire.ListAccessResponse(identities=[found[one].message() for one in order])
+
+    async def ReportCertificates(  # noqa: N802
+        self, request: wire.ReportCertificatesRequest, context: Context
+    ) -> wire.ReportCertificatesResponse:
+        """Take note of the certificates that a follower has issued or seen."""
         self._plane.require_leading()
+        self.certificates.note_reported(request.certificates)
+        return wire.ReportCertificatesResponse()
+
+    def _access(self, state: RouterState, namespace: str) -> dict[Principal, Access]:
+        """Return the identities of one namespace, or all if it is empty."""
+        members = [one.node_id for one in self._plane.node.members]
+        found = access_list(state, self.certificates.valid(state), members, self._plane.wall_ms())
+        return {who: one for who, one in found.items() if namespace in {"", who.namespace}}
+
+    def _revocation(
+        self, principal: Principal, affected: Sequence[Access], state: RouterState, reason: str
+    ) -> RouterCommand:
+        """Return the command that revokes a person or a sidecar until its certificates expire."""
+        usual_ms = self._plane.wall_ms() + round(self._lifetime_s * 1000)
+        until_ms = max([usual_ms, *(one.expires_ms for one in affected)])
+        removals = [
+            DeregisterSidecar(sidecar_id=who.name)
+            for who in (one.principal for one in affected)
+            if who.role is Role.SIDECAR
+            and who.name in state.sidecars
+            and state.sidecars[who.name].namespace == who.namespace
+        ]
+        revoke = RevokeIdentity(identity=principal.path, until_ms=until_ms, reason=reason)
+        return RouterCommand.Batch(commands=(revoke, *removals))
+
+    async def _revoke_router(self, router: Principal, reason: str) -> None:
+        """Revoke a router that is gone without having been removed, as with a lost majority."""
         node_id = int(router.name)
         if any(member.node_id == node_id for member in self._plane.node.members):
             raise RefusedError(
                 f"{router} is a member: `conveyor raft members --remove {node_id}` removes it, and"
                 " ends its access"
             )
-        words = f"by {revoker}: {reason}"[:1024]
-        await self._plane.propose(revocation(node_id, self._plane.wall_ms(), words))
+        await self._plane.propose(revocation(node_id, self._plane.wall_ms(), reason))
+
+    def _check_not_revoked(self, state: RouterState, context: Context) -> None:
+        """Check the caller against the stored revocations.
+
+        A router serves calls before it has loaded these. A certificate that it renewed then would
+        be newer than the revocation, and valid.
+        """
+        revoked = revocations(state, self._plane.node)
+        if any(path in revoked for path in _required_caller().revoked_with):
+            credentials = self._own.credentials
+            credentials.revoke({path: before_ms / 1000 for path, before_ms in revoked.items()})
+            try:
+                credentials.caller(context.auth_context())
+            except ValueError as error:
+                raise UnauthenticatedError(str(error)) from None
 
     def _check_name(self, principal: Principal, state: RouterState) -> None:
         """Refuse a first certificate that nobody would believe, or in the name of a sidecar that
@@ -273,6 +336,8 @@ class IdentityServicer(_Servicer):
             )
         domain = own.credentials.trust_domain
         certificate = own.authority.issue(principal, key, domain, time.time())
+        issued = PeerCertificate.read(x509.load_pem_x509_certificates(certificate))
+        self.certificates.note(principal, issued)
         return _Certified(certificate, own.credentials.newest().authorities_pem)
 
 
