@@ -16,6 +16,9 @@ text, without the SDK             ``cursor-9``             its UTF-8
 anything else                     ``base64:AP8=``          as they are
 ================================  =======================  ========================================
 
+The identity of a log that follows an offset (`conveyor_sdk.log_offsets`) is not shown, and a seek
+drops it.
+
 ``base64:…``, ``0x…`` (hexadecimal) and ``j[…]`` always mean exactly these bytes. A text that could
 be taken for one of them is shown as a JSON string, in quotes, or as base64; a number above the
 highest offset as ``j[…]``.
@@ -30,6 +33,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from conveyor_grpc.wire.checkpoint_pb2 import Position
 from conveyor_sdk.errors import CodecError
+from conveyor_sdk.log_offsets import LOG_MARKER
 
 if TYPE_CHECKING:
     from conveyor_sdk.position import OpaquePositions
@@ -156,7 +160,8 @@ def sought(text: str, committed: Position | None) -> int | bytes:
 def _reading(position: Position) -> _Offset | _Value | _Typed | _Text | _Opaque:
     """What committed bytes say. The ordinal of stable offsets is the offset itself."""
     data = position.position
-    if len(data) == _OFFSET_BYTES and int.from_bytes(data, "big") == position.ordinal:
+    is_offset = len(data) == _OFFSET_BYTES or data.startswith(LOG_MARKER, _OFFSET_BYTES)
+    if is_offset and int.from_bytes(data[:_OFFSET_BYTES], "big") == position.ordinal:
         return _Offset(position.ordinal)
     value = _sdk_value(data)
     if isinstance(value, _Value | _Typed):

@@ -46,8 +46,9 @@ from conveyor_sdk.context import Context
 from conveyor_sdk.errors import CodecError, Outcome
 from conveyor_sdk.failures import handler_errors, kind_of, meant, valid_text
 from conveyor_sdk.json_forms import depicted
+from conveyor_sdk.log_offsets import LogOffset, LogTracker, Progress
 from conveyor_sdk.loop_share import LoopShare
-from conveyor_sdk.position import checked_offset
+from conveyor_sdk.position import checked_offset, log_identity
 from conveyor_sdk.record import PAYLOAD_BYTES_MAX, Record, in_source, other_fields, to_wire
 from conveyor_sdk.sources import Source
 from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2
@@ -143,6 +144,9 @@ class PartitionStream:
         self._expect(1)
         self._last_mark: int | bytes = resume
         self._mark = self._offset if source.stable_offsets else source.positions.encode
+        self._stored_identity = log_identity(resume)
+        self._logs: LogTracker | None = None
+        self._resumed_at = -1
         self._last_sent_at = 0.0
         self._linger: asyncio.TimerHandle | None = None
         self._ready = asyncio.Event()
@@ -219,6 +223,8 @@ class PartitionStream:
         run, stable = self._run, self._source.stable_offsets
         position = self._after(run.last if run.last >= 0 else self._last_mark)
         resume = self._source.positions.decode(position) if position else None
+        if stable and isinstance(resume, int):
+            resume = self._resume_offset(resume)
         share = LoopShare(self._source, run)
         async with aclosing(self._source.open(self.name, resume, context)) as generator:
             async for yielded in generator:
@@ -242,6 +248,26 @@ class PartitionStream:
                 if self._stopping:
                     return
 
+    def _resume_offset(self, offset: int) -> int:
+        """Return `resume`, with its log if the source may have one."""
+        self._resumed_at = offset
+        if self._logs is None and not (self._stored_identity or self._source.offsets_have_gaps):
+            return offset
+        return self._tracker().resume(offset, self._stored_identity)
+
+    def _tracker(self) -> LogTracker:
+        if self._logs is None:
+            self._logs = LogTracker(self._skip)
+        return self._logs
+
+    def _skip(self, start: int, end: Progress) -> None:
+        """Move the position over a gap, unless the generator may still hold earlier records."""
+        run = self._run
+        if start == (run.last + 1 if run.last >= 0 else self._resumed_at) and end.offset > start:
+            run.last = end.offset - 1
+            self._tracker().skip(end)
+            self._ready.set()
+
     def _take(self, item: object) -> None:
         if not isinstance(item, tuple) or len(item) != 2:
             raise TypeError(f"a source yields pairs (value, position), not {depicted(item)}")
@@ -262,12 +288,14 @@ class PartitionStream:
         run.marks.append(mark)
 
     def _offset(self, position: object) -> int:
-        offset = checked_offset(position)
+        offset = checked_offset(int(position) if type(position) is LogOffset else position)
         if offset <= self._run.last:
             raise ValueError(
                 f"offset {offset} after {self._run.last}: offsets grow within a partition"
             )
         self._run.last = offset
+        if type(position) is LogOffset:
+            self._tracker().follow(position)
         return offset
 
     def _too_large(self, value: object, position: object, size: int) -> source_pb2.Oversize:
@@ -314,7 +342,7 @@ class PartitionStream:
 
     async def _send(self) -> None:
         run = self._run
-        while not self._stopping and not (self._exhausted and not run.count):
+        while not self._stopping and not (self._exhausted and self._has_sent_all()):
             await self._ready.wait()
             self._ready.clear()
             while run.count and not self._stopping:
@@ -327,15 +355,32 @@ class PartitionStream:
                     self._compare_with_resume(marks[0])
                 self._room.set()
                 self._writing = True
-                await self._write(self._batch(parts, marks))
+                batch = self._batch(parts, marks)
+                if self._logs and (identity := self._logs.new_identity(marks[-1])) is not None:
+                    await self._write(self._progress(Progress(0, identity)))
+                await self._write(batch)
                 self._writing = False
                 self.position = self._after(marks[-1])
                 self.has_sent = True
                 self._last_sent_at = asyncio.get_running_loop().time()
+            if self._logs and not self._stopping and (gap_end := self._logs.take_gap()):
+                self._writing = True
+                await self._write(self._progress(gap_end))
+                self._writing = False
+
+    def _has_sent_all(self) -> bool:
+        return not self._run.count and (self._logs is None or self._logs.gap_end is None)
+
+    def _progress(self, progress: Progress) -> bytes:
+        message = source_pb2.LogProgress(
+            partition=self.name, log_identity=progress.identity, next_offset=progress.offset
+        )
+        return source_pb2.ReadResponse(progress=message).SerializeToString()
 
     def _compare_with_resume(self, first: int | bytes) -> None:
         """Warn if records seem to have the offset of the next one: each restart would lose one."""
-        if not (self._source.stable_offsets and self.position) or self._source.offsets_have_gaps:
+        has_gaps = self._source.offsets_have_gaps or self._logs is not None
+        if not (self._source.stable_offsets and self.position) or has_gaps:
             return
         resume = self._source.positions.decode(self.position)
         if isinstance(resume, int) and first == resume + 1:

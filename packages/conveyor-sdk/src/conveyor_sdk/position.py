@@ -2,9 +2,10 @@
 
 With stable offsets the handler yields each record's own offset, an integer from 0 that grows; the
 position that travels is the next offset to read, 8 bytes big-endian, so that positions sort as
-bytes. Without, a position is what the handler finds handy (text, a number, bytes, a datetime, a
-small JSON value) and means "resume after this record". A position that plain JSON can hold comes
-back as that JSON value; any other is stored with its types (`typed_positions.py`).
+bytes. The identity of a log may follow (`log_offsets.py`). Without stable offsets, a position is
+what the handler finds handy (text, a number, bytes, a datetime, a small JSON value) and means
+"resume after this record". A position that plain JSON can hold comes back as that JSON value; any
+other is stored with its types (`typed_positions.py`).
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from conveyor_sdk.carrier import OFFSET_MAX
 from conveyor_sdk.codec import decode_json
 from conveyor_sdk.errors import CodecError
 from conveyor_sdk.json_forms import depicted
+from conveyor_sdk.log_offsets import LOG_MARKER
 
 POSITION_BYTES_MAX = 1024
 
@@ -89,14 +91,19 @@ class StableOffsets:
         """Return the next offset to read.
 
         Raises:
-            CodecError: It is not 8 bytes.
+            CodecError: It is no position of a source with stable offsets.
         """
-        if len(data) != 8:
+        if len(data) != 8 and not data.startswith(LOG_MARKER, 8):
             raise CodecError(
                 f"the position {data[:32]!r} is not an offset of 8 bytes; was stable_offsets "
                 "switched on after positions had been committed?"
             )
-        return int.from_bytes(data, "big")
+        return int.from_bytes(data[:8], "big")
+
+
+def log_identity(position: bytes) -> bytes:
+    """Return the identity of the log in a position with a stable offset; empty if it has none."""
+    return position[8 + len(LOG_MARKER) :]
 
 
 def _stored(position: object) -> bytes:

@@ -102,9 +102,14 @@ class SourceStream:
             await asyncio.wait({task for _, task in partitions}, timeout=LEFT_WITHIN_S)
         if self._source.on_ended is not None:
             sent = {one.name: one.position for one, _ in partitions if one.has_sent}
-            while any(self._told.get(name) != position for name, position in sent.items()):
+            while not all(self._was_told(name, position) for name, position in sent.items()):
                 self._told_more.clear()
                 await self._told_more.wait()
+
+    def _was_told(self, partition: str, position: bytes) -> bool:
+        """A committed stable offset can be beyond the last record, after a gap."""
+        told = self._told.get(partition, b"")
+        return told >= position if self._source.stable_offsets else told == position
 
     async def _handle(self, request: source_pb2.ReadRequest, group: asyncio.TaskGroup) -> None:
         match request.WhichOneof("message"):

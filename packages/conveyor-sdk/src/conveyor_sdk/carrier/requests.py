@@ -81,12 +81,13 @@ class TransformAnswer:
 
 @dataclass(slots=True)
 class SourceAnswer:
-    """A `ReadResponse`: one of the four, or none in an empty answer."""
+    """A `ReadResponse`: one of the five, or none in an empty answer."""
 
     batch: SourceRecords | None = None
     revoked: source_pb2.Revoked | None = None
     finished: source_pb2.Finished | None = None
     failure: source_pb2.SourceFailure | None = None
+    progress: source_pb2.LogProgress | None = None
 
 
 @dataclass(slots=True)
@@ -300,6 +301,8 @@ def split_read_response(data: bytes, *, opened: bool = True) -> SourceAnswer:
             return SourceAnswer(finished=message.finished)
         case "failure":
             return SourceAnswer(failure=message.failure)
+        case "progress":
+            return SourceAnswer(progress=message.progress)
         case _:
             return SourceAnswer()
 

@@ -206,6 +206,8 @@ class SourceReader:
             credit = record_pb2.Credit(records_limit=partition.read + more, bytes_limit=2**63)
             await partition.requests.put(source_pb2.ReadRequest(credit=credit))
             answer = split_read_response(await partition.answers.get())
+            if answer.progress is not None:
+                continue
             if answer.failure is not None:
                 self._result.source_failures[self._prefix + partition.name] = answer.failure.reason
             if answer.batch is not None:

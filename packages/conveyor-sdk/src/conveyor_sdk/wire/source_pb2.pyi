@@ -137,6 +137,7 @@ class ReadResponse(_message.Message):
     REVOKED_FIELD_NUMBER: _builtins.int
     FINISHED_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def batch(self) -> Global___SourceBatch: ...
     @_builtins.property
@@ -145,6 +146,8 @@ class ReadResponse(_message.Message):
     def finished(self) -> Global___Finished: ...
     @_builtins.property
     def failure(self) -> Global___SourceFailure: ...
+    @_builtins.property
+    def progress(self) -> Global___LogProgress: ...
     def __init__(
         self,
         *,
@@ -152,12 +155,13 @@ class ReadResponse(_message.Message):
         revoked: Global___Revoked | None = ...,
         finished: Global___Finished | None = ...,
         failure: Global___SourceFailure | None = ...,
+        progress: Global___LogProgress | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "failure", b"failure", "finished", b"finished", "message", b"message", "revoked", b"revoked"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "failure", b"failure", "finished", b"finished", "message", b"message", "progress", b"progress", "revoked", b"revoked"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "failure", b"failure", "finished", b"finished", "message", b"message", "revoked", b"revoked"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "failure", b"failure", "finished", b"finished", "message", b"message", "progress", b"progress", "revoked", b"revoked"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["batch", "revoked", "finished", "failure"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["batch", "revoked", "finished", "failure", "progress"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -251,6 +255,38 @@ class Oversize(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Oversize: _TypeAlias = Oversize  # noqa: Y015
+
+@_typing.final
+class LogProgress(_message.Message):
+    """Optional, and only with stable_offsets. It uses no credit. Sidecars before 0.3.0 ignore it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    LOG_IDENTITY_FIELD_NUMBER: _builtins.int
+    NEXT_OFFSET_FIELD_NUMBER: _builtins.int
+    partition: _builtins.str
+    log_identity: _builtins.bytes
+    """of the log in which the offsets from here on are valid, such as a Kafka topic ID; opaque, at"""
+    next_offset: _builtins.int
+    """most 256 bytes. Unless it is empty, later positions and resumes are the 8 bytes of the offset,
+    then "#log:", then these bytes. Send it again whenever the partition is opened
+    unless 0: every record below it has been sent, so the position moves here once they are
+    """
+    def __init__(
+        self,
+        *,
+        partition: _builtins.str = ...,
+        log_identity: _builtins.bytes = ...,
+        next_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["log_identity", b"log_identity", "next_offset", b"next_offset", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogProgress: _TypeAlias = LogProgress  # noqa: Y015
 
 @_typing.final
 class Revoked(_message.Message):

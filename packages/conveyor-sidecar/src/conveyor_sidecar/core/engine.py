@@ -398,6 +398,10 @@ class Engine:
         if reader is None or not reader.batch(event):
             self._context.return_pushes([event.push] if event.push else [])
 
+    def _source_skipped(self, event: events.SourceSkipped) -> None:
+        if (reader := self._readers.get(event.source)) is not None:
+            reader.skipped(event)
+
     def _source_read_out(self, event: events.SourceFinished | events.SourceRevoked) -> None:
         if (reader := self._readers.get(event.source)) is not None:
             over = reader.finished if type(event) is events.SourceFinished else reader.revoked
@@ -482,6 +486,7 @@ _HANDLERS: dict[type[Event], _Handler] = {
     events.LaneMessageReceived: lambda engine, e: engine._lane_message(e.link, e.message),
     events.SourceOpened: Engine._source_opened,
     events.SourceBatchRead: Engine._source_batch,
+    events.SourceSkipped: Engine._source_skipped,
     events.SourceFinished: Engine._source_read_out,
     events.SourceRevoked: Engine._source_read_out,
     events.SourcePartitionFailed: Engine._source_failed,

@@ -219,7 +219,7 @@ class SourceBatchRead:
         body: Run of `records` fields as they came.
         lengths: u32 column: bytes of each record in the body.
         position: Where reading resumes after the whole batch, tombstones included. With stable
-            offsets: the offset after the last one, 8 bytes big-endian.
+            offsets: the offset after the last one, 8 bytes big-endian, and optionally its log.
         offsets: With stable offsets, the u64 column of the records' own; empty otherwise.
         oversize: Records that the source named instead of sending.
         oversize_offsets: With stable offsets, the tombstones' own; empty otherwise.
@@ -242,6 +242,21 @@ class SourceBatchRead:
     traceparent: str = ""
     push: int = 0
     event_time_us: int | None = None
+
+
+@dataclass(slots=True)
+class SourceSkipped:
+    """A partition with stable offsets has no further record below `next_offset`.
+
+    Attributes:
+        position: Where reading resumes at that offset.
+    """
+
+    source: InstanceKey
+    stream: int
+    partition: str
+    next_offset: int
+    position: bytes
 
 
 @dataclass(slots=True)
@@ -419,6 +434,7 @@ Event = (
     | LaneMessageReceived
     | SourceOpened
     | SourceBatchRead
+    | SourceSkipped
     | SourceFinished
     | SourceRevoked
     | SourcePartitionFailed

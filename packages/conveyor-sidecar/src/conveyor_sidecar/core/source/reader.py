@@ -37,6 +37,7 @@ from conveyor_sidecar.core.events import (
     ServiceUp,
     SourceBatchRead,
     SourcePartitionFailed,
+    SourceSkipped,
 )
 from conveyor_sidecar.core.lanes.credit import Credit
 from conveyor_sidecar.core.lanes.custody import TrackedFrame
@@ -271,6 +272,14 @@ class Reader:
         return number_record(
             event, partition.origin, partition.next_ordinal, partition.stable_offsets
         )
+
+    def skipped(self, event: SourceSkipped) -> None:
+        """Take a gap as a batch without records, so that it is committed after earlier batches."""
+        partition = self._current(event.stream, event.partition)
+        if partition is not None and event.next_offset > partition.next_ordinal:
+            reading = partition.read(0, 0, event.next_offset, event.position)
+            reading.since_ms = self._context.now_ms
+            reading.release()
 
     def finished(self, stream: int, name: str) -> None:
         """A bounded partition has no more records."""

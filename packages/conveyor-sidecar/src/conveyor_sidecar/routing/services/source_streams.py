@@ -31,6 +31,7 @@ from conveyor_sdk.carrier import (
 )
 from conveyor_sdk.carrier.exchange import READ_METHOD, SHORT_BYTES, source_answer_of
 from conveyor_sdk.carrier.requests import plain_batch
+from conveyor_sdk.log_offsets import IDENTITY_BYTES_MAX, LOG_MARKER
 from conveyor_sdk.wire import record_pb2, source_pb2
 from conveyor_sdk.wire.carrier_pb2 import Exchange
 from conveyor_sidecar.core.effects import OpenSource
@@ -43,6 +44,7 @@ from conveyor_sidecar.core.events import (
     SourceOpened,
     SourcePartitionFailed,
     SourceRevoked,
+    SourceSkipped,
 )
 from conveyor_sidecar.core.table import InstanceKey
 from conveyor_sidecar.errors import ProtocolError
@@ -183,6 +185,8 @@ class _Stream:
         facts = owner._table.routes.stages.get((effect.source.pipeline, effect.source.stage))
         self._stable = facts is not None and facts.stable_offsets
         self._gathered = GatheredBatches(self._deliver)
+        self._logs: dict[str, bytes] = {}
+        """By partition: what follows the offset in its positions."""
 
     def put(self, request: source_pb2.ReadRequest) -> None:
         if request.HasField("ended"):
@@ -377,12 +381,32 @@ class _Stream:
             self._batch(answer.batch)
             return
         self._gathered.flush()
-        if answer.finished is not None:
+        if last := answer.finished or answer.revoked or answer.failure:
+            self._logs.pop(last.partition, None)
+        if answer.progress is not None:
+            self._progress(answer.progress)
+        elif answer.finished is not None:
             post(SourceFinished(effect.source, effect.stream, answer.finished.partition))
         elif answer.revoked is not None:
             post(SourceRevoked(effect.source, effect.stream, answer.revoked.partition))
         elif answer.failure is not None:
             post(self._partition_failed(answer.failure))
+
+    def _progress(self, progress: source_pb2.LogProgress) -> None:
+        effect, identity, offset = self.effect, progress.log_identity, progress.next_offset
+        if not self._stable:
+            raise ProtocolError("it sent LogProgress, but does not declare stable_offsets")
+        if len(identity) > IDENTITY_BYTES_MAX or offset > OFFSET_MAX + 1:
+            raise ProtocolError(
+                f"LogProgress has offset {offset} and an identity of {len(identity)} bytes; the"
+                f" limits are {OFFSET_MAX + 1} and {IDENTITY_BYTES_MAX}"
+            )
+        log = self._logs[progress.partition] = LOG_MARKER + identity if identity else b""
+        if offset:
+            position = offset.to_bytes(8, "big") + log
+            self._owner._post(
+                SourceSkipped(effect.source, effect.stream, progress.partition, offset, position)
+            )
 
     def _batch(self, batch: SourceRecords) -> None:
         if not batch.lengths and not batch.oversize:
@@ -427,7 +451,7 @@ class _Stream:
             batch.partition,
             body=batch.body,
             lengths=batch.lengths,
-            position=batch.position,
+            position=batch.position + self._logs.get(batch.partition, b""),
             offsets=batch.offsets,
             oversize=batch.oversize,
             oversize_offsets=batch.oversize_offsets,
