@@ -32,7 +32,7 @@ from harness.recorded.interrupted import (
 
 from conveyor_cli.processes import ProcessFailedError
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.timeout(600), pytest.mark.servers]
 PRODUCTS = ("tea", "Käse")
 BASE64 = ("dGVh", "S8Okc2U=")
 """A record key is bytes, which untyped state returns as Base64 when they are in a value."""

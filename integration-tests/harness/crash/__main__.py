@@ -27,7 +27,7 @@ from harness.crash.cases import LEASE_SECONDS, CaseRun, Outcome, Servers
 from harness.crash.matrix import CASES, NAMED, QUICK, Case
 from harness.crash.roles import ARMED
 from harness.deployment import deployed
-from harness.kafka import kafka
+from harness.servers.kafka import kafka
 from harness.servers.postgresql import postgresql
 
 AT_A_TIME = 3
@@ -110,7 +110,9 @@ def main() -> int:
     began = time.monotonic()
     with tempfile.TemporaryDirectory() as temporary, kafka() as broker, postgresql() as server:
         folder = arguments.keep or Path(temporary)
-        outcomes = asyncio.run(run_all(cases, folder, Servers(broker, server), arguments.jobs))
+        outcomes = asyncio.run(
+            run_all(cases, folder, Servers(broker.servers, server), arguments.jobs)
+        )
     if arguments.json:
         arguments.json.write_text(json.dumps([asdict(one) for one in outcomes], indent=1) + "\n")
     bad = [outcome for outcome in outcomes if outcome.problem]

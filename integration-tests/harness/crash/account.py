@@ -28,7 +28,7 @@ from deltalake import DeltaTable
 from conveyor_sdk.databases import Database
 from conveyor_sdk.databases.database import SqlTransaction
 from conveyor_sdk.state import State
-from harness.kafka import committed
+from harness.servers.kafka_clients import committed
 from harness.staged_files import StagedFiles
 
 PARTITIONS = ("a", "b")

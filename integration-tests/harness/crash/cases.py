@@ -68,7 +68,7 @@ from harness.crash.roles import (
     run_two_phase_sink,
 )
 from harness.deployment import Deployment
-from harness.kafka import make_topic
+from harness.servers.kafka_clients import make_topic
 from harness.servers.postgresql import make_database
 
 COUNT = 10_000

@@ -32,7 +32,8 @@ from deltalake import DeltaTable
 
 from conveyor_cli.processes import free_ports, wait_until
 from harness.deployment import Deployment, deployed
-from harness.kafka import committed, kafka, make_topic
+from harness.servers.kafka import kafka
+from harness.servers.kafka_clients import committed, make_topic
 from harness.servers.postgresql import postgresql, postgresql_program
 
 CHECKPOINTS = (4, 8)
@@ -128,7 +129,8 @@ class Sales:
 @contextlib.asynccontextmanager
 async def _cluster(directory: Path, sql: str, messages: dict[str, Any]) -> AsyncIterator[Sales]:
     """Fill a PostgreSQL server and a Kafka broker, and start a router; define the other two."""
-    with postgresql() as database, kafka() as broker:
+    with postgresql() as database, kafka() as cluster:
+        broker = cluster.servers
         with psycopg.connect(database) as connection:
             connection.execute(sql.encode())
         producer = Producer({"bootstrap.servers": broker})

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import sys
 
-from harness.servers import minio, pgbouncer, postgresql
+from harness.servers import kafka, minio, pgbouncer, postgresql
 from harness.servers.programs import ServerUnavailableError, servers_are_required
 
 SERVERS = {
+    "Kafka": kafka.version,
     "PostgreSQL": postgresql.version,
     "PgBouncer": pgbouncer.version,
     "MinIO": minio.version,

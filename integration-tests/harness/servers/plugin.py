@@ -10,6 +10,7 @@ import pytest
 from harness.servers.programs import ServerUnavailableError, servers_are_required
 
 if TYPE_CHECKING:
+    from harness.servers.kafka import KafkaCluster
     from harness.servers.minio import MinioServer
 
 SERVER_NAMES = ("postgresql", "minio", "kafka", "s3", "bucket")
@@ -32,6 +33,16 @@ def minio() -> Iterator[MinioServer]:
 
     with run() as server:
         yield server
+
+
+@pytest.fixture(scope="session")
+def kafka() -> Iterator[KafkaCluster]:
+    """A shared broker, also with SASL, TLS and a topic policy. A test uses its own topics."""
+    from harness.servers.kafka import kafka as run
+
+    policy = {"create.topic.policy.class.name": "ManagedTopicPolicy"}
+    with run(secured=True, settings=policy) as cluster:
+        yield cluster
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -3,51 +3,43 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterator
+import socket
+import struct
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
 from datetime import UTC, datetime
 
 import pytest
-from confluent_kafka import Producer
-from harness.kafka import kafka, make_topic
+from harness.servers import kafka_clients
+from harness.servers.kafka_clients import make_topic, open_transaction, unique
 
 from conveyor_sdk import Busy, Record, Reject, sink, source
-from conveyor_sdk.kafka_reader import COUNT_MAX
+from conveyor_sdk.kafka_reader import COUNT_MAX, KafkaReader
 from conveyor_sdk.kafka_topics import KafkaTopic
 from conveyor_sdk.testing import run_pipeline
 
-pytestmark = pytest.mark.processes
-
-AT = datetime(2026, 12, 1, 8, tzinfo=UTC)
+AT = datetime.now(UTC).replace(microsecond=0)
 
 
-@pytest.fixture(scope="module")
-def broker() -> Iterator[str]:
-    """A broker; returns its address."""
-    with kafka() as servers:
-        yield servers
+@pytest.fixture
+def broker(kafka) -> str:
+    """The address of the shared broker."""
+    return kafka.servers
 
 
 def produce(servers: str, topic: str, numbers: range, partition: int = 0) -> None:
     """Write numbers into a partition."""
-    producer = Producer({"bootstrap.servers": servers})
-    for number in numbers:
-        producer.produce(
-            topic,
-            b"%d" % number,
-            key=b"k",
-            partition=partition,
-            headers=[("raw", b"\xff"), ("none", None)],
-            timestamp=int(AT.timestamp() * 1000),
-        )
-    assert not producer.flush(10)
+    headers = [("raw", b"\xff"), ("none", None)]
+    fields = {"key": b"k", "headers": headers, "timestamp": int(AT.timestamp() * 1000)}
+    kafka_clients.produce(servers, topic, numbers, partition=partition, **fields)
 
 
 def test_a_source_reads_all_partitions(broker: str) -> None:
     """With key, headers and time."""
-    make_topic(broker, "orders", 3)
+    name = make_topic(broker, unique("orders"), 3)
     for partition in range(3):
-        produce(broker, "orders", range(partition * 10, partition * 10 + 10), partition)
-    topic = KafkaTopic(broker, "orders")
+        produce(broker, name, range(partition * 10, partition * 10 + 10), partition)
+    topic = KafkaTopic(broker, name)
 
     @source(partitions=topic.partitions, stable_offsets=True, bounded=True)
     async def orders(
@@ -72,10 +64,10 @@ def test_a_source_reads_all_partitions(broker: str) -> None:
 @pytest.mark.asyncio
 async def test_reading_goes_on_where_it_was_and_waits_for_more(broker: str) -> None:
     """Also after more messages than are kept for somebody who does not take them."""
-    make_topic(broker, "growing")
+    name = make_topic(broker, unique("growing"))
     total = COUNT_MAX * 3
-    produce(broker, "growing", range(total))
-    topic = KafkaTopic(broker, "growing")
+    produce(broker, name, range(total))
+    topic = KafkaTopic(broker, name)
     records = topic.records("0", 5)
     assert (await anext(records))[1] == 5
     await asyncio.sleep(0.5)  # until it is held back
@@ -84,7 +76,7 @@ async def test_reading_goes_on_where_it_was_and_waits_for_more(broker: str) -> N
     later = asyncio.create_task(anext(records))
     await asyncio.sleep(0.2)
     assert not later.done()
-    await asyncio.to_thread(produce, broker, "growing", range(1))
+    await asyncio.to_thread(produce, broker, name, range(1))
     record, offset = await asyncio.wait_for(later, 10)
     assert (record.value, offset) == (b"0", total)
     with pytest.raises(Busy, match="is read already"):
@@ -97,17 +89,13 @@ async def test_reading_goes_on_where_it_was_and_waits_for_more(broker: str) -> N
 @pytest.mark.asyncio
 async def test_the_end_is_behind_what_is_not_decided_yet(broker: str) -> None:
     """A bounded source waits for an open transaction of others, and reads what follows it."""
-    make_topic(broker, "undecided")
-    produce(broker, "undecided", range(3))
-    other = Producer({"bootstrap.servers": broker, "transactional.id": "other"})
-    other.init_transactions(10)
-    other.begin_transaction()
-    other.produce("undecided", b"x")
-    assert not other.flush(10)
-    produce(broker, "undecided", range(3, 6))
+    name = make_topic(broker, unique("undecided"))
+    produce(broker, name, range(3))
+    other = open_transaction(broker, name, b"x")
+    produce(broker, name, range(3, 6))
 
     async def read() -> list[bytes]:
-        records = KafkaTopic(broker, "undecided").records("0", until_end=True)
+        records = KafkaTopic(broker, name).records("0", until_end=True)
         return [record.value async for record, _ in records]
 
     reading = asyncio.create_task(read())
@@ -120,9 +108,9 @@ async def test_the_end_is_behind_what_is_not_decided_yet(broker: str) -> None:
 @pytest.mark.asyncio
 async def test_a_partition_that_is_opened_anew_gets_nothing_of_before(broker: str) -> None:
     """As when a source is told to read from elsewhere."""
-    make_topic(broker, "sought")
-    produce(broker, "sought", range(3_000))
-    topic = KafkaTopic(broker, "sought")
+    name = make_topic(broker, unique("sought"))
+    produce(broker, name, range(3_000))
+    topic = KafkaTopic(broker, name)
     for start in (2_000, 5, 1_000, 0):
         records = topic.records("0", start)
         assert [(await anext(records))[1] for _ in range(50)] == [*range(start, start + 50)]
@@ -132,28 +120,32 @@ async def test_a_partition_that_is_opened_anew_gets_nothing_of_before(broker: st
 @pytest.mark.asyncio
 async def test_what_cannot_be_read_is_said(broker: str) -> None:
     """Messages that Kafka has deleted are not passed over in silence."""
-    make_topic(broker, "short")
-    with pytest.raises(Reject, match="deleted messages of short, partition 0"):
-        await anext(KafkaTopic(broker, "short").records("0", 7))
-    produce(broker, "short", range(3))
-    narrow = KafkaTopic(broker, "short", config={"fetch.max.bytes": 500_000})
+    name = make_topic(broker, unique("short"))
+    produce(broker, name, range(3))
+    with pytest.raises(Reject, match="ends at offset 3, before the position 7"):
+        await anext(KafkaTopic(broker, name).records("0", 7))
+    kafka_clients.delete_records(broker, name, 2)
+    with pytest.raises(Reject, match=f"deleted offsets 1 to 1 of {name}, partition 0"):
+        await anext(KafkaTopic(broker, name).records("0", 1))
+    narrow = KafkaTopic(broker, name, config={"fetch.max.bytes": 500_000})
     with pytest.raises(Busy, match=r"fetch\.max\.bytes"):
         await anext(narrow.records("0"))
     nowhere = KafkaTopic(broker, "nowhere")
     assert await nowhere.partitions() == ["0"]
     with pytest.raises(Busy, match="Kafka has no topic nowhere"):
         await anext(nowhere.records("0"))
-    with pytest.MonkeyPatch.context() as patch:
+    with pytest.MonkeyPatch.context() as patch, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
         patch.setattr("conveyor_sdk.kafka_client.WAIT_S", 0.2)
         with pytest.raises(Busy, match="Kafka: "):
-            await KafkaTopic("127.0.0.1:9", "away").partitions()
+            await KafkaTopic(f"127.0.0.1:{closed.getsockname()[1]}", "away").partitions()
 
 
 def test_a_gap_where_reading_goes_on_is_nothing_strange(
     broker: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Kafka itself has an offset for the end of each transaction."""
-    topic = KafkaTopic(broker, "orders")
+    topic = KafkaTopic(broker, make_topic(broker, unique("gaps")))
 
     @source(partitions=topic.partitions, stable_offsets=True)
     async def orders(partition: str, resume: int | None) -> AsyncGenerator[tuple[bytes, int], None]:
@@ -164,3 +156,84 @@ def test_a_gap_where_reading_goes_on_is_nothing_strange(
         orders, sink(name="none")(lambda value: None), resume=dict.fromkeys("012", 7), records=1
     )
     assert "it began with" not in caplog.text
+
+
+@pytest.mark.asyncio
+async def test_a_partition_that_was_paused_delivers_after_it_is_reopened(broker, monkeypatch):
+    """The consumer outlives the partition, because another partition is being read."""
+    name = make_topic(broker, unique("paused"), 2)
+    produce(broker, name, range(COUNT_MAX * 2))
+    produce(broker, name, range(1), partition=1)
+    paused, request = asyncio.Event(), KafkaReader._wish
+
+    def watched(reader, word, partition):
+        request(reader, word, partition)
+        if word == "hold":
+            paused.set()
+
+    monkeypatch.setattr(KafkaReader, "_wish", watched)
+    topic = KafkaTopic(broker, name)
+    async with asyncio.timeout(30), aclosing(topic.records("1")) as other:
+        await anext(other)
+        async with aclosing(topic.records("0")) as records:
+            await anext(records)
+            await paused.wait()
+        async with aclosing(topic.records("0", 3)) as records:
+            assert [(await anext(records))[1] for _ in range(3)] == [3, 4, 5]
+
+
+async def read_all(servers, name):
+    records = KafkaTopic(servers, name).records("0", until_end=True)
+    return [record async for record, _ in records]
+
+
+@pytest.mark.asyncio
+async def test_a_timestamp_that_is_no_date_does_not_block_its_partition(broker, caplog):
+    """Some producers write microseconds. Kafka 4 accepts them only if the topic allows it."""
+    config = {"message.timestamp.after.max.ms": str(2**63 - 1)}
+    name = make_topic(broker, unique("microseconds"), config=config)
+    microseconds = int(AT.timestamp()) * 1_000_000
+    kafka_clients.produce(broker, name, [0, 1], timestamp=microseconds)
+    produce(broker, name, range(2, 3))
+    first, _, last = await read_all(broker, name)
+    assert first == Record(b"0", headers={"conveyor-kafka-timestamp": str(microseconds)})
+    assert (last.value, last.event_time) == (b"2", AT)
+    assert caplog.text.count(f"has the timestamp {microseconds}") == 1
+
+
+def produce_header_name(servers, topic, name):
+    """Write the value "0" with a header by a Produce request: the client encodes names itself."""
+    record = b"\0\0\0\x01\x020\x02" + bytes([2 * len(name)]) + name + b"\x01"
+    now = int(AT.timestamp() * 1000)
+    checked = struct.pack(">hiqqqhiiB", 0, 0, now, now, -1, -1, -1, 1, 2 * len(record)) + record
+    crc = 0xFFFFFFFF
+    for byte in checked:  # CRC-32C
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    batch = struct.pack(">qiibI", 0, 9 + len(checked), -1, 2, crc ^ 0xFFFFFFFF) + checked
+    request = struct.pack(">hhihhhiih", 0, 3, 1, -1, -1, -1, 30_000, 1, len(topic))
+    request += topic.encode() + struct.pack(">iii", 1, 0, len(batch)) + batch
+    host, port = servers.split(":")
+    with socket.create_connection((host, int(port)), 30) as connection:
+        connection.sendall(struct.pack(">i", len(request)) + request)
+        assert connection.recv(1_000)
+
+
+@pytest.mark.asyncio
+async def test_a_header_name_that_is_not_utf_8_does_not_block_its_partition(broker, caplog):
+    name = make_topic(broker, unique("headers"))
+    produce_header_name(broker, name, b"\xff")
+    produce(broker, name, range(1, 2))
+    first, second = await read_all(broker, name)
+    assert (first.value, first.headers) == (b"0", {"conveyor-kafka-headers": "unreadable"})
+    assert second.value == b"1"
+    assert "is not UTF-8" in caplog.text
+
+
+@pytest.mark.asyncio
+async def test_a_tombstone_differs_from_an_empty_value(broker):
+    name = make_topic(broker, unique("tombstones"))
+    kafka_clients.produce(broker, name, [None, b""], key=b"k")
+    found = [(one.value, one.headers) for one in await read_all(broker, name)]
+    assert found == [(b"", {"conveyor-tombstone": "true"}), (b"", {})]

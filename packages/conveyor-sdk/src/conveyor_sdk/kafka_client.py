@@ -1,36 +1,73 @@
-"""How to reach a Kafka cluster, for topics that are read and written."""
+"""The connection settings and administrative requests that Kafka sources and sinks share."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import cache
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from conveyor_sdk.errors import DefinitionError
+from conveyor_sdk.errors import Busy, DefinitionError
 
 if TYPE_CHECKING:
+    from confluent_kafka import Consumer, KafkaError
     from confluent_kafka.admin import AdminClient
 
 WAIT_S = 5.0
 Settings = Mapping[str, str | int | float]
 """Of librdkafka."""
 _MISSING = ("UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC", "LEADER_NOT_AVAILABLE")
+_NO_RESPONSE = ("_TRANSPORT", "_TIMED_OUT", "_TIMED_OUT_QUEUE", "_ALL_BROKERS_DOWN")
+
+
+class TopicInfo(NamedTuple):
+    """A topic's metadata. A missing topic has no partitions.
+
+    Attributes:
+        id: Changes when the topic is recreated. Empty if the brokers have no topic IDs.
+        partitions: How many.
+        replicas: Of its first partition.
+    """
+
+    id: str = ""
+    partitions: int = 0
+    replicas: int = 0
+
+
+class _ConnectionErrors:
+    """librdkafka's error callback. A request that fails only says that it timed out."""
+
+    def __init__(self, errors: Any, forward: object) -> None:
+        self.latest: KafkaError | None = None
+        self._forward = forward
+        self._summary = errors._ALL_BROKERS_DOWN
+        self._security = {errors._AUTHENTICATION, errors._SSL}
+
+    def __call__(self, error: KafkaError) -> None:
+        latest = self.latest
+        hides_cause = latest is not None and latest.code() in self._security
+        if error.code() in self._security or not (hides_cause or error.code() == self._summary):
+            self.latest = error
+        if callable(self._forward):
+            self._forward(error)
 
 
 class Client:
     """What producers and consumers of one cluster have in common. Threads may share it.
 
+    The requests raise `KafkaException` if Kafka is unavailable or denies them.
+
     Args:
-        who: Asks, for the text of errors.
-        servers: Some of its brokers, as `host:port,host:port`.
+        who: The class that error messages name.
+        servers: Bootstrap servers, as `host:port,host:port`.
         config: Further settings of librdkafka.
 
     Attributes:
         library: `confluent_kafka`.
         config: The settings.
-        log: Gets what librdkafka has to say.
+        log: Receives librdkafka's log.
 
     Raises:
         DefinitionError: The extra `kafka` is not installed, or there is no such setting.
@@ -52,69 +89,133 @@ class Client:
         }
         self.log = logging.getLogger("conveyor_sdk.kafka")
         self._requests: ModuleType = admin
-        # To ask for a topic must not make it.
-        settings = {**self.config, "allow.auto.create.topics": False}
+        self._errors = _ConnectionErrors(confluent_kafka.KafkaError, self.config.get("error_cb"))
+        settings: dict[str, Any] = {
+            **self.config,
+            "allow.auto.create.topics": False,
+            "error_cb": self._errors,
+        }
         try:
             self._admin: AdminClient = admin.AdminClient(settings, logger=self.log)
         except confluent_kafka.KafkaException as error:
             raise DefinitionError(f"{who}: {error.args[0].str()}") from error
 
-    def partitions(self, topic: str) -> int:
-        """Return how many a topic has; 0: it is not there.
+    def consumer(self, defaults: Mapping[str, object], fixed: Mapping[str, object]) -> Consumer:
+        """Return a consumer for manually assigned partitions. `config` overrides `defaults`."""
+        settings = {
+            "group.id": "conveyor",  # required, though it never joins the group
+            **defaults,
+            **self.config,
+            "enable.auto.commit": False,
+            "enable.partition.eof": True,
+            "auto.offset.reset": "error",
+            **fixed,
+        }
+        consumer: Consumer = self.library.Consumer(settings, logger=self.log)
+        return consumer
 
-        Raises:
-            KafkaException: The cluster is away, or does not let us.
+    def stops_consumer(self, error: KafkaError) -> bool:
+        """Whether an error event means that a consumer cannot continue.
+
+        librdkafka looks up a coordinator even for a group that it never joins, and reads anyway
+        when that is denied.
         """
-        found = self._admin.list_topics(topic, timeout=WAIT_S).topics[topic]
+        return not error.retriable() and error.code() not in self.codes(
+            "GROUP_AUTHORIZATION_FAILED"
+        )
+
+    def busy(self, error: KafkaError) -> Busy:
+        """Return the outcome for an error, with the cause of a failed connection."""
+        self._admin.poll(0)
+        reason, cause = f"Kafka: {error.str()}", self._errors.latest
+        if cause is not None and error.code() in self.codes(*_NO_RESPONSE):
+            reason += f". Last connection error: {cause.str()}"
+        return Busy(reason, after=1)
+
+    def describe(self, topic: str) -> TopicInfo:
+        """Return a topic's metadata."""
+        asked = self.library.TopicCollection([topic])
+        try:
+            found = self._result(self._admin.describe_topics, asked)
+        except self.library.KafkaException as error:
+            if error.args[0].code() in self.codes(*_MISSING):
+                return TopicInfo()
+            raise
+        uuid = found.topic_id
+        has_id = uuid.get_most_significant_bits() or uuid.get_least_significant_bits()
+        # Kafka's tools print the URL-safe alphabet.
+        name = str(uuid).replace("+", "-").replace("/", "_") if has_id else ""
+        replicas = len(found.partitions[0].replicas) if found.partitions else 0
+        return TopicInfo(name, len(found.partitions), replicas)
+
+    def partitions(self, topic: str) -> int:
+        """Return how many partitions a topic has; 0 if it does not exist."""
+        with self._served():
+            found = self._admin.list_topics(topic, timeout=WAIT_S).topics[topic]
         if found.error is not None and found.error.code() not in self.codes(*_MISSING):
             raise self.library.KafkaException(found.error)
         return len(found.partitions)
 
+    def brokers(self, topic: str) -> int:
+        """Return how many brokers are live. Naming a topic keeps the response small."""
+        with self._served():
+            return len(self._admin.list_topics(topic, timeout=WAIT_S).brokers)
+
+    def start(self, topic: str, partition: int) -> int:
+        """Return the first offset that retention has not deleted."""
+        return self._offset(topic, partition, self._requests.OffsetSpec.earliest())
+
     def end(self, topic: str, partition: int) -> int:
-        """Return the offset behind all messages, those of open transactions included.
+        """Return the offset after all messages, including those of open transactions."""
+        return self._offset(topic, partition, self._requests.OffsetSpec.latest())
 
-        Raises:
-            KafkaException: The cluster is away, or does not let us.
-        """
-        place, latest = (
-            self.library.TopicPartition(topic, partition),
-            self._requests.OffsetSpec.latest(),
-        )
-        (told,) = self._admin.list_offsets(
-            {place: latest},
-            isolation_level=self.library.IsolationLevel.READ_UNCOMMITTED,
-            request_timeout=WAIT_S,
-        ).values()
-        return int(told.result().offset)
-
-    def create(self, topic: str, partitions: int, settings: Mapping[str, str]) -> None:
-        """Make a topic, unless somebody else just did.
-
-        Raises:
-            KafkaException: It is not allowed, for instance.
-        """
-        wanted = self._requests.NewTopic(topic, partitions, -1, config=dict(settings))
-        (made,) = self._admin.create_topics([wanted], request_timeout=WAIT_S).values()
+    def create(
+        self, topic: str, partitions: int, settings: Mapping[str, str], replicas: int = -1
+    ) -> None:
+        """Create a topic unless it exists; by default with the cluster's replication factor."""
+        wanted = self._requests.NewTopic(topic, partitions, replicas, config=dict(settings))
         try:
-            made.result()
+            self._result(self._admin.create_topics, [wanted])
         except self.library.KafkaException as error:
             if error.args[0].code() not in self.codes("TOPIC_ALREADY_EXISTS"):
                 raise
 
-    def setting(self, topic: str, name: str) -> str | None:
-        """Return a setting of a topic; None: Kafka does not tell us, which is logged."""
+    def settings(self, topic: str) -> Mapping[str, str]:
+        """Return a topic's settings; none if it does not exist or the ACLs hide them."""
         resource = self._requests.ConfigResource
-        asked = resource(resource.Type.TOPIC, topic)
-        (told,) = self._admin.describe_configs([asked], request_timeout=WAIT_S).values()
         try:
-            return str(told.result()[name].value)
-        except (KeyError, self.library.KafkaException) as error:
-            self.log.warning("nobody knows the setting %s of topic %s: %s", name, topic, error)
-            return None
+            found = self._result(
+                self._admin.describe_configs, [resource(resource.Type.TOPIC, topic)]
+            )
+        except self.library.KafkaException as error:
+            if error.args[0].code() in self.codes(*_NO_RESPONSE):
+                raise
+            return {}
+        return {name: entry.value for name, entry in found.items() if entry.value is not None}
 
     def codes(self, *names: str) -> frozenset[int]:
         """Return errors by their names."""
         return _codes(self.library.KafkaError, names)
+
+    def _offset(self, topic: str, partition: int, which: object) -> int:
+        asked = {self.library.TopicPartition(topic, partition): which}
+        level = self.library.IsolationLevel.READ_UNCOMMITTED
+        return int(self._result(self._admin.list_offsets, asked, isolation_level=level).offset)
+
+    def _result(self, request: Callable[..., Any], about: object, **options: object) -> Any:
+        """Send a request about one resource, and wait for its result."""
+        with self._served():
+            (future,) = request(about, request_timeout=WAIT_S, **options).values()
+            return future.result()
+
+    @contextmanager
+    def _served(self) -> Iterator[None]:
+        """Enclose a request. librdkafka logs and calls back only while it is polled."""
+        try:
+            yield
+        finally:
+            self._admin.poll(0)
+        self._errors.latest = None
 
 
 @cache

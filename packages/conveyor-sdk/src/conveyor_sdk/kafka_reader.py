@@ -11,23 +11,31 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
+import time
 from collections import deque
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple
 
-from conveyor_sdk.errors import Busy, Reject
+from conveyor_sdk.errors import Busy
 from conveyor_sdk.kafka_client import Client
+from conveyor_sdk.kafka_positions import InvalidPositionError, LogIdentity, recreated
 
 if TYPE_CHECKING:
-    from confluent_kafka import Consumer, KafkaError, Message
+    from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
 
 COUNT_MAX, BYTES_MAX = 5_000, 16 * 1024 * 1024
 """Messages of a partition that wait to be taken; above it no more are read until half are."""
 AT_ONCE = 1_000
 WAIT_S = 0.1
 """For a message, before the thread looks at what is wanted."""
+CHECK_S, IDLE_CHECK_S = 1.0, 10.0
+"""How often the topic's ID is checked, with and without messages. librdkafka itself continues at
+its old offset in a recreated topic, and waits silently for a cluster that it cannot reach.
+"""
+_INVALID_POSITION = ("_AUTO_OFFSET_RESET", "OFFSET_OUT_OF_RANGE", "_LOG_TRUNCATION")
 SETTINGS = {
+    "isolation.level": "read_committed",
     "queued.min.messages": 10_000,
     "fetch.queue.backoff.ms": 20,  # by default a second, each time that so many are there
     "queued.max.messages.kbytes": 16 * 1024,
@@ -42,6 +50,8 @@ class Found(NamedTuple):
     following: int
     """The offset behind all that was read."""
     size: int
+    epoch: int | None
+    """The leader epoch at `following`, if a gap precedes it and the epoch is known."""
 
 
 class _Partition:
@@ -50,11 +60,13 @@ class _Partition:
     Attributes:
         number: Of the partition.
         offset: Where to begin; None: with the first message that there is.
+        identity: Of the log at `offset`.
         following: The offset behind all that was found.
     """
 
-    def __init__(self, number: int, offset: int | None) -> None:
+    def __init__(self, number: int, offset: int | None, identity: LogIdentity) -> None:
         self.number = number
+        self.identity = identity
         self.offset = offset
         self.following = offset or 0
         self.found: deque[Found] = deque()
@@ -91,16 +103,19 @@ class KafkaReader:
         """Whether this is for that loop."""
         return self._loop is loop
 
-    async def read(self, number: int, offset: int | None) -> AsyncGenerator[Found, None]:
+    async def read(
+        self, number: int, offset: int | None, identity: LogIdentity
+    ) -> AsyncGenerator[Found, None]:
         """Yield what is in a partition as it comes.
 
         Raises:
-            Reject: Kafka has deleted messages that were not read yet.
+            InvalidPositionError: The offset is out of range, or the log was truncated below it.
+            Reject: The topic was recreated.
             Busy: It does not let us read, or somebody else in this process reads the partition.
         """
         if number in self._partitions:
             raise Busy(f"partition {number} of {self._topic} is read already", after=1)
-        partition = self._partitions[number] = _Partition(number, offset)
+        partition = self._partitions[number] = _Partition(number, offset, identity)
         self._wish("open", partition)
         try:
             while True:
@@ -131,29 +146,33 @@ class KafkaReader:
         assigned: dict[int, _Partition] = {}
         consumer: Consumer | None = None
         try:
-            consumer = self._client.library.Consumer(
-                {
-                    **SETTINGS,
-                    "isolation.level": "read_committed",
-                    **self._client.config,
-                    "group.id": "conveyor",  # which it never joins
-                    "enable.auto.commit": False,
-                    "enable.partition.eof": True,
-                    "auto.offset.reset": "error",
-                },
-                logger=self._client.log,
-            )
+            consumer = self._client.consumer(SETTINGS, {})
+            checked_at = time.monotonic()
             while not self._has_ended(assigned):
                 self._grant(consumer, assigned)
                 if found := consumer.consume(1, WAIT_S):
-                    self._hand_over([*found, *consumer.consume(AT_ONCE, 0)], assigned)
+                    found += consumer.consume(AT_ONCE, 0)
+                if time.monotonic() - checked_at >= (CHECK_S if found else IDLE_CHECK_S):
+                    self._check_topic(assigned)
+                    checked_at = time.monotonic()
+                if found:
+                    self._hand_over(consumer, found, assigned)
         except self._client.library.KafkaException as fault:
-            self._give_up(assigned, Busy(f"Kafka: {fault.args[0].str()}", after=1))
+            self._give_up(assigned, self._client.busy(fault.args[0]))
         except Exception as fault:  # nobody may wait for a thread that is gone
             self._give_up(assigned, fault)
         finally:
             if consumer is not None:
                 consumer.close()
+
+    def _check_topic(self, assigned: dict[int, _Partition]) -> None:
+        """Raise if the topic is not the one that the partitions were opened in."""
+        found = self._client.describe(self._topic)
+        if not found.partitions:
+            raise Busy(f"Kafka has no topic {self._topic}", after=1)
+        for partition in assigned.values():
+            if failure := recreated(self._topic, partition.identity.topic_id, found.id):
+                raise failure
 
     def _has_ended(self, assigned: dict[int, _Partition]) -> bool:
         """Whether nobody wants anything any more; then the next wish begins another thread."""
@@ -174,29 +193,37 @@ class KafkaReader:
             )
             if word == "open":
                 assigned[number] = partition
+                if (epoch := partition.identity.epoch) is not None:  # detects a truncated log
+                    place = library.TopicPartition(self._topic, number, offset, leader_epoch=epoch)
                 consumer.incremental_assign([place])
             elif assigned.get(number) is not partition:
                 continue
             elif word == "close":
                 del assigned[number]
+                consumer.resume([place])  # a pause would outlast the assignment
                 consumer.incremental_unassign([place])
             elif word == "hold":
                 consumer.pause([place])
             else:
                 consumer.resume([place])
 
-    def _hand_over(self, found: Sequence[Message], assigned: dict[int, _Partition]) -> None:
+    def _hand_over(
+        self, consumer: Consumer, found: Sequence[Message], assigned: dict[int, _Partition]
+    ) -> None:
         """Give messages to the loop, and wait until it has them."""
-        taken = threading.Event()
-        parts = [
-            (assigned[number], [*messages])
-            for number, messages in groupby(found, lambda message: message.partition())
-            if number in assigned
-        ]
+        library, taken, parts = self._client.library, threading.Event(), []
+        for number, messages in groupby(found, lambda message: message.partition()):
+            if number in assigned:
+                (position,) = consumer.position([library.TopicPartition(self._topic, number)])
+                parts.append((assigned[number], [*messages], position))
+            elif number is None or number < 0:  # errors of the whole topic or consumer
+                for error in (message.error() for message in messages):
+                    if error is not None and self._client.stops_consumer(error):
+                        raise library.KafkaException(error)
 
         def take() -> None:
-            for partition, messages in parts:
-                self._take(partition, messages)
+            for part in parts:
+                self._take(*part)
             taken.set()
 
         self._loop.call_soon_threadsafe(take)
@@ -219,10 +246,14 @@ class KafkaReader:
         with contextlib.suppress(RuntimeError):  # the loop is closed, and nobody waits
             self._loop.call_soon_threadsafe(tell)
 
-    def _take(self, partition: _Partition, messages: Iterable[Message]) -> None:
-        """Keep messages for who reads a partition."""
+    def _take(
+        self, partition: _Partition, messages: Iterable[Message], position: TopicPartition
+    ) -> None:
+        """Queue messages for a partition's reader. `position` is the consumer's, after them."""
         whole, size, before = [], 0, partition.following
         for message in messages:
+            if partition.error is not None:
+                break
             error, offset = message.error(), message.offset() or 0
             if error is None:
                 if offset >= partition.following:  # librdkafka may repeat some after a pause
@@ -234,18 +265,16 @@ class KafkaReader:
             else:
                 self._fail(partition, error)
         if partition.following > before:
-            partition.found.append(Found(whole, partition.following, size))
+            epoch = position.leader_epoch if position.offset == partition.following else None
+            partition.found.append(Found(whole, partition.following, size, epoch))
         partition.changed.set()
         if not partition.held_back and partition.wait_more(1):
             partition.held_back = True
             self._wish("hold", partition)
 
     def _fail(self, partition: _Partition, error: KafkaError) -> None:
-        place = f"{self._topic}, partition {partition.number}"
-        if error.code() in self._client.codes("_AUTO_OFFSET_RESET", "OFFSET_OUT_OF_RANGE"):
-            partition.error = Reject(
-                f"Kafka has deleted messages of {place}, that were not read yet: {error.str()}."
-                " `conveyor seek PIPELINE --to start` goes on with the first one that there is"
-            )
-        elif not error.retriable():
+        if error.code() in self._client.codes(*_INVALID_POSITION):
+            partition.error = InvalidPositionError(error.str(), partition.identity.topic_id)
+        elif self._client.stops_consumer(error):
+            place = f"{self._topic}, partition {partition.number}"
             partition.error = Busy(f"Kafka: {place}: {error.str()}", after=1)

@@ -8,8 +8,8 @@
         async for record, offset in topic.records(partition, resume):
             yield record, offset
 
-Offsets are Kafka's own, so a record that is read twice can be recognised. Conveyor remembers how
-far each partition was read: Kafka's consumer groups have no part in it.
+Offsets are Kafka's own, so a redelivered record can be deduplicated. Conveyor stores each
+partition's position, with the topic ID and the leader epoch, and uses no consumer group.
 """
 
 from __future__ import annotations
@@ -17,16 +17,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
-from datetime import UTC, datetime
-from typing import TYPE_CHECKING, cast
+from typing import TypeVar
 
 from conveyor_sdk.errors import Busy
 from conveyor_sdk.kafka_client import Client, Settings
-from conveyor_sdk.kafka_reader import KafkaReader
+from conveyor_sdk.kafka_positions import InvalidPositionError, LogIdentity, diagnose, recreated
+from conveyor_sdk.kafka_reader import Found, KafkaReader
+from conveyor_sdk.kafka_records import RecordMaker
+from conveyor_sdk.log_offsets import Log, LogOffset, Progress
 from conveyor_sdk.record import Record
 
-if TYPE_CHECKING:
-    from confluent_kafka import Message
+T = TypeVar("T")
 
 
 class KafkaTopic:
@@ -45,6 +46,7 @@ class KafkaTopic:
         self._client = Client("KafkaTopic", servers, config)
         self._name = name
         self._partitions = 0
+        self._maker = RecordMaker()
         self._reader: KafkaReader | None = None
 
     async def partitions(self) -> list[str]:
@@ -72,7 +74,9 @@ class KafkaTopic:
     ) -> AsyncGenerator[tuple[Record[bytes], int], None]:
         """Yield each committed message as a record, with its offset.
 
-        Its key, headers and time come along; a message without a value has an empty one.
+        The record has the message's key, headers and time. A tombstone has an empty value and the
+        header `conveyor-tombstone`. Pass `resume` and the offsets on unchanged: they carry the
+        topic ID and the leader epoch.
 
         Args:
             partition: One of `partitions`.
@@ -80,50 +84,62 @@ class KafkaTopic:
             until_end: Stop where the partition ends at the moment; without it this waits for more.
 
         Raises:
-            Reject: Kafka has deleted messages that were not read yet.
+            Reject: Unread messages were deleted, or the topic was truncated or recreated.
             Busy: There is no such topic, or Kafka does not let us read it.
         """
-        number, there = int(partition), await self._asked(self._client.partitions)
-        if number >= there:  # it would be waited for for ever
-            missing = f"partition {number} of {self._name}" if there else f"topic {self._name}"
-            raise Busy(f"Kafka has no {missing}", after=1)
-        end = None
-        if until_end:
-            end = await self._asked(self._client.end, number)
-            if (resume or 0) == end:
-                return
+        number = int(partition)
+        log = resume.log if isinstance(resume, LogOffset) else Log(b"")
+        identity = await self._checked(number, LogIdentity.decode(log.identity))
+        end = await self._asked(self._client.end, number) if until_end else None
+        following = None if resume is None else int(resume)
+        if (following or 0) == end:
+            return
+        epoch: object = object()  # of `log`, once that has a message
+        make_record = self._maker.record
+        try:
+            async with aclosing(self._read(number, following, identity)) as reading:
+                async for found in reading:
+                    for message in found.messages:
+                        if message.leader_epoch() != epoch:
+                            epoch = known = message.leader_epoch()
+                            log = Log(LogIdentity(identity.topic_id, known).encode())
+                        offset = message.offset() or 0
+                        following = offset + 1
+                        yield make_record(message), log.offset(offset)
+                    if following is not None and following < found.following:
+                        after_gap = LogIdentity(identity.topic_id, found.epoch).encode()
+                        log.report_gap(following, Progress(found.following, after_gap))
+                        following = found.following
+                    if end is not None and found.following >= end:
+                        return
+        except InvalidPositionError as error:
+            raise await self._asked(diagnose, self._client, number, following, error) from error
+
+    async def _checked(self, number: int, stored: LogIdentity) -> LogIdentity:
+        """Check that a partition exists in the topic of a position; return its current identity."""
+        found = await self._asked(self._client.describe)
+        if failure := recreated(self._name, stored.topic_id, found.id):
+            raise failure
+        if number >= found.partitions:  # the consumer would wait for it forever
+            missing = f"partition {number} of" if found.partitions else "topic"
+            raise Busy(f"Kafka has no {missing} {self._name}", after=1)
+        return LogIdentity(found.id, stored.epoch)
+
+    def _read(
+        self, number: int, offset: int | None, identity: LogIdentity
+    ) -> AsyncGenerator[Found, None]:
         loop = asyncio.get_running_loop()
         if self._reader is None or not self._reader.serves(loop):
             self._reader = KafkaReader(self._client, self._name, loop)
-        async with aclosing(self._reader.read(number, resume)) as reading:
-            async for found in reading:
-                for message in found.messages:
-                    yield _record(message), message.offset() or 0
-                if end is not None and found.following >= end:
-                    return
+        return self._reader.read(number, offset, identity)
 
-    async def _asked(self, question: Callable[..., int], *about: object) -> int:
-        """Return what Kafka answers to a question of the client.
+    async def _asked(self, request: Callable[..., T], *about: object) -> T:
+        """Run a blocking request about the topic.
 
         Raises:
-            Busy: It does not.
+            Busy: Kafka is unavailable or denies it.
         """
         try:
-            return await asyncio.to_thread(question, self._name, *about)
+            return await asyncio.to_thread(request, self._name, *about)
         except self._client.library.KafkaException as error:
-            raise Busy(f"Kafka: {error.args[0].str()}", after=1) from error
-
-
-def _record(message: Message) -> Record[bytes]:
-    kind, milliseconds = message.timestamp()
-    headers = cast("list[tuple[str, bytes | None]]", message.headers() or [])
-    return Record(
-        message.value() or b"",
-        message.key(),
-        headers={name: _text(value) for name, value in headers},
-        event_time=datetime.fromtimestamp(milliseconds / 1000, UTC) if kind else None,
-    )
-
-
-def _text(value: bytes | None) -> str:
-    return "" if value is None else value.decode(errors="backslashreplace")
+            raise self._client.busy(error.args[0]) from error

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Iterator, Sequence
-from datetime import UTC, datetime
+import socket
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from threading import Thread
 from typing import Any
 
 import pytest
-from confluent_kafka import Producer
-from harness.kafka import committed, kafka, make_topic
+from harness.servers.kafka_clients import committed, make_topic, open_transaction, unique
 
 from conveyor_sdk import Busy, DefinitionError, Record, Reject, sink, transform
 from conveyor_sdk.databases import KafkaDatabase, Messages
@@ -22,24 +22,19 @@ from conveyor_sdk.sinks import Sink
 from conveyor_sdk.testing import PIPELINE, run_pipeline, source_of
 from conveyor_sdk.wire import sink_pb2
 
-pytestmark = pytest.mark.processes
-
 ORDERS = [{"city": "Köln", "sum": 3}, {"city": "Nice", "sum": 4}, {"city": "Köln", "sum": 5}]
 
 
-@pytest.fixture(scope="module")
-def broker() -> Iterator[str]:
-    """A broker; returns its address."""
-    with kafka() as servers:
-        yield servers
+@pytest.fixture
+def broker(kafka) -> str:
+    """The address of the shared broker."""
+    return kafka.servers
 
 
 @pytest.fixture
-def topic(broker: str, request: pytest.FixtureRequest) -> str:
+def topic(broker: str) -> str:
     """An empty topic of the test's own."""
-    name = "".join(letter if letter.isalnum() else "-" for letter in request.node.name)
-    make_topic(broker, name)
-    return name
+    return make_topic(broker, unique("sales"))
 
 
 def saving(servers: str, topic: str) -> Sink:
@@ -72,9 +67,9 @@ def test_every_message_is_there_once(broker: str, topic: str) -> None:
 
 def test_a_message_has_what_its_record_has(broker: str, topic: str) -> None:
     """Key, headers and event time; and one that can never be sent is given up alone."""
-    at = datetime(2026, 12, 1, 8, tzinfo=UTC)
+    at = datetime.now(UTC).replace(microsecond=0) - timedelta(hours=1)
 
-    @sink(database=KafkaDatabase(broker))
+    @sink(database=KafkaDatabase(broker, notes=f"notes-of-{topic}"))
     def save(number: int, db: Messages) -> None:
         if number == 1:
             db.write(Record("x", key="k", headers={"of": "ü"}, event_time=at), topic)
@@ -113,7 +108,7 @@ def test_a_message_that_kafka_refuses_is_given_up_alone(broker: str, topic: str)
 
     run = run_pipeline(source_of(range(10)), save, attempts=1)
     assert [letter.reason for letter in run.dead_letters] == [
-        f"ValueError: Kafka refuses a message to {topic}: Broker: Message size too large"
+        f"ValueError: Kafka rejected a message to {topic}: Broker: Message size too large"
     ]
     assert sorted(written(broker, topic)) == [b"%d" % number for number in range(10) if number != 7]
 
@@ -191,11 +186,7 @@ def test_the_notes_of_a_stage_are_found_behind_an_open_transaction(
     """Of another stage, whose process has died: its notes stand in the same topic."""
     notes, save = f"notes-of-{topic}", saving(broker, topic)
     assert not run_pipeline(source_of(range(3)), save).dead_letters
-    dead = Producer({"bootstrap.servers": broker, "transactional.id": "dead"})
-    dead.init_transactions(10)
-    dead.begin_transaction()
-    dead.produce(notes, b"1", key=b"other/stage 0", partition=0)
-    assert not dead.flush(10)
+    dead = open_transaction(broker, notes, b"1", key=b"other/stage 0")
     assert not run_pipeline(source_of(range(5)), save).dead_letters
     with monkeypatch.context() as patch:
         patch.setattr("conveyor_sdk.databases.kafka_notes.WAIT_S", 0.5)
@@ -222,7 +213,8 @@ def test_what_cannot_work_is_said_at_once(broker: str) -> None:
         @transform(database=KafkaDatabase(broker))
         def none(value: int, db: Messages) -> None: ...
 
-    with pytest.MonkeyPatch.context() as patch:
+    with pytest.MonkeyPatch.context() as patch, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
         patch.setattr("conveyor_sdk.kafka_client.WAIT_S", 0.2)
         with pytest.raises(Busy, match="Kafka: "):
-            KafkaDatabase("127.0.0.1:9").written("default/p/save")
+            KafkaDatabase(f"127.0.0.1:{closed.getsockname()[1]}").written("default/p/save")

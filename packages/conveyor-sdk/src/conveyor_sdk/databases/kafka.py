@@ -28,9 +28,11 @@ from typing import TYPE_CHECKING, Any
 from conveyor_sdk.codec import encode
 from conveyor_sdk.databases.database import Database, Transaction
 from conveyor_sdk.databases.kafka_notes import NOTES, KafkaNotes
+from conveyor_sdk.databases.kafka_timestamps import Mode, Timestamps
 from conveyor_sdk.databases.written_runs import Changes, Run, changed, runs_within
 from conveyor_sdk.errors import Busy, CodecError
 from conveyor_sdk.kafka_client import Client, Settings
+from conveyor_sdk.kafka_records import EPOCH, MILLISECOND, TOMBSTONE
 from conveyor_sdk.record import Record
 
 if TYPE_CHECKING:
@@ -50,6 +52,7 @@ WRITERS_MAX = 16
 _FENCED = ("_FENCED", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH")
 _OF_MESSAGE = (
     *("MSG_SIZE_TOO_LARGE", "INVALID_MSG", "INVALID_RECORD", "INVALID_TIMESTAMP"),
+    *("RECORD_LIST_TOO_LARGE", "_INVALID_DIFFERENT_RECORD"),
     *("POLICY_VIOLATION", "TOPIC_EXCEPTION", "TOPIC_AUTHORIZATION_FAILED"),
     *("UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC", "_UNKNOWN_PARTITION"),
 )
@@ -76,7 +79,8 @@ class Messages:
 
         Args:
             record: Its value, as a record has it; or a `Record`, whose key, headers and event time
-                go with it. `None` as the value of a `Record` deletes its key in a compacted topic.
+                go with it. A `Record` is a tombstone if it has a key and the value `None`, or an
+                empty value and the header `conveyor-tombstone`.
             topic: It has to be there, unless the cluster makes topics by itself.
 
         Raises:
@@ -92,10 +96,13 @@ class Messages:
                 f"a message of {len(message['value'])} bytes is too large for Kafka:"
                 f" message.max.bytes of the KafkaDatabase's config is {self._bytes_max}"
             )
-        if record.headers:
-            message["headers"] = dict(record.headers)
+        headers = dict(record.headers)
+        if headers.pop(TOMBSTONE, None) == "true" and not message["value"]:
+            message["value"] = None
+        if headers:
+            message["headers"] = headers
         if record.event_time is not None:
-            message["timestamp"] = int(record.event_time.timestamp() * 1000)
+            message["timestamp"] = (record.event_time - EPOCH) // MILLISECOND
         self.written.append(message)
 
     @contextmanager
@@ -117,6 +124,8 @@ class KafkaDatabase(Database):
         notes: The topic that has the notes of all stages. It is made if it does not exist; where
             that is not allowed, make it with `cleanup.policy=compact`.
         config: Further settings of librdkafka, such as `security.protocol` and `sasl.username`.
+        timestamps: What a message's timestamp is. `auto`: the record's event time, unless that is
+            older than half of the topic's retention. Otherwise always `event-time` or `write-time`.
 
     Raises:
         DefinitionError: The extra `kafka` is not installed, or there is no such setting.
@@ -124,8 +133,16 @@ class KafkaDatabase(Database):
 
     keeps_answers = False
 
-    def __init__(self, servers: str, *, notes: str = NOTES, config: Settings | None = None) -> None:
+    def __init__(
+        self,
+        servers: str,
+        *,
+        notes: str = NOTES,
+        config: Settings | None = None,
+        timestamps: Mode = "auto",
+    ) -> None:
         self.client = Client("KafkaDatabase", servers, config)
+        self._timestamps = Timestamps(self.client, timestamps)
         self._bytes_max = int(str(self.client.config.get("message.max.bytes", 1_000_000)))
         self._notes = notes
         self._turn = threading.Lock()
@@ -168,7 +185,7 @@ class KafkaDatabase(Database):
         """Commit messages together with the notes of their records."""
         writer = self._writers.pop(stage)
         with self._faults(stage):
-            writer.write(messages, changes)
+            writer.write(self._timestamps.applied(messages), changes)
         self._writers[stage] = writer
 
     @contextmanager
@@ -186,7 +203,7 @@ class KafkaDatabase(Database):
                 raise Busy(
                     f"Kafka: another process has begun to write for {stage}", after=turn_s
                 ) from fault
-            raise Busy(f"Kafka: {error.str()}", after=1) from fault
+            raise self.client.busy(error) from fault
 
 
 class KafkaTransaction(Transaction):
@@ -281,14 +298,16 @@ class Writer:
                 refused.append((error.args[0], refused[0][1]))
             for reason, topic in self._causes(refused)[:1]:
                 if topic != self._notes.topic and reason.code() in self._client.codes(*_OF_MESSAGE):
-                    raise Refused(f"Kafka refuses a message to {topic}: {reason.str()}") from error
+                    raise Refused(f"Kafka rejected a message to {topic}: {reason.str()}") from error
             raise
         self.runs = changed(self.runs, changes)
 
     def _causes(self, refused: Sequence[Report]) -> Sequence[Report]:
-        """Return what is not only given up because of something else."""
-        given_up = self._client.codes("_PURGE_QUEUE", "_PURGE_INFLIGHT")
-        return [one for one in refused if one[0].code() not in given_up]
+        """Return the errors that can explain a failure, the most specific first."""
+        purged = self._client.codes("_PURGE_QUEUE", "_PURGE_INFLIGHT")
+        of_neighbours = self._client.codes("_INVALID_DIFFERENT_RECORD")
+        causes = [one for one in refused if one[0].code() not in purged]
+        return sorted(causes, key=lambda one: one[0].code() in of_neighbours)
 
     def commit(self) -> None:
         """Wait until everything has arrived, and commit it."""

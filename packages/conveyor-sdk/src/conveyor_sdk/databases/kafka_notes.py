@@ -8,6 +8,7 @@ the transactions of the messages that they are about.
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
@@ -23,8 +24,19 @@ NOTES = "conveyor-written"
 PARTITION = 0
 """It has all notes, however many partitions the topic may get one day."""
 WAIT_S = 30.0
-_SETTINGS = {"cleanup.policy": "compact", "segment.bytes": str(16 * 1024 * 1024)}
-"""Kafka compacts no segment that it still adds to, and all of it is read at the start."""
+CREATE_S = 10.0
+REPLICAS = 3
+_COMPACT = {"cleanup.policy": "compact"}
+_SMALL_SEGMENTS = {**_COMPACT, "segment.bytes": str(50 * 1024 * 1024)}
+"""Kafka never compacts the active segment, and a sink reads all of it when it starts. This is the
+smallest size that Confluent Cloud accepts.
+"""
+_CHOICES = [
+    (replicas, settings)
+    for replicas in (REPLICAS, 2, -1)
+    for settings in (_SMALL_SEGMENTS, _COMPACT)
+]
+"""In order of preference. -1 is the cluster's default replication factor, which is often 1."""
 
 
 class KafkaNotes:
@@ -39,8 +51,8 @@ class KafkaNotes:
         topic: As it was given.
 
     Raises:
-        Busy: Kafka would forget the notes, or has not made the topic yet.
-        KafkaException: Kafka is away, or does not let us make the topic.
+        Busy: The topic cannot be created, or is not compacted.
+        KafkaException: Kafka is unavailable or denies a request.
     """
 
     def __init__(self, client: Client, topic: str, stage: str) -> None:
@@ -48,14 +60,52 @@ class KafkaNotes:
         self.topic = topic
         self._stage = stage
         if not client.partitions(topic):
-            client.create(topic, PARTITION + 1, _SETTINGS)
-        if not client.partitions(topic):
-            raise Busy(f"Kafka: the topic {topic} has been made, and is not there yet", after=1)
-        if client.setting(topic, "cleanup.policy") not in {None, "compact"}:
+            self._create()
+        self._check()
+
+    def _create(self) -> None:
+        """Create the topic with the best settings that the cluster accepts, and wait for it."""
+        client = self._client
+        rejected = client.codes("INVALID_REPLICATION_FACTOR", "POLICY_VIOLATION", "INVALID_CONFIG")
+        for replicas, settings in _CHOICES:
+            try:
+                client.create(self.topic, PARTITION + 1, settings, replicas)
+                break
+            except client.library.KafkaException as error:
+                if error.args[0].code() not in rejected or (replicas, settings) == _CHOICES[-1]:
+                    raise Busy(
+                        f"Kafka: cannot create the deduplication topic {self.topic}:"
+                        f" {error.args[0].str()}. Create it with cleanup.policy=compact.",
+                        after=1,
+                    ) from error
+        deadline_s = time.monotonic() + CREATE_S
+        while time.monotonic() < deadline_s:  # brokers learn of a new topic asynchronously
+            with contextlib.suppress(client.library.KafkaException):
+                client.end(self.topic, PARTITION)
+                return
+            time.sleep(0.05)
+
+    def _check(self) -> None:
+        """Reject a topic that would expire deduplication records; warn if it could lose them."""
+        client, topic = self._client, self.topic
+        policy = client.settings(topic).get("cleanup.policy")
+        if policy is None:
+            client.log.warning(
+                "Cannot check that topic %s has cleanup.policy=compact. Allow DescribeConfigs.",
+                topic,
+            )
+        elif policy != "compact":
             raise Busy(
-                f"Kafka: {topic} has to have cleanup.policy=compact, or it would forget what is"
-                " written",
+                f"Kafka: {topic} has to have cleanup.policy=compact, or retention would delete"
+                " deduplication records",
                 after=10,
+            )
+        replicas = client.describe(topic).replicas
+        if 0 < replicas < min(REPLICAS, client.brokers(topic)):
+            client.log.warning(
+                "The deduplication topic %s has replication factor %d. Losing its broker stops the"
+                " sink and can duplicate messages. Add replicas with kafka-reassign-partitions.",
+                *(topic, replicas),
             )
 
     def read(self) -> Sequence[Run]:
@@ -94,17 +144,8 @@ class KafkaNotes:
         """
         library, end = self._client.library, self._client.end(self.topic, PARTITION)
         deadline_s = time.monotonic() + WAIT_S
-        consumer = library.Consumer(
-            {
-                **self._client.config,
-                "group.id": self.topic,  # which it never joins
-                "enable.auto.commit": False,
-                "enable.partition.eof": True,
-                "fetch.wait.max.ms": 10,  # the end is what is waited for
-                "auto.offset.reset": "error",
-                "isolation.level": "read_committed",
-            },
-            logger=self._client.log,
+        consumer = self._client.consumer(
+            {}, {"fetch.wait.max.ms": 10, "isolation.level": "read_committed"}
         )
         try:
             consumer.assign(
@@ -124,7 +165,7 @@ class KafkaNotes:
                         following = (message.offset() or 0) + 1
                     elif error.code() == library.KafkaError._PARTITION_EOF:
                         following = message.offset() or 0
-                    elif not error.retriable():
+                    elif self._client.stops_consumer(error):
                         raise library.KafkaException(error)
         finally:
             consumer.close()
