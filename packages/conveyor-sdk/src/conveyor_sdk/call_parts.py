@@ -48,8 +48,13 @@ def size_of(request: Any) -> int:
 
 def untouched(request: Any, time: CallTime) -> bytes:
     """Return the answer to a call that gives all of it back."""
-    count = size_of(request)
-    given_back = failures({index: time.given_back() for index in range(count)})
+    return unhandled(request, [time.given_back()] * size_of(request))
+
+
+def unhandled(request: Any, outcomes: Sequence[BaseException]) -> bytes:
+    """Return the response to a call with a failure for each of its records."""
+    count = len(outcomes)
+    given_back = failures(dict(enumerate(outcomes)))
     if isinstance(request, lookup_pb2.LookupRequest):
         answer = lookup_pb2.LookupResponse(failures=given_back, missing=[True] * count)
         for _ in range(count):

@@ -46,6 +46,15 @@ class CallTime:
         self._came = time.monotonic()
         self._patience_s = timeout_s if records == 1 else OVERTIME * timeout_s
 
+    @property
+    def timeout_s(self) -> float:
+        """The stage's timeout; 0 if it is unknown."""
+        return self._timeout_s
+
+    def seconds_until(self, share: float) -> float:
+        """Return the time left until a share of the call's whole time has passed."""
+        return self._came + share * self._patience_s - time.monotonic()
+
     def start(self) -> None:
         """The call begins to be handled, or a further part of it."""
         if self._until is None and self._timeout_s:
@@ -71,6 +80,15 @@ class CallTime:
         """Return the outcome of a record that was not begun."""
         # A sidecar that does not say the time-out does not know what is given back, either.
         return NotBegun() if self._timeout_s else Busy("the service is shutting down", after=0)
+
+
+def halved(count: int, busy: Busy, time: CallTime) -> list[BaseException]:
+    """Return outcomes that make the sidecar redeliver records in two halves, using no attempt.
+
+    Repeated halving separates a record whose statement never finishes in time from the others.
+    """
+    first = (count + 1) // 2
+    return [busy if place < first else time.given_back() for place in range(count)]
 
 
 NO_LIMIT = CallTime()

@@ -6,6 +6,9 @@ already does not reach the handler. So it may add numbers up, and needs no key o
 
 A record that fails has written nothing, and neither has a batch that fails. A handler that raises
 `Partial` says which records of a batch it has not written; the others are committed.
+
+A failure of the database itself makes records wait (`server_trouble`). A batch that exceeds the
+statement timeout is written in halves, so that a slow record does not hold up the others.
 """
 
 from __future__ import annotations
@@ -13,16 +16,17 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from conveyor_sdk.call_time import NO_LIMIT, CallTime
+from conveyor_sdk.call_time import NO_LIMIT, CallTime, halved
 from conveyor_sdk.calls import Arguments, Limits, MalformedCall, Values, read_values
 from conveyor_sdk.database_service import DatabaseService, noted_stage
 from conveyor_sdk.databases.database import Database, Transaction
 from conveyor_sdk.databases.deduplication import WrittenRecords
+from conveyor_sdk.databases.server_trouble import ServerTrouble
 from conveyor_sdk.definition import Options
-from conveyor_sdk.errors import Partial
-from conveyor_sdk.failures import handler_errors
+from conveyor_sdk.errors import Busy, Partial, Reject
+from conveyor_sdk.failures import handler_errors, meant
 from conveyor_sdk.record_requests import SinkRequest
-from conveyor_sdk.sinks import Sink, answer_of
+from conveyor_sdk.sinks import Sink, Write, answer_of
 
 
 class DatabaseSink(DatabaseService, Sink):
@@ -42,6 +46,7 @@ class DatabaseSink(DatabaseService, Sink):
         values = read_values(self.input, request)
         if not request.lineage and values.values:
             raise MalformedCall("a sink with a database needs the lineage of its records")
+        self.database.allow_calls_of(time.timeout_s)
         try:
             with self.database.transaction() as transaction:
                 self.database_name.check(transaction, request.call.database)
@@ -50,7 +55,42 @@ class DatabaseSink(DatabaseService, Sink):
             values.errors.update(
                 {place: error for place in values.indexes if place not in values.errors}
             )
+            if isinstance(error, ServerTrouble) and error.is_statement_timeout:  # at the commit
+                slow = [place for place in values.indexes if values.errors[place] is error]
+                values.errors.update(zip(slow, halved(len(slow), error, time), strict=True))
         return answer_of(request, values)
+
+    async def handle(
+        self, values: Values, write: Write, turns: Sequence[int], time: CallTime
+    ) -> None:
+        """See `Sink`; records of a batch that exceed the statement timeout are tried in halves."""
+        await super().handle(values, write, turns, time)
+        errors = values.errors
+        if not (errors and self.input.batched and len(values.indexes) > 1):
+            return
+        slow = errors.get(values.indexes[0])
+        if not (isinstance(slow, ServerTrouble) and slow.is_statement_timeout) or any(
+            errors.get(place) is not slow for place in values.indexes
+        ):
+            return
+        is_late = time.over
+        if is_late:
+            errors.update(zip(values.indexes, halved(len(values.indexes), slow, time), strict=True))
+            return
+        middle = len(values.indexes) // 2
+        held: set[int] = set()
+        for half in (values.indexes[:middle], values.indexes[middle:]):
+            free = [place for place in half if not (held and turns[place] in held)]
+            if time.over:
+                errors.update(dict.fromkeys(half, time.given_back()))
+                continue
+            for place in free:
+                del errors[place]
+            await self.handle(_among(values, free, len(values.indexes)), write, turns, time)
+            failed = [place for place in half if place in errors] if turns else []
+            held = {
+                turns[place] for place in failed if not isinstance(meant(errors[place]), Reject)
+            }
 
     async def _write_once(
         self,
@@ -78,7 +118,7 @@ class DatabaseSink(DatabaseService, Sink):
                 try:
                     await self.write(value, arguments, places)
                 except Partial as some:
-                    unwritten_ones = some
+                    unwritten_ones = _without_trouble(some, transaction)
             if unwritten_ones is not None:
                 raise unwritten_ones
 
@@ -88,6 +128,16 @@ class DatabaseSink(DatabaseService, Sink):
             repeated = records.repeated().items()
             errors.update({place: errors[first] for place, first in repeated if first in errors})
         records.note([one for one in left.indexes if one not in errors] if errors else left.indexes)
+
+
+def _without_trouble(partial: Partial, transaction: Transaction) -> Partial:
+    """Make the records wait whose failure may be the database's."""
+    return Partial(
+        {
+            place: error if isinstance(error, Busy) else transaction.trouble(error) or error
+            for place, error in partial.failures.items()
+        }
+    )
 
 
 def _among(values: Values, places: Sequence[int], count: int) -> Values:

@@ -7,7 +7,9 @@ stages after this one get the same outputs, and the handler is not asked. So it 
 remember, and need not give equal answers to equal records.
 
 A record that fails has changed nothing. Where one of several fails, all are taken back and handled
-one by one. A closed window that cannot be emitted does not fail its record (`state_calls`).
+one by one. A closed window that cannot be emitted does not fail its record (`state_calls`). A
+failure of the database itself makes all records wait (`server_trouble`), except that after a
+statement timeout they are tried one by one, so that a slow record does not hold up the others.
 
 When all sources have ended, the function of `at_end` gives out what is left (`end_handler`). A
 sidecar says so by a record of its own (`carrier.end_of_input`), which is noted like any other.
@@ -21,7 +23,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from conveyor_sdk.call_parts import Part, joined
-from conveyor_sdk.call_time import NO_LIMIT, CallTime
+from conveyor_sdk.call_time import NO_LIMIT, CallTime, halved
 from conveyor_sdk.calls import Arguments, Limits, MalformedCall
 from conveyor_sdk.carrier import LINEAGE_BYTES
 from conveyor_sdk.carrier.end_of_input import END_OF_INPUT, without_end_of_input
@@ -33,6 +35,7 @@ from conveyor_sdk.databases.database import (
     Transaction,
 )
 from conveyor_sdk.databases.deduplication import HandledRecords
+from conveyor_sdk.databases.server_trouble import IgnoredStatementError, ServerTrouble
 from conveyor_sdk.databases.shared_calls import committed
 from conveyor_sdk.default_database import default_database
 from conveyor_sdk.definition import Options
@@ -174,6 +177,7 @@ class DatabaseTransform(DatabaseService, Transform):
             )
             return await self._answer(calls, request, traceparent, time), calls.states
 
+        self.database.allow_calls_of(time.timeout_s)
         try:
             done = await committed(self.database, request.call, time, work)
         except handler_errors() as error:  # whatever it was, nothing has changed
@@ -295,27 +299,50 @@ class DatabaseTransform(DatabaseService, Transform):
                     state.check_kinds()
                 if not _has_failed(errors) and isinstance(state, State):
                     _save(state, errors, count)
+                _raise_trouble(calls.transaction, errors)
                 if _has_failed(errors):
                     raise _Failed
-        except _Failed:
-            if count == 1 and isinstance(state, State) and state.emissions.is_involved:
-                return await self._isolated(calls, request, traceparent)
-            if count == 1:
-                return _Handled([_failure(errors[0])], [0])
-            answers: list[bytes] = []
-            undone: list[int] = []
-            for place in range(count):
-                single = request.select([place])
-                one = await self._handled(calls, single, traceparent, time)
-                answers += one.answers
-                undone += [place] * len(one.undone)
-            return _Handled(answers, undone)
-        if isinstance(state, State):
-            calls.states.append(state)
-        answers = outputs.of_each(count)
-        for place, error in errors.items():
-            answers[place] = _failure(error)
-        return _Handled(answers, list(errors), outputs.encoded(errors))
+        except (_Failed, IgnoredStatementError, ServerTrouble) as error:
+            failed = error  # Retries run outside this block, or it would be their errors' context.
+        else:
+            if isinstance(state, State):
+                calls.states.append(state)
+            answers = outputs.of_each(count)
+            for place, not_begun in errors.items():
+                answers[place] = _failure(not_begun)
+            return _Handled(answers, list(errors), outputs.encoded(errors))
+        if isinstance(failed, ServerTrouble):
+            is_slow = failed.is_statement_timeout
+            if is_slow and count > 1 and not time.over:
+                return await self._one_by_one(calls, request, traceparent, time, is_slow=True)
+            outcomes = halved(count, failed, time) if is_slow else [failed] * count
+            return _Handled([_failure(one) for one in outcomes], range(count))
+        if count > 1:
+            return await self._one_by_one(calls, request, traceparent, time)
+        if isinstance(state, State) and state.emissions.is_involved:
+            return await self._isolated(calls, request, traceparent)
+        return _Handled([_failure(errors.get(0, failed))], [0])
+
+    async def _one_by_one(
+        self,
+        calls: StateCalls,
+        request: TransformRequest,
+        traceparent: str,
+        time: CallTime,
+        *,
+        is_slow: bool = False,
+    ) -> _Handled:
+        """Handle each record alone. If they may be slow, stop when the call's time is over."""
+        answers: list[bytes] = []
+        undone: list[int] = []
+        for place in range(len(request.payloads)):
+            if is_slow and time.over:
+                one = _Handled([_failure(time.given_back())], [0])
+            else:
+                one = await self._handled(calls, request.select([place]), traceparent, time)
+            answers += one.answers
+            undone += [place] * len(one.undone)
+        return _Handled(answers, undone)
 
     async def _isolated(
         self, calls: StateCalls, request: TransformRequest, traceparent: str
@@ -388,6 +415,13 @@ def _failure(error: BaseException) -> bytes:
 def _has_failed(errors: Mapping[int, BaseException]) -> bool:
     """Whether the handler was asked about a record, and has not handled it."""
     return not all(isinstance(error, NotBegun) for error in errors.values())
+
+
+def _raise_trouble(transaction: Transaction, errors: Mapping[int, BaseException]) -> None:
+    """Raise the database's own failure, if it is behind that of any record."""
+    for error in errors.values():
+        if not isinstance(error, NotBegun) and (trouble := transaction.trouble(error)):
+            raise trouble
 
 
 def _save(state: State, errors: dict[int, BaseException], count: int) -> None:

@@ -17,14 +17,16 @@ from typing import Any, TypeVar
 
 import grpc
 
-from conveyor_sdk.call_parts import Part, joined, parts_of, size_of, untouched
-from conveyor_sdk.call_time import CallTime
+from conveyor_sdk.blocked_calls import blockage, unless_blocked
+from conveyor_sdk.call_parts import Part, joined, parts_of, size_of, unhandled, untouched
+from conveyor_sdk.call_time import CallTime, halved
 from conveyor_sdk.calls import CalledService, MalformedCall
 from conveyor_sdk.cancellation import start_call
 from conveyor_sdk.carrier import LINEAGE_BYTES
 from conveyor_sdk.context import context_of
 from conveyor_sdk.database_service import DatabaseService
 from conveyor_sdk.definition import Service
+from conveyor_sdk.errors import Busy
 from conveyor_sdk.failures import handler_errors, kind_of
 from conveyor_sdk.handler_slots import NoSlotInTime
 from conveyor_sdk.late_answers import LateAnswers, ThreadCall
@@ -143,12 +145,20 @@ class Handlers:
                 return await self.workers.answer(service, partial(answer, request), time, caller)
             known = partial(lineages, part.places)
             call = ThreadCall(self._late, (service.name, *caller), request, known, answer)
+            response = self.workers.answer(service, call.answer, time, caller)
             try:
-                return await self.workers.answer(service, call.answer, time, caller)
+                if isinstance(service, DatabaseService):
+                    return await unless_blocked(response, service.database, time)
+                return await response
+            except Busy as blocked:
+                call.give_up()
+                return unhandled(request, halved(size_of(request), blocked, time))
             except asyncio.CancelledError:
                 call.give_up()
                 raise
         except NoSlotInTime:
+            if isinstance(service, DatabaseService) and (busy := blockage(service.database, time)):
+                return unhandled(request, [busy] * size_of(request))
             return untouched(request, time)
 
     async def until_stopping(

@@ -8,6 +8,7 @@ from conveyor_sdk.databases.kafka import KafkaDatabase, Messages
 from conveyor_sdk.databases.object_rows import Objects
 from conveyor_sdk.databases.objects import ObjectDatabase
 from conveyor_sdk.databases.postgresql import PostgresDatabase
+from conveyor_sdk.databases.postgresql_schema import postgresql_ddl
 from conveyor_sdk.databases.sqlite import SqliteDatabase
 from conveyor_sdk.databases.two_phase import PendingRows, TwoPhaseDatabase, TwoPhaseTarget
 
@@ -27,4 +28,5 @@ __all__ = [
     "Transaction",
     "TwoPhaseDatabase",
     "TwoPhaseTarget",
+    "postgresql_ddl",
 ]

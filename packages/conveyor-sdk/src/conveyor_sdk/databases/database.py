@@ -15,12 +15,18 @@ from typing import Any
 
 from conveyor_sdk.carrier import LINEAGE_BYTES
 from conveyor_sdk.databases.kept_answers import Pack, beyond, packed, searches, unpacked
+from conveyor_sdk.databases.server_trouble import ServerTrouble
 from conveyor_sdk.databases.state_table import Place
 from conveyor_sdk.databases.transaction_states import TransactionStates
 from conveyor_sdk.databases.written_runs import REACH, Changes, Run
 
 TABLE = "conveyor_written"
 ANSWERS = "conveyor_outputs"
+DECISIONS = "conveyor_decisions"
+CREATE_DECISIONS = (
+    f"CREATE TABLE IF NOT EXISTS {DECISIONS}"
+    " (target TEXT PRIMARY KEY, prefix TEXT NOT NULL, decided TEXT NOT NULL)"
+)
 _AREAS_AT_ONCE = 256
 """Ranges in one query."""
 
@@ -42,6 +48,10 @@ class Transaction(ABC):
     @abstractmethod
     def part(self) -> AbstractContextManager[object]:
         """Enclose a part of the transaction; what raises there has written nothing."""
+
+    def trouble(self, error: BaseException) -> ServerTrouble | None:
+        """Return the database's own failure behind an error in the current `part`, if any."""
+        return None
 
     @abstractmethod
     def recorded(self, stage: str, within: Run) -> Sequence[Run]:
@@ -188,6 +198,10 @@ class SqlTransaction(AnswerTransaction):
             Busy: The database has taken the transaction back.
         """
 
+    def create_decisions(self) -> None:
+        """Create the table of two-phase commit decisions if it is missing."""
+        self.execute(CREATE_DECISIONS, ())
+
     def fence_calls(self, stage: str) -> None:
         """Take the state, and let no call that has begun with it commit after this transaction.
 
@@ -243,6 +257,16 @@ class Database(ABC):
         """Return the database that has its notes, and so its name (`database_name`).
 
         None: it has no name, and routers take every instance to have the same.
+        """
+        return None
+
+    def allow_calls_of(self, timeout_s: float) -> None:  # noqa: B027 - few limit a transaction
+        """Keep the database from aborting the transactions of a stage with this timeout."""
+
+    def blocked(self, at_least_s: float) -> str | None:
+        """Describe an operation that has been waiting for the database that long, if there is one.
+
+        It is called on the event loop, so it must not block; see `blocked_calls`.
         """
         return None
 

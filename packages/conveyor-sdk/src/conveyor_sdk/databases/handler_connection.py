@@ -51,17 +51,13 @@ class HandlerConnection(sqlite3.Connection):
     def commit(self) -> None:
         """Refuse: the rows are committed together with the note that they are written."""
         if not self.ends:
-            raise sqlite3.ProgrammingError(
-                "a handler does not commit: its rows are committed when it has returned"
-            )
+            raise rejected("commit()")
         super().commit()
 
     def rollback(self) -> None:
         """Refuse: raise an exception instead, and nothing is written."""
         if not self.ends:
-            raise sqlite3.ProgrammingError(
-                "a handler does not roll back: raise an exception, and nothing is written"
-            )
+            raise rejected("rollback()")
         super().rollback()
 
     @contextmanager
@@ -82,6 +78,14 @@ class HandlerConnection(sqlite3.Connection):
             self.others_write_state = True
         ends = action == sqlite3.SQLITE_TRANSACTION and not self.ends
         return sqlite3.SQLITE_DENY if ends else sqlite3.SQLITE_OK
+
+
+def rejected(what: str) -> sqlite3.ProgrammingError:
+    """Return the error for a handler that tries to end its transaction."""
+    return sqlite3.ProgrammingError(
+        f"A handler must not use {what}. Conveyor commits when the handler returns and rolls back"
+        " when it raises. For a savepoint, use `with db:`."
+    )
 
 
 def end_transaction(connection: HandlerConnection, statement: str) -> None:

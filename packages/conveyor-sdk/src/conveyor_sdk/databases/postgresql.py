@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import struct
 import threading
 from collections.abc import Iterator, Sequence
@@ -9,10 +10,11 @@ from contextlib import contextmanager, nullcontext
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
-from conveyor_sdk.databases import noted_changes, state_commits, versioned_states
+from conveyor_sdk.databases import versioned_states
 from conveyor_sdk.databases.contention import Conflict, Fence
 from conveyor_sdk.databases.database import (
     ANSWERS,
+    DECISIONS,
     TABLE,
     Database,
     SqlTransaction,
@@ -21,7 +23,15 @@ from conveyor_sdk.databases.database import (
 )
 from conveyor_sdk.databases.noted_changes import MARKS
 from conveyor_sdk.databases.optimistic_states import OptimisticStates
+from conveyor_sdk.databases.postgresql_schema import CREATE, SCHEMA_LOCK
 from conveyor_sdk.databases.remembered_state import RememberedState
+from conveyor_sdk.databases.server_trouble import (
+    DDL_HINT,
+    ServerTrouble,
+    postgresql_trouble,
+    trouble_in,
+)
+from conveyor_sdk.databases.server_waits import ServerWaits
 from conveyor_sdk.databases.state_commits import COMMITS
 from conveyor_sdk.databases.state_table import STATE, Place
 from conveyor_sdk.databases.versioned_states import VERSIONS, StageMemory, VersionedStates, rows_of
@@ -31,22 +41,15 @@ from conveyor_sdk.errors import Busy, DefinitionError
 if TYPE_CHECKING:
     import psycopg
 
-_CREATE = (
-    "SELECT pg_advisory_xact_lock(hashtextextended('conveyor_written', 0))",
-    f"CREATE TABLE IF NOT EXISTS {TABLE}"
-    " (stage text, first bytea, next bytea, PRIMARY KEY (stage, first))",
-    f"CREATE TABLE IF NOT EXISTS {ANSWERS}"
-    " (stage text, first bytea, last bytea, answers bytea, PRIMARY KEY (stage, first))",
-)
-_CREATE_STATE = (
-    f"CREATE TABLE IF NOT EXISTS {STATE} (stage text, name text, key text, start bigint,"
-    " until bigint, value text, PRIMARY KEY (stage, name, key, start))",
-    # All have an end. The condition keeps queries for a key from this index, which is as good as
-    # the other one to a server without statistics: they would read the entries of all keys.
-    f"CREATE INDEX IF NOT EXISTS {STATE}_until ON {STATE} (stage, name, until)"
-    " WHERE until IS NOT NULL",
-)
-"""Only where it is missing: to make an index that is there takes a lock, and the table's owner."""
+    from conveyor_sdk.databases.postgresql_connection import PostgresConnection
+
+IDLE_S_MIN = 120
+IDLE_TIMEOUTS = 4
+"""The server ends a transaction that is idle for this many stage timeouts, or `IDLE_S_MIN`."""
+_IDLE_S_MAX = 2_000_000
+"""PostgreSQL stores the setting as milliseconds in 32 bits."""
+_EXISTS = "SELECT 1 FROM pg_class WHERE relname = %s AND pg_table_is_visible(oid)"
+"""Unlike `to_regclass` it uses no cache, so it sees a table created during a wait for a lock."""
 _TABLES = f"SELECT to_regclass('{STATE}'), to_regclass('{VERSIONS}'), to_regclass('{COMMITS}')"
 _LOCKS = "SELECT pg_advisory_xact_lock(one) FROM unnest(%s::bigint[]) AS one"
 STAGES_MAX = 16
@@ -60,8 +63,7 @@ class PostgresDatabase(Database):
     """A PostgreSQL database. Handlers get a `psycopg.Connection`, as many at a time as they run.
 
     Args:
-        conninfo: As libpq has it: `postgresql://user:password@host/database`, for
-            instance.
+        conninfo: A libpq connection string, such as `postgresql://user:password@host/database`.
 
     Raises:
         DefinitionError: psycopg is not installed.
@@ -70,42 +72,58 @@ class PostgresDatabase(Database):
     def __init__(self, conninfo: str) -> None:
         try:
             import psycopg  # noqa: PLC0415 - the only database that needs a library
+
+            from conveyor_sdk.databases import postgresql_connection  # noqa: PLC0415
         except ImportError as error:
             raise DefinitionError(
                 "PostgresDatabase needs psycopg: pip install 'conveyor-sdk[postgresql]'"
             ) from error
         self._psycopg = psycopg
+        self._open = postgresql_connection.PostgresConnection.open
         self._conninfo = conninfo
+        self._waits = ServerWaits()
+        self._idle_s = IDLE_S_MIN
         self._lock = threading.Lock()
-        self._idle: list[psycopg.Connection] = []
+        self._idle: list[PostgresConnection] = []
         self._stages: dict[str, StageMemory] = {}
         """Those used last are the last ones."""
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
         """See `Database`."""
-        errors = self._psycopg.errors
         try:
             connection = self._take()
-            transaction = PostgresTransaction(self, connection, errors.InsufficientPrivilege)
+            transaction = PostgresTransaction(self, connection)
             try:
-                with transaction.memory(), connection.transaction():
+                with transaction.memory(), connection.whole_transaction(self._idle_s):
                     yield transaction
                     transaction.finish()
+            except self._psycopg.errors.UndefinedTable as error:
+                if "conveyor_" not in str(error):
+                    raise
+                connection.is_reusable = False  # a new connection creates the table
+                raise ServerTrouble(f"PostgreSQL: {error.diag.message_primary}.") from error
             finally:
-                if connection.closed or _is_read_only(connection):
-                    connection.close()
-                else:
-                    with self._lock:
-                        self._idle.append(connection)
-        except (errors.DeadlockDetected, errors.SerializationFailure) as error:
-            raise Busy(f"PostgreSQL: {error}", after=0) from error
-        except (
-            errors.OperationalError,
-            errors.InterfaceError,
-            errors.ReadOnlySqlTransaction,
-        ) as error:
-            raise Busy(f"PostgreSQL: {error}", after=1) from error
+                self._give_back(connection)
+        except self._psycopg.Error as error:
+            if trouble := postgresql_trouble(error):
+                raise trouble from error
+            raise
+
+    def allow_calls_of(self, timeout_s: float) -> None:
+        """See `Database`."""
+        if (idle_s := min(math.ceil(IDLE_TIMEOUTS * timeout_s), _IDLE_S_MAX)) > self._idle_s:
+            with self._lock:
+                self._idle_s = max(self._idle_s, idle_s)
+
+    def blocked(self, at_least_s: float) -> str | None:
+        """See `Database`."""
+        if (waited_s := self._waits.longest_s) <= at_least_s:
+            return None
+        return (
+            f"PostgreSQL has not responded for {waited_s:.0f}s. Look for a lock or a slow statement"
+            " in pg_stat_activity, and check the network and the connection pooler."
+        )
 
     def memory_of(self, stage: str) -> StageMemory:
         """Return what is remembered of a stage's states."""
@@ -125,43 +143,45 @@ class PostgresDatabase(Database):
         with self._lock:
             idle, self._idle = self._idle, []
         for connection in idle:
-            connection.close()
+            connection.disconnect()
 
     def abandon(self) -> None:
         """See `Database`."""
         self.close()
         self._stages.clear()
 
-    def _take(self) -> psycopg.Connection:
+    def _take(self) -> PostgresConnection:
         with self._lock:
             if self._idle:
                 return self._idle.pop()
-        connection = self._psycopg.connect(self._conninfo, autocommit=True, connect_timeout=10)
-        connection.isolation_level = self._psycopg.IsolationLevel.READ_COMMITTED
         try:
-            if _is_pooled(connection):
-                connection.prepare_threshold = None
-            with connection.transaction():
-                for statement in _CREATE:
-                    connection.execute(statement)
+            connection = self._open(self._conninfo, self._waits)
+        except self._psycopg.Error as error:
+            raise postgresql_trouble(error) or ServerTrouble(f"PostgreSQL: {error}") from error
+        try:
+            with connection.whole_transaction(self._idle_s):
+                _require_table(connection, TABLE)
+                _require_table(connection, ANSWERS)
         except BaseException:
-            connection.close()
+            connection.disconnect()
             raise
         return connection
+
+    def _give_back(self, connection: PostgresConnection) -> None:
+        if connection.is_reusable and not connection.closed:
+            with self._lock:
+                self._idle.append(connection)
+        else:
+            connection.disconnect()
+            self.close()  # after a restart or a failover the idle connections are stale, too
 
 
 class PostgresTransaction(SqlTransaction):
     """See `Transaction`; others may write at the same time, but not note the same records."""
 
-    def __init__(
-        self,
-        database: PostgresDatabase,
-        connection: psycopg.Connection,
-        refusal: type[psycopg.errors.InsufficientPrivilege],
-    ) -> None:
+    def __init__(self, database: PostgresDatabase, connection: PostgresConnection) -> None:
         self._database = database
         self._connection = connection
-        self._refusal = refusal
         self._memory: StageMemory | None = None
         self._states: VersionedStates | None = None
         self._left: tuple[RememberedState, int] | None = None
@@ -264,20 +284,22 @@ class PostgresTransaction(SqlTransaction):
     def fence_calls(self, stage: str) -> None:
         """See `SqlTransaction`."""
         self.take_state(stage)
-        if self._has_table(VERSIONS):  # else no call is optimistic
+        if _has_table(self._connection, VERSIONS):  # else no call is optimistic
             versioned_states.count_rest(self._connection, stage)
 
     def _make_state_tables(self) -> tuple[bool, bool]:
         """Make those that are missing; return whether versions and commits can be kept."""
         ((state, versions, commits),) = self._connection.execute(_TABLES).fetchall()
         if state is None:
-            self._connection.execute(_CREATE[0])
-            for statement in _CREATE_STATE:
-                self._connection.execute(statement)
+            _require_table(self._connection, STATE)
         return (
-            versions is not None or self._created(VERSIONS, versioned_states.CREATE),
-            commits is not None or self._created(COMMITS, state_commits.CREATE),
+            versions is not None or _create_table(self._connection, VERSIONS) is None,
+            commits is not None or _create_table(self._connection, COMMITS) is None,
         )
+
+    def create_decisions(self) -> None:
+        """See `SqlTransaction`."""
+        _require_table(self._connection, DECISIONS)
 
     def settle_state(self) -> None:
         """See `SqlTransaction`."""
@@ -290,27 +312,12 @@ class PostgresTransaction(SqlTransaction):
         return states if states is not None and states.stage == place[0] else None
 
     def note_changes(self) -> bool:
-        """See `SqlTransaction`; it needs the owner of the table."""
-        return self._created(MARKS, noted_changes.IN_POSTGRESQL)
+        """See `SqlTransaction`; creating the triggers needs the owner of the state table."""
+        return _create_table(self._connection, MARKS) is None
 
-    def _created(self, table: str, statements: Sequence[str]) -> bool:
-        """Whether a table is there, which is made if that is allowed."""
-        if self._has_table(table):
-            return True
-        self._connection.execute(_CREATE[0])
-        if self._has_table(table):
-            return True
-        try:
-            with self._connection.transaction():
-                for statement in statements:
-                    self._connection.execute(statement)
-        except self._refusal:
-            return False
-        return True
-
-    def _has_table(self, name: str) -> bool:
-        (found,) = self._connection.execute("SELECT to_regclass(%s)", (name,)).fetchone() or (None,)
-        return found is not None
+    def trouble(self, error: BaseException) -> ServerTrouble | None:
+        """See `Transaction`."""
+        return self._connection.trouble or trouble_in(error)
 
     @contextmanager
     def part(self) -> Iterator[None]:
@@ -320,13 +327,13 @@ class PostgresTransaction(SqlTransaction):
         try:
             with (
                 nullcontext() if states is None else states.part(),
-                self._connection.transaction(),
+                self._connection.savepoint(),
             ):
                 yield
         except BaseException as error:
             self._states = states  # one that was taken within has lost its lock
-            if isinstance(error, Exception) and _is_read_only(self._connection):
-                raise Busy("PostgreSQL: the database is read-only", after=1) from error
+            if not isinstance(error, Busy) and (trouble := self.trouble(error)):
+                raise trouble from None  # `error` may have it as its cause
             raise
         finally:
             self._may_dare = may_dare
@@ -356,20 +363,35 @@ class PostgresTransaction(SqlTransaction):
             self._connection.execute(_LOCKS, (locks,))
 
 
-def _is_pooled(connection: psycopg.Connection) -> bool:
-    """Whether a pool such as PgBouncer is in between: it names no process of the server's.
-
-    Behind one, a prepared statement may be gone in the next transaction, or be somebody else's.
-    """
-    found = connection.execute("SELECT pg_backend_pid()").fetchone()
-    return found != (connection.info.backend_pid,)
+def _has_table(connection: PostgresConnection, table: str) -> bool:
+    return connection.execute("SELECT to_regclass(%s)", (table,)).fetchone() != (None,)
 
 
-def _is_read_only(connection: psycopg.Connection) -> bool:
-    """Whether the server has said so, as it does from version 14 on."""
-    if connection.closed:
-        return False
-    return connection.info.parameter_status("default_transaction_read_only") == "on"
+def _create_table(connection: PostgresConnection, table: str) -> str | None:
+    """Create a table if it is missing. Return the server's reason if the role may not."""
+    from psycopg import errors  # noqa: PLC0415 - optional
+
+    if _has_table(connection, table):
+        return None
+    earlier = connection.trouble
+    try:
+        with connection.transaction():  # a rollback releases the lock
+            connection.execute(f"SELECT {SCHEMA_LOCK}")
+            if not connection.execute(_EXISTS, (table,)).fetchone():
+                for statement in CREATE[table]:
+                    connection.execute(statement)
+    except (errors.InsufficientPrivilege, errors.InvalidSchemaName) as error:
+        connection.trouble = earlier
+        return error.diag.message_primary or str(error)
+    return None
+
+
+def _require_table(connection: PostgresConnection, table: str) -> None:
+    if reason := _create_table(connection, table):
+        connection.trouble = ServerTrouble(
+            f"PostgreSQL: cannot create the missing table {table}: {reason}. {DDL_HINT}"
+        )
+        raise connection.trouble
 
 
 def _lock_number(stage: str, place: int) -> int:

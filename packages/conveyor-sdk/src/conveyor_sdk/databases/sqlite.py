@@ -19,8 +19,10 @@ from conveyor_sdk.databases.database import (
     Transaction,
     key,
 )
-from conveyor_sdk.databases.handler_connection import HandlerConnection, end_transaction
+from conveyor_sdk.databases.handler_connection import HandlerConnection, end_transaction, rejected
 from conveyor_sdk.databases.noted_changes import MARKS
+from conveyor_sdk.databases.server_trouble import ServerTrouble, trouble_in
+from conveyor_sdk.databases.server_waits import ServerWaits
 from conveyor_sdk.databases.state_log import LoggedState
 from conveyor_sdk.databases.state_table import STATE, Place
 from conveyor_sdk.databases.written_runs import Changes
@@ -44,13 +46,6 @@ _CREATE = (
     f"CREATE INDEX IF NOT EXISTS {STATE}_until ON {STATE} (stage, name, until)",
     state_log.CREATE,
 )
-_AWAY = frozenset(
-    {
-        *(sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_FULL),
-        *(sqlite3.SQLITE_IOERR, sqlite3.SQLITE_READONLY),
-    }
-)
-"""Faults of the file or its disk, and of no record."""
 
 
 class SqliteDatabase(Database):
@@ -63,6 +58,7 @@ class SqliteDatabase(Database):
     def __init__(self, path: str | Path) -> None:
         self._path = Path(path)
         self._lock = threading.Lock()
+        self._waits = ServerWaits()
         self._connection: HandlerConnection | None = None
         self._file: tuple[int, int] | None = None
         """Which file the connection has open."""
@@ -73,8 +69,17 @@ class SqliteDatabase(Database):
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
         """See `Database`."""
-        with self._lock, self._transaction() as transaction:
+        with self._lock, self._faults(), self._transaction() as transaction:
             yield transaction
+
+    def blocked(self, at_least_s: float) -> str | None:
+        """See `Database`."""
+        if (waited_s := self._waits.longest_s) <= at_least_s:
+            return None
+        return (
+            f"{self._path} has been locked or unresponsive for {waited_s:.0f}s. Look for another"
+            " connection with an open transaction, and check the disk."
+        )
 
     def named_by(self) -> Database:
         """See `Database`."""
@@ -123,11 +128,9 @@ class SqliteDatabase(Database):
 
     @contextmanager
     def _transaction(self) -> Iterator[SqliteTransaction]:
-        try:
+        with self._faults(), self._waits:
             connection = self._connected()
             end_transaction(connection, "BEGIN IMMEDIATE")
-        except sqlite3.Error as error:
-            raise self.fault(error) from error
         states = self._states
         try:
             with self._faults():
@@ -146,7 +149,7 @@ class SqliteDatabase(Database):
             self._flush_later()
 
     def _commit(self, connection: HandlerConnection) -> None:
-        with self._faults():
+        with self._faults(), self._waits:
             self._states.write_down()
             end_transaction(connection, "COMMIT")
 
@@ -181,10 +184,14 @@ class SqliteDatabase(Database):
             check_same_thread=False,
             factory=HandlerConnection,
         )
-        _prepare(connection)
-        connection.set_authorizer(connection.authorize)
-        for statement in _CREATE:
-            connection.execute(statement)
+        try:
+            _prepare(connection)
+            connection.set_authorizer(connection.authorize)
+            for statement in _CREATE:
+                connection.execute(statement)
+        except BaseException:
+            connection.close()
+            raise
         return connection
 
     @contextmanager
@@ -192,14 +199,17 @@ class SqliteDatabase(Database):
         try:
             yield
         except sqlite3.Error as error:
-            raise self.fault(error) from error
+            if trouble := self.trouble(error):
+                raise trouble from error
+            raise
+
+    def trouble(self, error: BaseException) -> ServerTrouble | None:
+        """Return the failure of the file or its disk behind an exception, if there is one."""
+        return trouble_in(error, self._path)
 
     def fault(self, error: sqlite3.Error) -> Exception:
         """Return what a failure says of the records: nothing, where the file is to blame."""
-        code = getattr(error, "sqlite_errorcode", None)
-        if code is not None and code & 0xFF in _AWAY:
-            return Busy(f"{self._path}: {error}", after=1)
-        return error
+        return self.trouble(error) or error
 
 
 class SqliteTransaction(SqlTransaction):
@@ -256,8 +266,16 @@ class SqliteTransaction(SqlTransaction):
         try:
             with self._states.part(), self.connection:
                 yield
-        except sqlite3.Error as error:
-            raise self._database.fault(error) from error
+        except Exception as error:
+            if not isinstance(error, Busy) and (trouble := self.trouble(error)):
+                raise trouble from None  # `error` may have it as its cause
+            if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_AUTH:
+                raise rejected("BEGIN, COMMIT, ROLLBACK or executescript()") from error
+            raise
+
+    def trouble(self, error: BaseException) -> ServerTrouble | None:
+        """See `Transaction`."""
+        return self._database.trouble(error)
 
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
         """See `Transaction`; all others are kept from writing anyway."""

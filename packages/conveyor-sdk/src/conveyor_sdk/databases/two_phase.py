@@ -23,6 +23,7 @@ no note changes between a decision and its end.
 
 from __future__ import annotations
 
+import errno
 import json
 import logging
 import time
@@ -34,14 +35,14 @@ from typing import Any, NamedTuple, Protocol
 
 from conveyor_sdk.databases.database import Database, SqlTransaction, Transaction
 from conveyor_sdk.databases.postgresql import PostgresDatabase
+from conveyor_sdk.databases.server_trouble import ServerTrouble, causes, trouble_in
 from conveyor_sdk.databases.sqlite import SqliteDatabase
 from conveyor_sdk.databases.written_runs import Changes, Run, spans, unwritten
 from conveyor_sdk.errors import Busy, DefinitionError, text_of
 from conveyor_sdk.state.window_kinds import microseconds
 
-_CREATE = (
-    "CREATE TABLE IF NOT EXISTS conveyor_decisions"
-    " (target TEXT PRIMARY KEY, prefix TEXT NOT NULL, decided TEXT NOT NULL)"
+_STORAGE_ERRORS = frozenset(
+    {errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO, errno.EHOSTUNREACH, errno.ENETUNREACH}
 )
 _ADD = "INSERT INTO conveyor_decisions VALUES (?, ?, '') ON CONFLICT DO NOTHING"
 _LOCK = "UPDATE conveyor_decisions SET decided = decided WHERE target = ?"
@@ -78,8 +79,9 @@ class _Decision(NamedTuple):
 class TwoPhaseTarget(Protocol):
     """What you write for a target. Its methods are called in threads, one at a time.
 
-    A token has at most 64 of `a-z`, `0-9` and `-`. What `prepare` raises decides about the records
-    as if the handler had raised it. After any other exception they wait, and lose no attempt.
+    A token has at most 64 of `a-z`, `0-9` and `-`. An exception from `prepare` counts as the
+    handler's, unless its cause is a lost connection, a timeout, a failing disk or trouble in
+    PostgreSQL or SQLite. Then, as after an exception from another method, the records wait.
 
     A target that may give up what is prepared should have a method `committed(token) -> bool`, too,
     which tells whether the rows of a token can be seen. It is asked after each `commit`.
@@ -203,6 +205,14 @@ class TwoPhaseDatabase(Database):
         """See `Database`."""
         return self._decisions
 
+    def allow_calls_of(self, timeout_s: float) -> None:
+        """See `Database`."""
+        self._decisions.allow_calls_of(timeout_s)
+
+    def blocked(self, at_least_s: float) -> str | None:
+        """See `Database`."""
+        return self._decisions.blocked(at_least_s)
+
     def close(self) -> None:
         """See `Database`."""
         self._decisions.close()
@@ -228,8 +238,7 @@ class TwoPhaseDatabase(Database):
         with self._decisions.transaction() as notes:
             assert isinstance(notes, SqlTransaction)
             with self._waiting("the table of its decisions cannot be made"):
-                notes.take_state("")  # PostgreSQL refuses one of two that make a table at once
-                notes.execute(_CREATE, ())
+                notes.create_decisions()
                 notes.execute(_ADD, (self._name, f"conveyor-{token_hex(8)}-"))
 
     def _end_prepared(self, notes: SqlTransaction, prefix: str) -> None:
@@ -279,9 +288,14 @@ class TwoPhaseDatabase(Database):
     def _prepare(self, token: str, rows: Sequence[Any]) -> None:
         try:
             self._target.prepare(token, rows)
-        except Exception:
+        except Exception as error:
             with suppress(Exception):  # or the next call does it
                 self._target.abort(token)
+            if not isinstance(error, Busy) and (trouble := _target_trouble(error)):
+                text = f"target {self._name} cannot prepare rows: {trouble.reason}"
+                raise ServerTrouble(
+                    text, is_statement_timeout=trouble.is_statement_timeout
+                ) from error
             raise
 
     @contextmanager
@@ -294,6 +308,16 @@ class TwoPhaseDatabase(Database):
         except Exception as error:
             text = f"target {self._name}: {why}: {type(error).__name__}: {text_of(error)}"
             raise Busy(text, after=1) from error
+
+
+def _target_trouble(error: Exception) -> ServerTrouble | None:
+    for one in causes(error):
+        if isinstance(one, ConnectionError | TimeoutError) or (
+            isinstance(one, OSError) and one.errno in _STORAGE_ERRORS
+        ):
+            reason = f"{type(one).__name__}: {text_of(one)}"
+            return ServerTrouble(reason, is_statement_timeout=isinstance(one, TimeoutError))
+    return trouble_in(error)
 
 
 class TwoPhaseTransaction(Transaction):
