@@ -103,7 +103,9 @@ async def test_the_stage_whose_service_died_is_to_blame(tmp_path: Path) -> None:
 
         await wait_until(delivered.exists, "records to flow")
         cluster.processes["label"].pause()
-        await wait_until(lambda: why("service label of stage label is slow"), "a slow service")
+        await wait_until(
+            lambda: why("stage label is slow", "stage label is stuck"), "a slow service"
+        )
         cluster.processes["label"].resume()
         cluster.processes["label"].kill()
         # At first the sidecar misses it; then the routers know that nobody offers it.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from harness.servers import kafka, minio, pgbouncer, postgresql
+from harness.servers import kafka, minio, nginx, pgbouncer, postgresql
 from harness.servers.programs import ServerUnavailableError, servers_are_required
 
 SERVERS = {
@@ -12,6 +12,7 @@ SERVERS = {
     "PostgreSQL": postgresql.version,
     "PgBouncer": pgbouncer.version,
     "MinIO": minio.version,
+    "nginx": nginx.version,
 }
 
 

@@ -218,3 +218,11 @@ def test_two_sidecars_at_one_address_are_found() -> None:
     """One of them gets no records."""
     (found,) = examined(replace(view(), sidecars=[pod("a"), pod("b", endpoint="a:9091")]))
     assert (found.about, found.what[-9:]) == ("sidecar a, sidecar b", "at a:9091")
+
+
+def test_what_could_not_be_checked_is_a_finding() -> None:
+    (silent,) = examined(view(sidecar={"last_heartbeat": Timestamp(seconds=NOW - 12)}))
+    assert silent.what == "has not reported for 12s, so its state is unknown"
+    assert examined(view(sidecar={"last_heartbeat": Timestamp(seconds=NOW - 5)})) == []
+    (unlisted,) = examined(replace(view(), sidecars=[], trouble="deadline exceeded"))
+    assert (unlisted.severity, "were not checked" in unlisted.what) == ("error", True)

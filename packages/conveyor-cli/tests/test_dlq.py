@@ -128,14 +128,14 @@ def test_groups_of_all_sidecars_are_one_and_who_is_away_is_named(
     holders: dict[str, Letters], run: Run
 ) -> None:
     """The letters that can be seen are shown; the others are not forgotten."""
-    listed = run("dlq", "ls", "flights")
+    listed = run("dlq", "ls", "flights", code=4)
     header, row = listed.stdout.splitlines()
     assert header.split()[:4] == ["GROUP", "STAGE", "CAUSE", "LETTERS"]
     assert row.split()[:4] == ["5e0c11aa", "enrich", "reject", "3"]
     assert "9@sidecar-b" in row
     assert "sidecar-a" in listed.stderr
     assert "about 4 letters" in listed.stderr
-    data = json.loads(run("dlq", "ls", "flights", "-o", "json").stdout)
+    data = json.loads(run("dlq", "ls", "flights", "-o", "json", code=4).stdout)
     assert data["groups"][0]["sidecars"] == ["sidecar-b", "sidecar-c"]
     assert data["away"] == [{"sidecar": "sidecar-a", "letters": 4}]
 
@@ -152,7 +152,7 @@ def test_letters_are_not_asked_of_another_sidecar_at_the_same_address(
         )
         routers.RegisterSidecar(successor)
         try:
-            listed = run("dlq", "ls", "flights")
+            listed = run("dlq", "ls", "flights", code=4)
             assert listed.stdout.splitlines()[1].split()[:4] == [
                 "5e0c11aa",
                 "enrich",
@@ -173,7 +173,7 @@ def test_a_sidecar_that_ends_while_it_is_asked_is_away(
 ) -> None:
     """Its broken connection does not hide what the others say."""
     holders["sidecar-c"].ends = True
-    listed = run("dlq", "ls", "flights")
+    listed = run("dlq", "ls", "flights", code=4)
     assert listed.stdout.splitlines()[1].split()[:4] == ["5e0c11aa", "enrich", "reject", "2"]
     assert "sidecar sidecar-c at " in listed.stderr
 
@@ -193,7 +193,7 @@ def test_one_letter_is_shown_whole(holders: dict[str, Letters], run: Run) -> Non
 
 def test_a_redrive_goes_from_sidecar_to_sidecar(holders: dict[str, Letters], run: Run) -> None:
     """Under one id; a dry run sends nothing; the code says that one could not be asked."""
-    told = run("dlq", "redrive", "flights", "--dry-run").stdout
+    told = run("dlq", "redrive", "flights", "--dry-run", code=4).stdout
     assert told.startswith("3 dead letters would be sent; 4 cannot be redriven: ")
     assert "; 2 need --to: " in told
     assert not holders["sidecar-b"].redriven
@@ -246,7 +246,20 @@ def test_a_pipeline_that_is_not_there(holders: Any, run: Run) -> None:
     for letters in holders.values():
         letters.numbers.clear()
     assert "flihgts" in run("dlq", "ls", "flihgts", code=3).stderr
-    assert "no dead letters" in run("dlq", "ls", "flights").stderr
+
+
+def test_a_sidecar_that_does_not_respond_never_means_no_letters(holders: Any, run: Run) -> None:
+    for letters in holders.values():
+        letters.numbers.clear()
+    for command in (
+        ["ls", "flights"],
+        ["show", "flights", "5e0c11aa"],
+        ["show", "flights", "1@sidecar-a"],
+    ):
+        said = run("dlq", *command, code=4).output
+        assert "the dead letters of default/flights on sidecar-a are unknown" in said
+        assert "no dead letter" not in said
+    assert not json.loads(run("dlq", "ls", "flights", "-o", "json", code=4).stdout)["complete"]
 
 
 @pytest.mark.parametrize("word", ["17", "x@sidecar-b", "17@"])

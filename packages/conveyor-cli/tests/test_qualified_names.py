@@ -84,7 +84,9 @@ def test_the_list_has_every_command_with_a_pipeline_argument():
 @pytest.mark.parametrize("line", PIPELINE_COMMANDS)
 def test_a_qualified_name_means_the_same_as_the_option(clicks, run, line, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    code = {"checkpoint trigger": 4, "dlq show": 3, "seek": 3}.get(line.partition(" {}")[0], 0)
+    code = {"checkpoint trigger": 4, "dlq ls": 4, "dlq show": 3, "seek": 3}.get(
+        line.partition(" {}")[0], 0
+    )
     for name in ("clicks -n shop", "shop/clicks", "shop/clicks -n shop"):
         output = run(*line.format(name).split(), code=code).output
         assert "default/" not in output

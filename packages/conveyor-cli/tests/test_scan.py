@@ -83,9 +83,11 @@ def test_what_cannot_be_meant_is_a_wrong_command_line(
 
 
 def test_a_cluster_without_rows_has_tables_all_the_same(run: Run) -> None:
-    for name in ("positions", "dead_letters"):
-        assert json.loads(run("scan", name, "-o", "json").stdout)["rows"] == []
-    counted = run("scan", "ledgers", "--sql", "SELECT count(*) AS n FROM ledgers", "-o", "json")
+    assert json.loads(run("scan", "positions", "-o", "json").stdout)["rows"] == []
+    assert "no sidecar is registered" in run("scan", "dead_letters", code=4).stderr
+    counted = run(
+        "scan", "ledgers", "--partial", "--sql", "SELECT count(*) AS n FROM ledgers", "-o", "json"
+    )
     assert json.loads(counted.stdout)["rows"] == [{"n": 0}]
 
 

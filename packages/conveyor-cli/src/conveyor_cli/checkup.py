@@ -14,6 +14,9 @@ from enum import StrEnum
 
 from conveyor_config import is_loopback
 from conveyor_grpc.overview.cluster import ClusterView, Member
+from conveyor_grpc.overview.figures import age, seconds_of, typed_name
+from conveyor_grpc.overview.silence import SILENT_SHARE, silence_sentence
+from conveyor_grpc.overview.why import explain
 from conveyor_grpc.wire.admin_pb2 import ClusterStatusResponse
 from conveyor_grpc.wire.registry_pb2 import SERVICE_HEALTH_HEALTHY, SERVICE_HEALTH_UNSPECIFIED
 from conveyor_grpc.wire.sidecar_pb2 import Sidecar, Validity, Vitals
@@ -66,6 +69,8 @@ def examined(view: ClusterView) -> list[Finding]:
         *_clocks(members),
         *_versions(members, sidecars),
         *(finding for one in sidecars for finding in _sidecar(one, members)),
+        *_together(_silent(view, sidecars)),
+        *_pipelines(view),
         *_shared_addresses(sidecars),
         *_settings(view, sidecars),
         *_together(_authorities(members, sidecars, view.taken_at)),
@@ -79,6 +84,9 @@ def _agreement(view: ClusterView) -> Iterator[Finding]:
     """Whether the routers can agree, and lose one."""
     if view.hindrance:
         yield Finding(Severity.ERROR, "the routers", view.hindrance, view.remedy)
+    elif view.trouble:
+        what = f"were not checked, because the leader did not list them: {view.trouble}"
+        yield Finding(Severity.ERROR, "sidecars and pipelines", what, "retry, or raise --timeout")
     count = len(view.members)
     if count == 1 and not is_loopback(view.members[0].address):
         what = "there is one router: while it is away nothing can be agreed on"
@@ -245,6 +253,33 @@ def _differences(told: Mapping[str, Mapping[str, str]], but: str) -> Iterator[st
             rare = sorted(holders.items(), key=lambda one: len(one[1]))[:NAMED_MAX]
             said = (f"{value or 'not set'} at {_listed(names)}" for value, names in rare)
             yield f"{key} is {'; '.join(said)}"
+
+
+def _silent(view: ClusterView, sidecars: Iterable[Sidecar]) -> Iterator[Finding]:
+    """Sidecars that have missed heartbeats, and count as healthy until their lease expires."""
+    ahead_s = (view.leader.clock_ahead_s if view.leader else None) or 0.0
+    limit_s = SILENT_SHARE * _number(view.cluster.settings, LEASE)
+    for one in sidecars:
+        heard_s = seconds_of(one.last_heartbeat)
+        if not limit_s or heard_s is None or one.health != SERVICE_HEALTH_HEALTHY:
+            continue
+        if (silent_s := view.taken_at + ahead_s - heard_s) > limit_s:
+            what = f"has not reported for {age(silent_s)}, so its state is unknown"
+            move = "check that its process runs and can reach the routers"
+            yield Finding(Severity.ERROR, _name(one), what, move)
+
+
+def _pipelines(view: ClusterView) -> Iterator[Finding]:
+    """Pipelines that cannot run or are blocked, and dead letters that are out of reach."""
+    for status in view.pipelines:
+        about, found = f"pipeline {status.pipeline}", explain(status)
+        if found.blocks or status.summary.phase in ("Pending", "Failed"):
+            move = f"`conveyor why {typed_name(status.pipeline)}` shows the details"
+            yield Finding(Severity.WARNING, about, found.sentence, move)
+        for one in status.silent_sidecars:
+            if one.removed:
+                what, _, move = silence_sentence(one).partition("; ")
+                yield Finding(Severity.WARNING, about, what, move)
 
 
 def _shared_addresses(sidecars: Iterable[Sidecar]) -> Iterator[Finding]:

@@ -10,8 +10,15 @@ from conveyor_grpc.overview.checkpoints import last_stored, pause_words
 from conveyor_grpc.overview.cluster import ClusterView, incomplete_since, told_tables, uncommitted
 from conveyor_grpc.overview.data import rate_of
 from conveyor_grpc.overview.figures import age, age_of, count, dead_letters_command
+from conveyor_grpc.overview.silence import silence_sentence, unknown_stages
 from conveyor_grpc.overview.watermarks import behind
-from conveyor_grpc.overview.why import checkpoint_findings
+from conveyor_grpc.overview.why import (
+    OLD_MS,
+    backlog_sentence,
+    checkpoint_findings,
+    loss_findings,
+    stuck_findings,
+)
 from conveyor_grpc.wire import admin_pb2 as wire
 
 IN_FULL_MAX = 50
@@ -38,6 +45,8 @@ def rendered(view: ClusterView) -> Printable:
         parts.append(Text(shown(view.hindrance), style="red"))
     if view.unable_to_write:
         parts.append(Text(shown(view.remedy), style="yellow"))
+    if view.trouble and not view.hindrance:
+        parts.append(Text(shown(f"pipelines and sidecars are unknown: {view.trouble}"), "red"))
     if view.trouble:
         return Group(*parts, *_told_tables(view))
     if len(view.pipelines) > IN_FULL_MAX:
@@ -56,6 +65,8 @@ def _in_full(view: ClusterView, status: wire.PipelineStatusResponse) -> Iterator
     yield _pipeline_line(status, view.taken_at)
     yield from _waiting_lines(view, status)
     yield _stage_table(status, view.taken_at)
+    yield from _record_lines(status)
+    yield from _backlog_lines(status)
     yield from (Text(shown(last_stored(report))) for report in status.checkpoints)
     yield from _checkpoint_lines(status)
     yield from _dead_letter_lines(status)
@@ -75,7 +86,7 @@ def _many_pipelines(view: ClusterView) -> Iterator[Printable]:
                 age_of(summary.changed_at, view.taken_at),
                 count(totals[0].records_out if totals else 0),
                 count(sum(total.dead_lettered for total in totals)),
-                count(sum(total.open_records for total in totals)),
+                "?" if unknown_stages(status) else count(sum(one.open_records for one in totals)),
                 pause_words(summary) or summary.reason,
             )
         )
@@ -84,6 +95,7 @@ def _many_pipelines(view: ClusterView) -> Iterator[Printable]:
     yield table(columns, rows)
     for status in view.pipelines:
         wrong = [
+            *_record_lines(status),
             *_checkpoint_lines(status),
             *_set_aside_lines(status),
             *_imbalance_lines(status, view.taken_at),
@@ -135,6 +147,23 @@ def _waiting_lines(view: ClusterView, status: wire.PipelineStatusResponse) -> li
     return [Text(said, style="yellow")]
 
 
+def _record_lines(status: wire.PipelineStatusResponse) -> list[Text]:
+    """Sidecars that do not report, and stages that are stuck or do not deliver their records."""
+    findings = [*stuck_findings(status), *loss_findings(status)]
+    return [
+        *(Text(shown(silence_sentence(one)), style="yellow") for one in status.silent_sidecars),
+        *(Text(shown(one.sentence), style="red" if one.blocks else "yellow") for one in findings),
+    ]
+
+
+def _backlog_lines(status: wire.PipelineStatusResponse) -> list[Text]:
+    """Edges on which records have waited for long."""
+    waiting = [edge for edge in status.edges if edge.oldest_outstanding_ms >= OLD_MS]
+    return [
+        Text(shown(backlog_sentence(edge)), style="yellow") for edge in waiting if edge.outstanding
+    ]
+
+
 def _checkpoint_lines(status: wire.PipelineStatusResponse) -> list[Text]:
     """Checkpoints that fail, or are late."""
     return [Text(shown(one.sentence), style="yellow") for one in checkpoint_findings(status)]
@@ -177,6 +206,7 @@ _STAGE_COLUMNS = (
     "OUT",
     "FILTERED",
     "DEAD",
+    "DROPPED",
     "OPEN",
     "RATE/S",
     "WATERMARK",
@@ -186,21 +216,26 @@ _STAGE_COLUMNS = (
 
 def _stage_table(status: wire.PipelineStatusResponse, now: float) -> Printable:
     rows = []
+    unknown = unknown_stages(status)
+    drops = any(stage.total.dropped for stage in status.stages)
     for stage in status.stages:
         total, have = stage.total, len(stage.instances)
         rate = rate_of(stage)
+        # Totals are lower bounds without a current report; the rest is not known at all.
+        more = "+" if stage.stage in unknown else ""
         rows.append(
             (
                 stage.stage,
                 stage.kind,
                 stage.service_name,
                 f"{have}/{stage.wanted}" if stage.wanted else have,
-                count(total.records_in),
-                count(total.records_out),
-                count(total.filtered),
-                count(total.dead_lettered),
-                count(total.open_records),
-                None if rate is None else count(rate),
+                count(total.records_in) + more,
+                count(total.records_out) + more,
+                count(total.filtered) + more,
+                count(total.dead_lettered) + more,
+                count(total.dropped) + more if drops else None,
+                "?" if more else count(total.open_records),
+                "?" if more else None if rate is None else count(rate),
                 behind(total, now),
                 total.last_error[:200],
             )

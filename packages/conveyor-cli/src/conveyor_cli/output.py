@@ -67,7 +67,7 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> PlainTabl
     )
 
 
-_OCCASIONAL = frozenset({"SENT", "REASON", "TROUBLE", "WATERMARK", "LAST ERROR"})
+_OCCASIONAL = frozenset({"DROPPED", "SENT", "REASON", "TROUBLE", "WATERMARK", "LAST ERROR"})
 
 
 _NUMERIC = frozenset(

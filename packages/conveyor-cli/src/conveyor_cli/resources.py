@@ -106,7 +106,7 @@ def sidecar_row(resource: Any, now: float) -> Sequence[object]:
         sidecar.endpoint,
         sidecar.pod_name,
         len(sidecar.service_ids),
-        f"{sidecar.load:.0%}",
+        f"{sidecar.load:.0%}" if sidecar.revision_applied or sidecar.load else None,
         table_of(sidecar, now),
         age_of(sidecar.last_heartbeat, now),
         sidecar.health_reason,

@@ -200,7 +200,8 @@ def test_nothing_is_wrong_where_records_flow() -> None:
     status = status_of({"parse": {"dead_lettered": 4}}, rate=120.0)
     status.dead_letters_kept = 3
     found = explain(status)
-    assert found.sentence == "nothing holds default/p back: its sources set the pace"
+    assert found.sentence.startswith("nothing holds default/p back: its sources set the pace")
+    assert found.sentence.endswith("but 3 dead letters are kept")
     assert found.evidence == (
         "120 records a second come from read",
         "4 records became dead letters",
@@ -287,3 +288,78 @@ def test_checkpoints_are_never_the_culprit(told: dict[str, Any], words: str) -> 
     assert (found.culprit, found.blocks) == ("", False)
     assert "s3://kept" in found.evidence[-1]
     assert [words in one.sentence for one in found.others] == ([True] if words else [])
+
+
+STUCK = {**FULL, "stalled_ms": 840_000, "last_error": "timeout"}
+
+
+@pytest.mark.parametrize(
+    "moment", [{"calls_open": 1, "oldest_call_ms": 12_000}, {"put_off": 3}, {}]
+)
+def test_a_stuck_stage_has_its_whole_duration_and_its_backlog(moment: Counts) -> None:
+    status = status_of({"store": {**STUCK, **moment}}, BLOCKED)
+    status.edges[1].outstanding, status.edges[1].oldest_outstanding_ms = 7_700, 850_000
+    found = explain(status)
+    assert found.sentence == (
+        "stage store is stuck: service store-service has not completed a record for 14m; last"
+        " error: timeout"
+    )
+    assert (
+        "7,700 records are outstanding on edge parse->store, the oldest for 14m" in found.evidence
+    )
+    assert (found.blocks, found.others) == (True, ())
+
+
+def test_one_long_call_is_slow_and_one_stuck_instance_does_not_block() -> None:
+    first_call = {**STUCK, "calls_open": 1, "oldest_call_ms": 840_000}
+    assert "is slow" in explain(status_of({"store": first_call})).sentence
+    status = status_of({"store": STUCK})
+    status.stages[2].instances.add().counters.stalled_ms = 840_000
+    found = explain(status)
+    assert ("stuck on 1 of 2 instances" in found.sentence, found.blocks) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("recent", "words", "blocks"),
+    [
+        (
+            {"dead_lettered": 150},
+            "dead-letters every record: 150 in the last 30s; last error",
+            True,
+        ),
+        ({"dead_lettered": 9, "records_out": 141}, "dead-letters records: 9 in the last", False),
+        ({"dead_lettered": 1}, "dead-letters records: 1 in the last", False),
+        ({"dropped": 40, "records_out": 150}, "drops records on an edge with `slow: drop`", False),
+    ],
+)
+def test_records_that_are_not_delivered_are_a_finding(
+    recent: Counts, words: str, blocks: bool
+) -> None:
+    status = status_of({"parse": {"last_error": "no price"}}, rate=5.0)
+    status.stages[1].recent.CopyFrom(wire.RecentCounts(window_ms=30_000, **recent))
+    found = explain(status)
+    assert (found.culprit, words in found.sentence, found.blocks) == ("parse", True, blocks)
+
+
+def test_a_pipeline_that_does_not_run_still_reports_losses_and_what_it_waits_for() -> None:
+    completed = status_of({"parse": {"dead_lettered": 9, "dropped": 2}}, phase="Completed")
+    assert explain(completed).evidence == (
+        "2 records were dropped",
+        "9 records became dead letters",
+    )
+    assert "is stuck" in explain(status_of({"store": STUCK}, phase="Draining")).others[0].sentence
+
+
+def test_stale_figures_are_no_answer() -> None:
+    status = status_of({"store": STUCK}, rate=5.0)
+    status.silent_sidecars.add(sidecar_id="b", silent_ms=12_000, stages=["store"], dead_letters=4)
+    found = explain(status)
+    assert found.sentence == (
+        "sidecar b has not reported for 12s, so the state of stage store is unknown; it last held 4"
+        " dead letters"
+    )
+    assert (found.unknown, found.others) == (True, ())
+
+
+def test_a_trickle_does_not_read_as_zero() -> None:
+    assert explain(status_of(rate=0.033)).evidence == ("0.03 records a second come from read",)

@@ -1,4 +1,4 @@
-"""docs/operate.md says what to do about each reason that `conveyor why` can give."""
+"""docs/status.md says what to do about each reason that `conveyor why` can give."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from conveyor_grpc.overview import why
 
-PAGE = Path(__file__).parents[4] / "docs" / "operate.md"
+PAGE = Path(__file__).parents[4] / "docs" / "status.md"
 
 
 def shown(sentence: ast.expr) -> str:
@@ -28,8 +28,9 @@ def test_the_page_has_every_reason_and_no_other() -> None:
         shown(call.args[1])
         for call in ast.walk(ast.parse(inspect.getsource(why)))
         if isinstance(call, ast.Call) and getattr(call.func, "id", "") == "Finding"
-        if not isinstance(call.args[1], ast.Attribute)  # a former answer, as it was
+        # Not a former answer, or a silent sidecar, which has a section of its own.
+        if not isinstance(call.args[1], ast.Attribute | ast.Call)
     }
-    table = PAGE.read_text().partition("## What `conveyor why` says")[2]
+    table = PAGE.read_text().partition("## What `conveyor why` says")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| ([^|]+) \| [^|]+ \|$", table, re.MULTILINE)
     assert set(rows) - {"it says"} == reasons

@@ -68,6 +68,8 @@ class ControlPlaneOptions:
     """Where browsers see the cluster; empty: not at this router."""
     open_links: bool = False
     """The operator trusts the network: processes reach each other over it in the clear."""
+    dashboard_url: str = ""
+    """The dashboard's address behind a reverse proxy; empty: there is none."""
 
     @property
     def security(self) -> CallSecurity | None:

@@ -12,7 +12,9 @@ import aiohttp
 import pytest
 import pytest_asyncio
 
+from conveyor_grpc.wire.sidecar_pb2 import SidecarHeartbeatRequest
 from conveyor_router.dashboard import shared_look
+from conveyor_router.dashboard.exposure import Exposure
 from conveyor_router.dashboard.server import Dashboard
 from conveyor_router.operators.status import newest_events
 
@@ -65,8 +67,13 @@ async def test_pages_tell_what_the_commands_tell(cluster: Any, browser: Browser)
         "pipeline default/flights",
         "pipeline default/idle",
     }
-    assert listed["pipeline default/flights"]["state"] == "Running"
+    row = listed["pipeline default/flights"]
+    assert (row["state"], row["open"], row["dead_known"]) == ("Unknown", None, False)
+    for name, sidecar in cluster.leader.plane.feed.state.sidecars.items():
+        first = SidecarHeartbeatRequest(sidecar_id=name, boot_id=sidecar.boot_id)
+        cluster.leader.plane.counters.take(first, cluster.leader.plane.now_ms() + 3_600_000)
     one = await browser.first("pipelines/default/flights")
+    assert one["pipeline"]["state"] == "Running"
     assert "nothing holds default/flights back" in one["why"]["sentence"]
     assert [edge["edge"] for edge in one["pipeline"]["edges"]] == ["in->mid", "mid->out"]
     assert one["instances mid"]["instances"][0]["sidecar"] == "a"
@@ -164,7 +171,7 @@ async def test_from_other_machines_one_only_looks_where_nobody_proves_who_he_is(
 ) -> None:
     """The pages say so, and offer nothing."""
     dashboard = Dashboard("127.0.0.1:0", cluster.leader.address, None)
-    dashboard._loopback_only = False
+    dashboard._exposure = Exposure(loopback_only=False)
     serving = asyncio.create_task(dashboard.run(lambda *_: []))
     origin = f"http://127.0.0.1:{dashboard.port}"
     async with aiohttp.ClientSession(origin) as session:

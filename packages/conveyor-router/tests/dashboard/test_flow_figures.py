@@ -36,10 +36,12 @@ def test_a_sidecar_that_begins_anew_makes_no_figure_wrong() -> None:
     assert flow.measure(status(10, 0, 10), 10.0) == ({}, {})
 
 
-def test_what_waits_before_a_stage_is_known_where_one_edge_leads_away() -> None:
-    """Else it could wait for any of them."""
+def test_a_backlog_that_is_not_reported_is_derived_or_unknown() -> None:
+    """Sidecars before 0.3.0 report open records only, which could wait on any outgoing edge."""
     found = status(1_000, 70, 930)
     found.stages[1].total.open_records = 20
-    assert waiting_on(found) == {"in->out": 50}
+    assert waiting_on(found) == {"in->out": 70}
     found.edges.add(edge="in->other", sent=9, confirmed=5)
-    assert waiting_on(found) == {"in->out": 0, "in->other": 4}
+    assert waiting_on(found) == {"in->out": None, "in->other": None}
+    found.edges[0].outstanding, found.edges[1].outstanding = 70, 0
+    assert waiting_on(found) == {"in->out": 70, "in->other": 0}

@@ -8,7 +8,7 @@ from conveyor_cli.login import login
 from conveyor_cli.output import print_data
 from conveyor_config import is_loopback
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.overview.cluster import Member, ask_all
+from conveyor_grpc.overview.cluster import Member, ask_all, dashboard_url
 from conveyor_raft.cli.lazy_group import examples
 
 
@@ -32,14 +32,16 @@ def dashboard(context: CommandContext, *, opening: bool) -> None:
             ExitCode.NOT_FOUND,
             "start routers with CONVEYOR_DASHBOARD__LISTEN_ADDR=127.0.0.1:8080",
         )
+    serving.sort(key=lambda one: not (one.answer and one.answer.dashboard_url))  # public ones first
     addresses = {one.name: _address(one) for one in serving}
     first, address = serving[0], addresses[serving[0].name]
     if context.output == "table":
         click.echo(address)
     else:
         print_data({"kind": "Dashboards", "addresses": addresses}, context.output)
-    shown_at = first.answer.dashboard_address if first.answer else ""
-    if is_loopback(shown_at) and not is_loopback(first.address):
+    assert first.answer is not None
+    shown_at = first.answer.dashboard_address
+    if not first.answer.dashboard_url and is_loopback(shown_at) and not is_loopback(first.address):
         host, port = first.address.rpartition(":")[0], shown_at.rpartition(":")[2]
         click.echo(
             f"{first.name} shows it on its own machine only; `ssh -L {port}:{shown_at} {host}`, or"
@@ -53,7 +55,7 @@ def dashboard(context: CommandContext, *, opening: bool) -> None:
 def _address(router: Member) -> str:
     """Return the address of a router's dashboard, with a pass where one is asked for."""
     assert router.answer is not None
-    address = f"http://{router.answer.dashboard_address}/"
+    address = dashboard_url(router.answer)
     known = login() if router.answer.HasField("certificate_expires") else None
     if known is None:
         return address

@@ -19,6 +19,7 @@ from conveyor_cli.views import VIEWS
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.overview.data import service_data, sidecar_data, status_data
 from conveyor_grpc.overview.figures import Data
+from conveyor_grpc.overview.silence import silence_sentence
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DOCUMENT_KINDS
@@ -160,6 +161,7 @@ def _rendered(
         nearest = f" (did you mean {problem.nearest!r}?)" if problem.nearest else ""
         text = f"problem: {problem.path}: {problem.message}{nearest}"
         parts.append(Text(shown(text), style="yellow"))
+    parts += [Text(shown(silence_sentence(one)), style="yellow") for one in status.silent_sidecars]
     rows = [_stage_row(stage) for stage in status.stages]
     parts += [Text(""), table(_STAGES, rows)]
     for word, items in (("assignments", held), ("positions", list(status.positions))):

@@ -52,7 +52,8 @@ def dlq() -> None:
     A record that no attempt got through its stage becomes a dead letter: it has ended, the pipeline
     goes on, and the record is kept with the reason by the sidecar that met it. These commands ask
     the routers which sidecars there are, and then each sidecar itself, so its address must be
-    reachable from here. A sidecar that is away is named; its letters wait for it.
+    reachable from here. If a sidecar does not respond, the command names it and fails: with exit
+    code 4 if it only reads, and with 5 if it may have changed the letters of other sidecars.
     """
 
 
@@ -117,13 +118,15 @@ def ls(
     if context.output == "table":
         if view:
             print_lines(letter_views.groups_table(view))
-        else:
+        elif answers.given and not answers.away:
             click.echo(f"no dead letters in {wanted.pipeline}", err=True)
     else:
         away = [{"sidecar": one.sidecar_id, "letters": one.letters} for one in answers.away]
         data = {"kind": "DeadLetterGroups", "pipeline": wanted.pipeline, "groups": view}
-        print_data({**data, "away": away}, context.output)
+        complete = bool(answers.given) and not answers.away
+        print_data({**data, "away": away, "complete": complete}, context.output)
     say_away(answers.away)
+    _fail_if_unknown(wanted.pipeline, answers.away, asked=bool(answers.given))
 
 
 @dlq.command(
@@ -169,6 +172,7 @@ def show(context: CommandContext, *, pipeline: str, letter: str, namespace: str)
     chosen, found, away = context.run(work)
     say_away(away)
     if not found.pipeline:
+        _fail_if_unknown(name, away)
         raise CommandFailed(
             f"{name} has no dead letter {letter!r}",
             ExitCode.NOT_FOUND,
@@ -236,6 +240,7 @@ def redrive(
         data = {"dry_run": True, "letters": total.sent, "repeated": total.repeated, **left}
         _print_result(context, data, letter_views.would_be_redriven(total))
         say_away(away)
+        _fail_if_unknown(wanted.pipeline, away)
         return
     data = {
         "replay": replay,
@@ -387,18 +392,34 @@ def _named(text: str) -> tuple[int, str]:
 def say_away(away: Sequence[Holder]) -> None:
     """Name on standard error who did not answer."""
     for holder in away:
-        had = f"about {holder.letters} letters" if holder.letters else "no letters"
+        had = f"; it last reported about {holder.letters} letters" if holder.letters else ""
         why = f"at {shown(holder.endpoint)} does not answer"
         if holder.successor:
             why = f"is gone, {shown(holder.successor)} runs at {shown(holder.endpoint)} now"
-        click.secho(
-            f"sidecar {shown(holder.sidecar_id)} {why}; it had {had} by its last heartbeat",
-            fg="yellow",
-            err=True,
+        elif holder.removed:
+            why = "has left the cluster"
+        click.secho(f"sidecar {shown(holder.sidecar_id)} {why}{had}", fg="yellow", err=True)
+
+
+def _fail_if_unknown(pipeline: str, away: Sequence[Holder], *, asked: bool = True) -> None:
+    """Fail unless every sidecar that may hold letters has responded, and there is one."""
+    if away:
+        names = ", ".join(dict.fromkeys(holder.sidecar_id for holder in away))
+        raise CommandFailed(
+            f"the dead letters of {pipeline} on {names} are unknown",
+            ExitCode.UNAVAILABLE,
+            "start each with its data directory, check that its address is reachable from here, and"
+            " retry",
+        )
+    if not asked:
+        raise CommandFailed(
+            f"the dead letters of {pipeline} are unknown: its namespace has no registered sidecar",
+            ExitCode.UNAVAILABLE,
+            "sidecars store the dead letters; start them with their data directories, and retry",
         )
 
 
 def exit_if_partial(away: Sequence[Holder], failed: int = 0) -> None:
     """End with the code that says look, then repeat, if something was left undone."""
-    if failed or any(holder.letters for holder in away):
+    if failed or away:
         raise click.exceptions.Exit(int(ExitCode.UNKNOWN))

@@ -131,7 +131,10 @@ def _read(
     async def work(client: RouterAdminClient) -> tuple[pa.Table, Mapping[str, str]]:
         sources = await table.sources(client, wanted, context.timeout_s)
         if not sources:
-            return wanted.of(table.schema).schema.empty_table(), {}
+            nobody = "no sidecar is registered, so the rows that sidecars hold are unknown"
+            if not partial:
+                raise CommandFailed(nobody, ExitCode.UNAVAILABLE, "start the sidecars, and retry")
+            return wanted.of(table.schema).schema.empty_table(), {"sidecars": nobody}
         merged = await merge_scans(lambda: sources, limit=wanted.limit, partial=partial)
         async with merged as scan:
             batches, size = [], 0

@@ -43,7 +43,10 @@ def status(
     killed, or another router began to lead, some of that may be missing; then the pipeline's line
     says since when the counts are complete. Rates are those of the last heartbeats. What comes
     again after a failure counts again, so IN may stay above OUT: `conveyor audit` says whether
-    anything is missing. An error is shown for 10 minutes. Exits with 4 when nothing can be agreed.
+    anything is missing. An error is shown for 10 minutes.
+
+    While a sidecar does not report, the totals of its stages end in `+` and their current figures
+    are `?`. Exits with 4 when nothing can be agreed, or the leader does not respond.
     """
 
     async def fetch(client: RouterAdminClient) -> ClusterView:
@@ -79,4 +82,10 @@ def status(
             "the routers cannot agree on anything now",
             ExitCode.UNAVAILABLE,
             view.remedy,
+        )
+    if view.trouble:
+        raise CommandFailed(
+            f"the state of pipelines and sidecars is unknown: {view.trouble}",
+            ExitCode.UNAVAILABLE,
+            "retry, or give a longer --timeout",
         )

@@ -4,7 +4,7 @@ import asyncio
 import sys
 from collections.abc import Sequence
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import click
 
@@ -76,13 +76,13 @@ def tap(
         pipeline, stages = await _target(client, place, namespace)
         request = wire.TapRequest(pipeline=pipeline, stages=stages, filter=predicate)
         sidecars = await possible_holders(client, request.pipeline)
-        places = [one.endpoint for one in sidecars if not one.successor]
+        places = [one.endpoint for one in sidecars if not one.is_gone]
         if not places:
-            raise CommandFailed("no sidecar is registered", ExitCode.UNAVAILABLE)
+            raise CommandFailed(f"no sidecar is registered for {pipeline}", ExitCode.UNAVAILABLE)
         try:
             async with (
                 asyncio.timeout(for_s),
-                aclosing(passing(places, request, sidecar_channel, _say_trouble)) as following,
+                aclosing(passing(places, request, sidecar_channel, look.note_trouble)) as following,
             ):
                 async for some in following:
                     if look.show(some):
@@ -96,6 +96,12 @@ def tap(
         if look.passed > look.shown:
             looked_at = f"{look.looked_at} of {look.passed} records were looked at"
             click.echo(f"{looked_at}, {look.shown} shown", err=True)
+    if look.unreachable and look.shown != limit:
+        raise CommandFailed(
+            f"records may be missing: no connection to {', '.join(sorted(look.unreachable))}",
+            ExitCode.UNAVAILABLE,
+            "check that the sidecars run and are reachable from here: `conveyor get sidecars`",
+        )
 
 
 async def _target(
@@ -136,10 +142,6 @@ async def _target(
     return found[0]
 
 
-def _say_trouble(endpoint: str, error: ControlError) -> None:
-    click.echo(f"{endpoint}: {shown(error.message)}", err=True)
-
-
 @dataclass
 class _Look:
     """What one command has shown."""
@@ -150,6 +152,12 @@ class _Look:
     shown: int = 0
     passed: int = 0
     looked_at: int = 0
+    unreachable: set[str] = field(default_factory=set)
+
+    def note_trouble(self, endpoint: str, error: ControlError) -> None:
+        """Report a sidecar whose records cannot be seen."""
+        self.unreachable.add(endpoint)
+        click.echo(f"{endpoint}: {shown(error.message)}", err=True)
 
     def show(self, some: wire.TappedRecords) -> bool:
         """Print what has passed; return whether that is enough."""

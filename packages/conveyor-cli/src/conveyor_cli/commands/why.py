@@ -1,5 +1,8 @@
 """``conveyor why``: one sentence on why a pipeline is slow or stuck."""
 
+import asyncio
+import time
+
 import click
 
 from conveyor_cli.context import CommandContext, connected_command
@@ -8,9 +11,11 @@ from conveyor_cli.lines import Text
 from conveyor_cli.output import print_data, print_lines
 from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.overview.diagnosis import diagnose
+from conveyor_grpc.overview.diagnosis import Diagnosis, diagnose
 from conveyor_grpc.overview.why import Explanation
 from conveyor_raft.cli.lazy_group import examples
+
+POLL_S = 0.5
 
 
 @click.command(
@@ -28,18 +33,33 @@ def why(context: CommandContext, *, pipeline: str, namespace: str) -> None:
 
     The stages are looked at from the sinks to the sources, so that the culprit is named and not
     those that wait for it. What the sidecars said with their last heartbeats is what counts.
-    Without a leader, or with routers whose disks are full, that is the answer, and the command
-    exits with 4.
+    Records that are dead-lettered or dropped are reported, too. The command exits with 4 if there
+    is no leader, if the routers' disks are full, or if a sidecar of the pipeline does not report.
     """
 
     async def fetch(client: RouterAdminClient) -> tuple[Explanation, ExitCode]:
-        found = (await diagnose(client, context.endpoints, pipeline, namespace)).explanation
-        return found, ExitCode.UNAVAILABLE if found.culprit == "routers" else ExitCode.DONE
+        deadline = time.monotonic() + context.timeout_s
+        while True:
+            diagnosis = await diagnose(client, context.endpoints, pipeline, namespace)
+            if not _awaits_first_report(diagnosis) or time.monotonic() >= deadline:
+                break
+            await asyncio.sleep(POLL_S)
+        found = diagnosis.explanation
+        unavailable = found.culprit == "routers" or found.unknown
+        return found, ExitCode.UNAVAILABLE if unavailable else ExitCode.DONE
 
     found, code = context.run(fetch)
     _show(context, found)
     if code:
         raise click.exceptions.Exit(int(code))
+
+
+def _awaits_first_report(diagnosis: Diagnosis) -> bool:
+    """Whether the answer depends on a heartbeat that is due, as just after an election."""
+    silent = [one for status in diagnosis.view.pipelines for one in status.silent_sidecars]
+    return diagnosis.explanation.unknown and not any(
+        one.stages and one.HasField("silent_ms") for one in silent
+    )
 
 
 def _show(context: CommandContext, found: Explanation) -> None:
@@ -49,6 +69,7 @@ def _show(context: CommandContext, found: Explanation) -> None:
                 "kind": "Explanation",
                 "sentence": found.sentence,
                 "culprit": found.culprit or None,
+                "unknown": found.unknown,
                 "evidence": list(found.evidence),
                 "others": [
                     {"place": o.place, "sentence": o.sentence, "evidence": list(o.evidence)}

@@ -16,8 +16,9 @@ import click
 from conveyor_cli.errors import shown
 from conveyor_cli.lines import Group, Text
 from conveyor_cli.output import console_for_output, table
+from conveyor_grpc.overview.data import rate_of
 from conveyor_grpc.overview.figures import count, dead_letters_command
-from conveyor_grpc.overview.why import WAITS_FOR_SECRET
+from conveyor_grpc.overview.why import WAITS_FOR_SECRET, is_stuck
 from conveyor_grpc.wire import admin_pb2 as wire
 
 if TYPE_CHECKING:
@@ -122,12 +123,12 @@ class _Told:
 
 def _row(status: wire.PipelineStatusResponse) -> tuple[object, ...]:
     read, written, filtered, dead = _counts(status)
-    rates = [stage.records_per_second for stage in status.stages if stage.kind == "Source"]
+    rates = [rate_of(stage) for stage in status.stages if stage.kind == "Source"]
     return (
         status.pipeline.removeprefix("default/"),
         status.summary.phase,
         *(count(number) for number in (read, written, filtered, dead)),
-        count(sum(rates)),
+        None if None in rates else count(sum(filter(None, rates))),
         _trouble(status),
     )
 
@@ -168,7 +169,8 @@ def _trouble(status: wire.PipelineStatusResponse) -> str:
 
 def _suffers(stage: wire.StageStatus) -> bool:
     """Whether a stage's last error stops it, or has cost it records."""
-    return stage.total.last_error.startswith(WAITS_FOR_SECRET) or any(_failures(stage))
+    total = stage.total
+    return total.last_error.startswith(WAITS_FOR_SECRET) or is_stuck(total) or any(_failures(stage))
 
 
 def _failures(stage: wire.StageStatus) -> tuple[int, int]:

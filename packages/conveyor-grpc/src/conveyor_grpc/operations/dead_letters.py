@@ -25,6 +25,7 @@ from conveyor_grpc.errors import (
     UnreachableError,
 )
 from conveyor_grpc.wire import dead_letters_pb2 as wire
+from conveyor_grpc.wire.admin_pb2 import PipelineStatusResponse
 from conveyor_grpc.wire.dead_letters_pb2 import LetterSelection
 from conveyor_grpc.wire.sidecar_pb2 import Sidecar
 from conveyor_registry.model.storage_ids import identity
@@ -50,6 +51,13 @@ class Holder:
     """The sidecar that has its address now; it is not asked for the letters of this one."""
     renamed: Mapping[str, str] = field(default_factory=dict, compare=False)
     """The current ID of each renamed stage, by the name that its letters are stored under."""
+    removed: bool = False
+    """It left the cluster with these letters, and has no address."""
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether there is no address at which it could be asked."""
+        return self.removed or bool(self.successor)
 
 
 @dataclass(slots=True)
@@ -115,26 +123,28 @@ def letter_name(text: str) -> tuple[int, str]:
 
 
 async def possible_holders(client: RouterAdminClient, pipeline: str) -> list[Holder]:
-    """All sidecars that the routers know."""
+    """Return the sidecars of a pipeline's namespace, and others that reported letters of it."""
+    namespace, _, name = pipeline.partition("/")
     sidecars = [resource.sidecar for resource in (await client.list("Sidecar")).resources]
     latest = {one.endpoint: one.sidecar_id for one in sorted(sidecars, key=_heard_ms)}
-    renamed = await _renamed_stages(client, pipeline)
+    status = PipelineStatusResponse()
+    with suppress(NotFoundError):  # letters outlive their pipeline
+        status = await client.pipeline_status(name, namespace=namespace)
+    ids = status.summary.storage_ids
+    renamed = {identity(ids, stage): stage for stage in ids}
     found = []
     for one in sidecars:
         held = [count.records for count in one.dead_letters if count.pipeline == pipeline]
+        if not held and one.namespace != namespace:
+            continue
         there = latest[one.endpoint]
         successor = "" if there == one.sidecar_id else there
         found.append(Holder(one.sidecar_id, one.endpoint, sum(held), successor, renamed))
-    return found
-
-
-async def _renamed_stages(client: RouterAdminClient, pipeline: str) -> dict[str, str]:
-    """Return `Holder.renamed`; letters outlive their pipeline, so it may be gone."""
-    namespace, _, name = pipeline.partition("/")
-    with suppress(NotFoundError):
-        ids = (await client.get("Pipeline", name, namespace=namespace)).pipeline.storage_ids
-        return {identity(ids, stage): stage for stage in ids}
-    return {}
+    removed = [one for one in status.silent_sidecars if one.removed]
+    return [
+        *found,
+        *(Holder(one.sidecar_id, "", one.dead_letters, removed=True) for one in removed),
+    ]
 
 
 def _heard_ms(sidecar: Sidecar) -> int:
@@ -158,7 +168,7 @@ async def ask(
     answers: Answers[T] = Answers()
 
     async def one(holder: Holder, selection: LetterSelection) -> None:
-        if holder.successor:
+        if holder.is_gone:
             answers.away.append(holder)
             return
         async with connect(holder.endpoint) as channel:
@@ -234,7 +244,7 @@ async def redrive(
         selection = wanted.on(holder.sidecar_id, holder.renamed)
         if selection is None:
             continue
-        if holder.successor:
+        if holder.is_gone:
             state.away.append(holder)
             continue
         request.selection.CopyFrom(selection)

@@ -223,6 +223,12 @@ async def _ask(client: RouterAdminClient, member: Member) -> Member:
         return replace(member, trouble=f"no answer within {MEMBER_TIMEOUT_S:g} s")
 
 
+def dashboard_url(router: wire.ClusterStatusResponse) -> str:
+    """Return where browsers find a router's dashboard; empty if it has none."""
+    address = router.dashboard_address
+    return router.dashboard_url or (address and f"http://{address}/")
+
+
 def told_tables(view: ClusterView) -> dict[str, wire.ToldTable]:
     """The last that any router told each sidecar of its table."""
     told = [one for member in view.members if member.answer for one in member.answer.told_tables]

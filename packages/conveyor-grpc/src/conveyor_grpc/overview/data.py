@@ -4,6 +4,7 @@ from typing import Any
 
 from conveyor_grpc.overview.cluster import ClusterView, Member, told_tables
 from conveyor_grpc.overview.figures import Data, health_word, iso_of, kind_word, seconds_of
+from conveyor_grpc.overview.silence import silence_data
 from conveyor_grpc.overview.watermarks import watermark_data
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_grpc.wire import sidecar_pb2
@@ -124,7 +125,7 @@ def structured(view: ClusterView) -> Data:
     return {
         "kind": "Status",
         "cluster": cluster_data(view),
-        "trouble": view.hindrance or None,
+        "trouble": view.hindrance or view.trouble or None,
         "tables": [
             {
                 "sidecar": sidecar_id,
@@ -178,6 +179,7 @@ def status_data(status: wire.PipelineStatusResponse) -> Data:
         "counters_since": since.ToJsonString() if seconds_of(since) else None,
         "counters_complete": status.counters_complete,
         "dead_letters_kept": status.dead_letters_kept,
+        "silent_sidecars": [silence_data(one) for one in status.silent_sidecars],
         "paused_for": status.summary.paused_for or None,
         "checkpoints": [_checkpoint_data(report) for report in status.checkpoints],
         "stages": [_stage_data(stage) for stage in status.stages],
@@ -207,6 +209,10 @@ def _edge_data(edge: EdgeAccount) -> Data:
         "returned": edge.returned,
         "given_up": edge.given_up,
         "unproven": edge.unproven,
+        "outstanding": edge.outstanding if edge.HasField("outstanding") else None,
+        "oldest_outstanding_ms": edge.oldest_outstanding_ms
+        if edge.HasField("outstanding")
+        else None,
         "lanes": edge.lanes,
         "lanes_open": edge.lanes_open,
         "lanes_starved": edge.lanes_starved,
@@ -239,7 +245,20 @@ def _stage_data(stage: wire.StageStatus) -> Data:
         "uncommitted": total.uncommitted,
         "credit_wait_ms": total.credit_wait_ms,
         "oldest_open_ms": total.oldest_open_ms,
+        "stalled_ms": total.stalled_ms,
         "records_per_second": rate_of(stage),
+        "recent": _recent_data(stage.recent) if stage.HasField("recent") else None,
         "watermark": watermark_data(total),
         "last_error": total.last_error or None,
+    }
+
+
+def _recent_data(recent: wire.RecentCounts) -> Data:
+    return {
+        "window_ms": recent.window_ms,
+        "records_in": recent.records_in,
+        "records_out": recent.records_out,
+        "filtered": recent.filtered,
+        "dead_lettered": recent.dead_lettered,
+        "dropped": recent.dropped,
     }

@@ -34,6 +34,8 @@ def dead_letters_command(pipeline: str) -> str:
 
 def count(number: float) -> str:
     """A number with its thousands apart."""
+    if 0 < number < 0.1:  # a rate that is not zero never reads as zero
+        return f"{max(number, 0.01):.2f}"
     return f"{number:,.0f}" if number >= 10 or number == int(number) else f"{number:.1f}"
 
 

@@ -8,23 +8,29 @@ own. So the walk begins at the sinks, and a stage whose consumers take nothing m
 The rules are pure: a status goes in, findings come out. Each rule looks at one stage or one edge
 and names what it saw with its figures. What *blocks* (no service, dead letters that cannot be
 stored, a consumer that cannot be reached) comes before what merely *slows* (records that are tried
-again, calls that take long, a stage that is busy), wherever the two stand.
+again, calls that take long, a stage that is busy), wherever the two stand. A silent sidecar comes
+before both, because the figures of its stages are stale.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from conveyor_grpc.overview.checkpoints import is_overdue, last_stored, pause_words
 from conveyor_grpc.overview.cluster import ClusterView, incomplete_since, told_tables, uncommitted
 from conveyor_grpc.overview.figures import age, count, dead_letters_command
+from conveyor_grpc.overview.silence import silence_sentence, unknown_stages
 from conveyor_grpc.overview.watermarks import holder
 from conveyor_grpc.wire.admin_pb2 import PipelineStatusResponse, StageStatus
-from conveyor_grpc.wire.sidecar_pb2 import EdgeAccount
+from conveyor_grpc.wire.sidecar_pb2 import EdgeAccount, StageCounters
 
 SLOW_CALL_MS = 1_000
 """A call to a service that takes longer is worth a word."""
 OLD_MS = 10_000
 """A record that has not ended after it is."""
+STUCK_MS = 10_000
+"""A stage is stuck when its calls have failed for so long without one record succeeding."""
+ALL_RECORDS_MIN = 5
+"""Fewer dead letters in a row do not show that every record fails."""
 WAITS_FOR_SECRET = ("waits for ${env:", "waits for ${file:")
 """How a sidecar says that it does not know a secret."""
 LEAVES_OUT = " leaves out "
@@ -40,12 +46,14 @@ class Finding:
         sentence: What is wrong there.
         evidence: The figures that say so.
         blocks: Nothing passes there, or some records never will.
+        unknown: There is no current report from there.
     """
 
     place: str
     sentence: str
     evidence: tuple[str, ...] = ()
     blocks: bool = False
+    unknown: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +66,7 @@ class Explanation:
         others: Further reasons.
         culprit: The stage or edge that is the reason, or `routers`; empty: there is none.
         blocks: Nothing passes there, or some records never will.
+        unknown: The answer is that a sidecar has no current report.
     """
 
     sentence: str
@@ -65,6 +74,7 @@ class Explanation:
     others: tuple[Finding, ...] = ()
     culprit: str = ""
     blocks: bool = False
+    unknown: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,8 +119,15 @@ def explain(status: PipelineStatusResponse) -> Explanation:
     return replace(
         found,
         evidence=(*found.evidence, *map(last_stored, status.checkpoints)),
-        others=(*found.others, *checkpoint_findings(status)),
+        others=(*found.others, *_unreachable_letters(status), *checkpoint_findings(status)),
     )
+
+
+def _unreachable_letters(status: PipelineStatusResponse) -> Iterator[Finding]:
+    """Silent sidecars that run no stage, and only hold dead letters."""
+    for silent in status.silent_sidecars:
+        if not silent.stages:
+            yield Finding("dead letters", silence_sentence(silent), unknown=True)
 
 
 def checkpoint_findings(status: PipelineStatusResponse) -> Iterator[Finding]:
@@ -145,7 +162,7 @@ def _resting(status: PipelineStatusResponse) -> Explanation:
     if not busy:
         waits = "its positions to be committed" if uncommitted(status) else "word from its sidecars"
         return Explanation(f"{said}, and waits for {waits}", (after,))
-    findings = sorted(_findings(status), key=lambda finding: not finding.blocks)
+    findings = ranked_findings(status)
     last = busy[0].stage
     return Explanation(
         f"{said}, and waits for stage {last}",
@@ -160,9 +177,10 @@ def _explain_records(status: PipelineStatusResponse) -> Explanation:
     summary = status.summary
     if summary.phase != "Running":
         reason = f": {summary.reason}" if summary.reason else ""
-        return Explanation(f"{status.pipeline} is {summary.phase.lower()}{reason}")
-    findings = list(_findings(status))
-    findings.sort(key=lambda finding: not finding.blocks)  # the walk's order stays within each
+        others = ranked_findings(status) if summary.phase == "Draining" else []
+        said = f"{status.pipeline} is {summary.phase.lower()}{reason}"
+        return Explanation(said, _not_delivered(status), tuple(others))
+    findings = ranked_findings(status)
     held = holder(status)
     remarks: tuple[str, ...] = () if held is None else (held,)
     remarks += tuple(part for part in summary.reason.split("; ") if LEAVES_OUT in part)
@@ -171,8 +189,63 @@ def _explain_records(status: PipelineStatusResponse) -> Explanation:
         return replace(flowing, evidence=flowing.evidence + remarks)
     first, *others = findings
     return Explanation(
-        first.sentence, first.evidence + remarks, tuple(others), first.place, first.blocks
+        first.sentence,
+        first.evidence + remarks,
+        tuple(others),
+        first.place,
+        first.blocks,
+        first.unknown,
     )
+
+
+def ranked_findings(status: PipelineStatusResponse) -> list[Finding]:
+    """Return all findings, the worst first; the order of the walk is kept within each rank."""
+    found = [*_silences(status), *_findings(status), *loss_findings(status)]
+    return sorted(found, key=lambda finding: (not finding.unknown, not finding.blocks))
+
+
+def _silences(status: PipelineStatusResponse) -> Iterator[Finding]:
+    """Sidecars that run stages and have no current report."""
+    for silent in status.silent_sidecars:
+        if silent.stages:
+            check = "check that its process runs and can reach the routers: `conveyor get sidecars`"
+            wait = "its next heartbeat is due within seconds"
+            advice = check if silent.HasField("silent_ms") else wait
+            yield Finding(silent.stages[0], silence_sentence(silent), (advice,), unknown=True)
+
+
+def loss_findings(status: PipelineStatusResponse) -> Iterator[Finding]:
+    """Yield the stages that have dead-lettered or dropped records in about the last minute."""
+    for stage in reversed(status.stages):
+        recent = stage.recent
+        window = f"in the last {age(max(1, recent.window_ms / 1_000))}"
+        received = f"it received {count(recent.records_in)} records in that time"
+        if recent.dead_lettered:
+            succeeded = recent.records_out + recent.filtered
+            every = not succeeded and recent.dead_lettered >= ALL_RECORDS_MIN
+            error = f"; last error: {stage.total.last_error}" if stage.total.last_error else ""
+            yield Finding(
+                stage.stage,
+                f"stage {stage.stage} dead-letters {'every record' if every else 'records'}: "
+                f"{count(recent.dead_lettered)} {window}{error}",
+                (received, f"`{dead_letters_command(status.pipeline)}` shows them by reason"),
+                blocks=every,
+            )
+        if recent.dropped:
+            yield Finding(
+                stage.stage,
+                f"stage {stage.stage} drops records on an edge with `slow: drop`: "
+                f"{count(recent.dropped)} {window}",
+                (received, "the stage downstream does not keep up; dropped records are lost"),
+            )
+
+
+def stuck_findings(status: PipelineStatusResponse) -> Iterator[Finding]:
+    """Yield the stages whose calls keep failing or timing out."""
+    graph, unknown = _Graph.of(status), unknown_stages(status)
+    for stage in status.stages:
+        if stage.stage not in unknown and (finding := _stuck(stage, graph)) is not None:
+            yield _with_backlog(finding, graph)
 
 
 def explain_outage(view: ClusterView) -> Explanation:
@@ -214,10 +287,12 @@ def with_disks(found: Explanation, view: ClusterView) -> Explanation:
 
 def _findings(status: PipelineStatusResponse) -> Iterator[Finding]:
     """What the rules find, sinks first."""
-    graph = _Graph.of(status)
+    graph, unknown = _Graph.of(status), unknown_stages(status)
     for stage in reversed(status.stages):
         if stage.stage in graph.vacant:
-            yield _vacant(stage, status.summary.reason)
+            yield _with_backlog(_vacant(stage, status.summary.reason), graph)
+            continue
+        if stage.stage in unknown:
             continue
         for edge in graph.out_of.get(stage.stage, ()):
             if edge.lanes_open < edge.lanes:
@@ -226,18 +301,41 @@ def _findings(status: PipelineStatusResponse) -> Iterator[Finding]:
                 yield _unspilled(edge)
             if edge.set_aside:
                 yield _set_aside(edge)
-        secret = _secret(stage)
-        own = [finding for rule in _RULES if (finding := rule(stage)) is not None]
-        own = own if secret is None else [secret]
-        yield from own
-        if not own and not graph.is_victim(stage.stage):
-            yield from _busy(stage, graph.into.get(stage.stage, ()))
+        yield from (_with_backlog(finding, graph) for finding in _own(stage, graph))
     for span in status.imbalances:
         yield Finding(
             span.edge,
             f"edge {span.edge} does not deliver what is sent on it: {span.reason}",
             (f"{count(span.missing)} records missing, {count(span.surplus)} too many; sent again",),
         )
+
+
+def _own(stage: StageStatus, graph: _Graph) -> list[Finding]:
+    """What is wrong with a stage itself, the worst first."""
+    if (secret := _secret(stage)) is not None:
+        return [secret]
+    stuck = _stuck(stage, graph)
+    symptoms = [stuck] if stuck is not None else [_retries(stage), _slow_call(stage)]
+    found = [_deserted(stage), _unread(stage), _letters(stage), *symptoms]
+    own = [finding for finding in found if finding is not None]
+    if own or graph.is_victim(stage.stage):
+        return own
+    return list(_busy(stage, graph.into.get(stage.stage, ())))
+
+
+def _with_backlog(finding: Finding, graph: _Graph) -> Finding:
+    """Add what waits on the edges into the stage of a finding."""
+    edges = graph.into.get(finding.place, ())
+    backlogs = [backlog_sentence(edge) for edge in edges if edge.outstanding]
+    return replace(finding, evidence=(*finding.evidence, *backlogs))
+
+
+def backlog_sentence(edge: EdgeAccount) -> str:
+    """Say how many records of an edge are not acknowledged, and for how long."""
+    return (
+        f"{count(edge.outstanding)} records are outstanding on edge {edge.edge}, the oldest for "
+        f"{age(edge.oldest_outstanding_ms / 1_000)}"
+    )
 
 
 def _vacant(stage: StageStatus, reason: str) -> Finding:
@@ -329,6 +427,33 @@ def _letters(stage: StageStatus) -> Finding | None:
     )
 
 
+def is_stuck(counters: StageCounters) -> bool:
+    """Whether a stall is long, and older than every open call: so an earlier call has failed."""
+    return counters.stalled_ms >= STUCK_MS and counters.stalled_ms > counters.oldest_call_ms
+
+
+def _stuck(stage: StageStatus, graph: _Graph) -> Finding | None:
+    """Calls fail or time out, and no record succeeds in between."""
+    total = stage.total
+    waits = not (total.calls_open or total.put_off) and graph.is_victim(stage.stage)
+    if not is_stuck(total) or total.deserted or waits:
+        return None
+    stalled = sum(one.counters.stalled_ms >= STUCK_MS for one in stage.instances)
+    some = 0 < stalled < len(stage.instances)
+    where = f" on {stalled} of {len(stage.instances)} instances" if some else ""
+    error = f"; last error: {total.last_error}" if total.last_error else ""
+    return Finding(
+        stage.stage,
+        f"stage {stage.stage} is stuck{where}: service {stage.service_name} has not completed a "
+        f"record for {age(total.stalled_ms / 1_000)}{error}",
+        (
+            f"{total.calls_open} calls are in flight, {count(total.put_off)} records await a retry",
+            *_held(stage),
+        ),
+        blocks=not some,
+    )
+
+
 def _retries(stage: StageStatus) -> Finding | None:
     """The service refuses records, or is busy."""
     total = stage.total
@@ -374,16 +499,6 @@ def _unread(stage: StageStatus) -> Finding | None:
     )
 
 
-_RULES: Sequence[Callable[[StageStatus], Finding | None]] = (
-    _deserted,
-    _unread,
-    _letters,
-    _retries,
-    _slow_call,
-)
-"""What a stage may suffer from by itself, the worst first."""
-
-
 def _busy(stage: StageStatus, edges: Sequence[EdgeAccount]) -> Iterator[Finding]:
     """A stage that takes no more, or holds records for long, and can blame nobody."""
     starved = sum(edge.lanes_starved for edge in edges)
@@ -423,12 +538,28 @@ def _flowing(status: PipelineStatusResponse) -> Explanation:
         evidence = (f"{count(sum(rates))} records a second come from {names}",)
     else:
         evidence = (f"no rate of {names} is known yet",)
-    dead = sum(stage.total.dead_lettered for stage in status.stages)
-    if dead:
-        since = incomplete_since(status)
-        known = f" (counts complete since {since})" if since else ""
+    evidence += tuple(
+        f"stage {stage.stage} filtered out all {count(stage.recent.filtered)} records of the last "
+        f"{age(stage.recent.window_ms / 1_000)}"
+        for stage in status.stages
+        if stage.recent.filtered >= ALL_RECORDS_MIN and not stage.recent.records_out
+    )
+    said = f"nothing holds {status.pipeline} back: its sources set the pace"
+    if status.dead_letters_kept:
+        said += f", but {count(status.dead_letters_kept)} dead letters are kept"
+    return Explanation(said, (*evidence, *_not_delivered(status)))
+
+
+def _not_delivered(status: PipelineStatusResponse) -> tuple[str, ...]:
+    """The records that a pipeline has dead-lettered or dropped so far."""
+    since = incomplete_since(status)
+    known = f" (counts complete since {since})" if since else ""
+    evidence: tuple[str, ...] = ()
+    if dropped := sum(stage.total.dropped for stage in status.stages):
+        evidence = (f"{count(dropped)} records were dropped{known}",)
+    if dead := sum(stage.total.dead_lettered for stage in status.stages):
         evidence = (*evidence, f"{count(dead)} records became dead letters{known}")
     if status.dead_letters_kept:
         kept = f"{count(status.dead_letters_kept)} dead letters are kept"
         evidence = (*evidence, f"{kept}; `{dead_letters_command(status.pipeline)}` shows them")
-    return Explanation(f"nothing holds {status.pipeline} back: its sources set the pace", evidence)
+    return evidence

@@ -16,7 +16,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
 
-from conveyor_grpc.errors import ControlError, InvalidRequestError
+from conveyor_grpc.errors import ControlError, InvalidRequestError, NotReadyError
 from conveyor_grpc.operations.dead_letters import (
     Answers,
     Holder,
@@ -141,7 +141,7 @@ async def read_letters(deputy: Deputy, pipeline: str, asked: Asked) -> Data:
         deputy.sidecar,
         timeout_s=TIMEOUT_S,
     )
-    start = asked.start
+    start, away = asked.start, counted.away
 
     async def read(holder: Holder) -> Mapping[str, wire.ReadLettersResponse]:
         begin = 0 if start is None else start[holder.sidecar_id]
@@ -152,6 +152,7 @@ async def read_letters(deputy: Deputy, pipeline: str, asked: Asked) -> Data:
             deputy.sidecar,
             timeout_s=TIMEOUT_S,
         )
+        away.extend(answers.away)
         return answers.given
 
     answering = [one for one in there if one.sidecar_id in counted.given]
@@ -174,7 +175,8 @@ async def read_letters(deputy: Deputy, pipeline: str, asked: Asked) -> Data:
             for sidecar, page in pages.items()
             if page.HasField("next_number")
         },
-        "away": _away(counted.away),
+        "away": _away(away),
+        "complete": bool(there) and not away,
     }
 
 
@@ -220,11 +222,11 @@ async def watch_records(deputy: Deputy, pipeline: str, asked: Asked) -> AsyncGen
         there = await possible_holders(client, pipeline)
     request = TapRequest(pipeline=pipeline, stages=stages, filter=asked.filter)
     trouble: dict[str, str] = {}
-    places = [one.endpoint for one in there if not one.successor]
+    places = [one.endpoint for one in there if not one.is_gone]
     began = told = time.monotonic()
     yield {"seconds": LOOK_MAX_S}
     if not places:
-        return
+        raise NotReadyError(f"no sidecar is registered for {pipeline}")
     looking = passing(places, request, deputy.sidecar, partial(_note_trouble, trouble))
     newest: deque[TappedRecord] = deque(maxlen=RECORDS_TOGETHER)
     passed = 0
@@ -241,11 +243,10 @@ async def watch_records(deputy: Deputy, pipeline: str, asked: Asked) -> AsyncGen
             yield {"passed": passed, "records": records, "trouble": list(trouble.values())}
             told, passed = now, 0
             newest.clear()
-            trouble.clear()
 
 
 def _note_trouble(noted: dict[str, str], endpoint: str, error: ControlError) -> None:
-    noted[endpoint] = error.message
+    noted[endpoint] = f"records of the sidecar at {endpoint} may be missing: {error.message}"
 
 
 def _away(away: Sequence[Holder]) -> list[Data]:

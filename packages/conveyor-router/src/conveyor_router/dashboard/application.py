@@ -16,18 +16,16 @@ it goes on is a stream, too, of whole objects.
 Rules kept: nothing is changed, and no record is shown, but by a POST that only a page of this
 dashboard can send (`_is_own_page`). What users have written is sent as data, and no page is made of
 it here. Where nobody has to prove who he is, a page of somebody else's cannot ask either (a request
-has to name the host that listens), so that no web site reads what loopback protects.
+has to name the host that listens, or that of `dashboard.public_url`), so that no web site reads
+what loopback protects.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AbstractContextManager, aclosing, nullcontext
 from functools import partial
-from ipaddress import ip_address
 from pathlib import Path
-from urllib.parse import urlsplit
 
 import orjson
 from starlette.applications import Starlette
@@ -38,10 +36,11 @@ from starlette.responses import (
     FileResponse,
     JSONResponse,
     PlainTextResponse,
+    RedirectResponse,
     Response,
     StreamingResponse,
 )
-from starlette.routing import Mount, Route
+from starlette.routing import BaseRoute, Mount, Route, Router
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
@@ -67,6 +66,7 @@ from conveyor_router.dashboard.actions import (
     watch_records,
 )
 from conveyor_router.dashboard.deputy import Deputy
+from conveyor_router.dashboard.exposure import Exposure
 from conveyor_router.dashboard.looks import Looks, Page
 from conveyor_router.dashboard.page_data import encoded
 from conveyor_router.dashboard.shared_look import Items
@@ -76,6 +76,10 @@ STATIC = Path(__file__).parent / "static"
 BODY_MAX = 256 * 1024
 
 ViewerOf = Callable[[Request], Viewer]
+
+_BEHIND_PROXY = "Behind a reverse proxy, set dashboard.public_url to the address in the browser."
+_FOREIGN_HOST = f"The dashboard does not serve this host name. {_BEHIND_PROXY}\n"
+_FOREIGN_ORIGIN = f"Only a page of this dashboard may send this request. {_BEHIND_PROXY}"
 
 _HEADERS = {
     b"content-security-policy": (
@@ -89,7 +93,7 @@ _HEADERS = {
 
 
 def application(
-    looks: Looks, credentials: Credentials | None, router: str, *, loopback_only: bool
+    looks: Looks, credentials: Credentials | None, router: str, exposure: Exposure
 ) -> ASGIApp:
     """Return the dashboard.
 
@@ -97,21 +101,26 @@ def application(
         looks: What it shows.
         credentials: Of this router; None: it asks nobody who he is.
         router: The address of this router's services.
-        loopback_only: It listens there, so browsers call it by a name of their own machine.
+        exposure: How browsers reach it.
     """
-    viewer_of = partial(Viewer.of, credentials=credentials, local=loopback_only)
+    viewer_of = partial(Viewer.of, credentials=credentials, refusal=exposure.anonymous_refusal)
     events = partial(_events, looks, viewer_of)
-    act = partial(_act, looks, viewer_of, partial(Deputy, router, credentials))
-    return Starlette(
-        routes=[
-            Route("/", _page),
-            Route("/events/{kind:str}", events),
-            Route("/events/pipelines/{namespace:str}/{name:str}", events),
-            Route("/pipelines/{namespace:str}/{name:str}/{action:str}", act, methods=["POST"]),
-            Mount("/static", StaticFiles(directory=STATIC)),
-        ],
-        middleware=[Middleware(_Protected, loopback_only=loopback_only)],
-    )
+    act = partial(_act, looks, viewer_of, exposure, partial(Deputy, router, credentials))
+    routes: list[BaseRoute] = [
+        Route("/", _page),
+        Route("/events/{kind:str}", events),
+        Route("/events/pipelines/{namespace:str}/{name:str}", events),
+        Route("/pipelines/{namespace:str}/{name:str}/{action:str}", act, methods=["POST"]),
+        Mount("/static", StaticFiles(directory=STATIC)),
+    ]
+    if prefix := exposure.prefix:  # a proxy may strip it, or pass it on
+        routes += [
+            Route(prefix, RedirectResponse(f"{prefix}/")),
+            Mount(prefix, Router(routes, redirect_slashes=False)),
+        ]
+    app = Starlette(routes=routes, middleware=[Middleware(_Protected, exposure=exposure)])
+    app.router.redirect_slashes = False  # those redirects would lead past a proxy
+    return app
 
 
 async def _page(request: Request) -> Response:
@@ -134,6 +143,7 @@ async def _events(looks: Looks, viewer_of: ViewerOf, request: Request) -> Respon
 async def _act(
     looks: Looks,
     viewer_of: ViewerOf,
+    exposure: Exposure,
     deputy_of: Callable[[Principal | None], Deputy],
     request: Request,
 ) -> Response:
@@ -142,8 +152,8 @@ async def _act(
     action, pipeline = path["action"], f"{path['namespace']}/{path['name']}"
     if action not in ACTIONS:
         return JSONResponse({"error": "there is no such action"}, 404)
-    if not _is_own_page(request):
-        return JSONResponse({"error": "only a page of this dashboard may ask for this"}, 403)
+    if not _is_own_page(request, exposure):
+        return JSONResponse({"error": _FOREIGN_ORIGIN}, 403)
     try:
         viewer = viewer_of(request)
         viewer.admitted(Page("pipeline", path["namespace"], path["name"]))
@@ -170,14 +180,14 @@ async def _act(
         return _refusal(error)
 
 
-def _is_own_page(request: Request) -> bool:
+def _is_own_page(request: Request, exposure: Exposure) -> bool:
     """Whether a page of this dashboard sends a request.
 
     Browsers tell from where a page is, and let one of another site send no header of its own.
     """
     headers = request.headers
-    site = urlsplit(headers.get("origin", "")).netloc
-    return site != "" and site == headers.get("host", "").lower() and "x-conveyor-page" in headers
+    origin, host = headers.get("origin", ""), headers.get("host", "")
+    return exposure.accepts_origin(origin, host) and "x-conveyor-page" in headers
 
 
 async def _body(request: Request) -> object:
@@ -212,7 +222,8 @@ def _refusal(error: ControlError) -> Response:
 
 
 def _stream(events: AsyncIterator[bytes]) -> Response:
-    return StreamingResponse(events, media_type="text/event-stream")
+    unbuffered = {"x-accel-buffering": "no"}  # or nginx holds events back until its buffer is full
+    return StreamingResponse(events, headers=unbuffered, media_type="text/event-stream")
 
 
 async def _told(
@@ -266,9 +277,9 @@ class _Protected:
     here.
     """
 
-    def __init__(self, app: ASGIApp, *, loopback_only: bool) -> None:
+    def __init__(self, app: ASGIApp, *, exposure: Exposure) -> None:
         self._app = app
-        self._loopback_only = loopback_only
+        self._exposure = exposure
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async def sending(message: Message) -> None:
@@ -277,15 +288,6 @@ class _Protected:
             await send(message)
 
         app = self._app
-        if self._loopback_only and not _is_own(Headers(scope=scope).get("host", "")):
-            app = PlainTextResponse("this is only for http://localhost\n", 400)
+        if not self._exposure.accepts_host(Headers(scope=scope).get("host", "")):
+            app = PlainTextResponse(_FOREIGN_HOST, 400)
         await app(scope, receive, sending)
-
-
-def _is_own(host: str) -> bool:
-    """Whether a request names this machine, with a port or without."""
-    name = re.sub(r":\d+$", "", host).lower()
-    try:
-        return name == "localhost" or ip_address(name.strip("[]")).is_loopback
-    except ValueError:
-        return False

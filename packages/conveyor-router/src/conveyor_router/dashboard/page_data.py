@@ -6,15 +6,16 @@ An item is small and has a name that stays, because browsers are sent those that
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 import orjson
 
-from conveyor_grpc.overview.cluster import ClusterView, Member
+from conveyor_grpc.overview.cluster import ClusterView, Member, dashboard_url
 from conveyor_grpc.overview.data import cluster_data, service_data, sidecar_data, status_data
 from conveyor_grpc.overview.figures import Data, health_word, iso_of, seconds_of
-from conveyor_grpc.overview.why import Explanation, explain
+from conveyor_grpc.overview.silence import unknown_stages
+from conveyor_grpc.overview.why import Explanation, explain, stuck_findings
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_router.dashboard.flow_figures import Figures
 from conveyor_router.dashboard.shared_look import Items
@@ -52,6 +53,7 @@ def _more_of(member: Member) -> Data:
         "clock_ahead_s": _whole_steps(member.clock_ahead_s),
         "certificate_expires": iso_of(answer.certificate_expires),
         "dashboard": answer.dashboard_address,
+        "dashboard_url": dashboard_url(answer),
     }
 
 
@@ -80,25 +82,31 @@ def pipeline_row(status: wire.PipelineStatusResponse) -> Data:
     """Return a pipeline's line in the list."""
     found = explain(status)
     sources = [stage for stage in status.stages if stage.kind == "Source"]
+    unknown = unknown_stages(status)
+    is_known = unknown.isdisjoint(one.stage for one in sources)
     rates = [one.records_per_second for one in sources if one.HasField("records_per_second")]
+    # Sources retain a record until it is acknowledged.
+    in_flight = sum(one.total.open_records for one in sources)
     return {
         "name": status.pipeline,
         "state": state_of(status, found),
         "since": iso_of(status.summary.changed_at),
-        "rate": sum(rates) if rates else None,
-        "open": sum(one.total.open_records for one in sources),  # they hold a record to its end
+        "rate": sum(rates) if rates and is_known else None,
+        "open": in_flight if is_known else None,
         "dead": status.dead_letters_kept,
+        "dead_known": not status.silent_sidecars,
         "says": found.sentence if found.culprit else status.summary.reason,
     }
 
 
 def state_of(status: wire.PipelineStatusResponse, found: Explanation) -> str:
     """Return the phase; of a running pipeline also whether something is wrong: `Stuck` where
-    nothing passes or some records never will, `Degraded` where it is slower than it could be.
+    nothing passes or some records never will, `Degraded` where it is slower than it could be or
+    does not deliver all records, `Unknown` where a sidecar does not report.
     """
     if status.summary.phase != "Running" or not found.culprit:
         return status.summary.phase
-    return "Stuck" if found.blocks else "Degraded"
+    return "Unknown" if found.unknown else "Stuck" if found.blocks else "Degraded"
 
 
 def explanation_item(found: Explanation) -> Data:
@@ -130,22 +138,28 @@ def pipeline_items(
         if stage.HasField("records_per_second") and inputs[stage.stage] == 1
     }
     data = status_data(status)
-    waiting = waiting_on(status)
+    waiting, unknown = waiting_on(status), unknown_stages(status)
     for shown, edge in zip(data["edges"], status.edges, strict=True):
-        consumer = edge.edge.partition("->")[2]
-        shown["records_per_second"] = into.get(consumer, figures.rates.get(edge.edge))
-        shown["waiting"] = waiting[edge.edge]
-        shown["oldest_ms"] = edge.unconfirmed_ms
+        producer, _, consumer = edge.edge.partition("->")
+        is_known = shown["known"] = producer not in unknown
+        rate = into.get(consumer, figures.rates.get(edge.edge))
+        shown["records_per_second"] = rate if is_known else None
+        shown["waiting"] = waiting[edge.edge] if is_known else None
+        shown["oldest_ms"] = max(edge.oldest_outstanding_ms, edge.unconfirmed_ms) if is_known else 0
         shown["to_the_end_s"] = _steadily(figures.to_the_end_s.get(consumer))
         shown["trouble"] = edge.spill_refused or edge.problem or None
+    stuck = {finding.place for finding in stuck_findings(status)}
     for shown, stage in zip(data["stages"], status.stages, strict=True):
+        shown["known"] = stage.stage not in unknown
+        shown["stuck"] = stage.stage in stuck
         shown["put_off"] = stage.total.put_off
         shown["to_the_end_s"] = _steadily(figures.to_the_end_s.get(stage.stage))
+    silent = {one.sidecar_id for one in status.silent_sidecars}
     yield "pipeline", {**data, "state": state_of(status, found)}
     for stage in status.stages:
         yield (
             f"instances {stage.stage}",
-            {"instances": [_instance(one) for one in stage.instances]},
+            {"instances": [_instance(one, silent) for one in stage.instances]},
         )
 
 
@@ -154,36 +168,40 @@ def _steadily(seconds: float | None) -> float | None:
     return None if seconds is None else float(f"{seconds:.2g}")
 
 
-def waiting_on(status: wire.PipelineStatusResponse) -> Mapping[str, int]:
-    """Return by edge how many records have not come to the next stage.
+def waiting_on(status: wire.PipelineStatusResponse) -> Mapping[str, int | None]:
+    """Return by edge how many records are not acknowledged yet; None if that is unknown.
 
-    Those that a stage has sent are counted. Those that it still has are what it is not done with,
-    without what the next one has; where several edges leave it, nobody knows which is meant.
+    Sidecars before 0.3.0 do not report it. It then follows from the producer's open records, unless
+    several edges leave that stage.
     """
     opened = {stage.stage: stage.total.open_records for stage in status.stages}
     ways_out = Counter(edge.edge.partition("->")[0] for edge in status.edges)
-    found = {}
+    found: dict[str, int | None] = {}
     for edge in status.edges:
-        producer, _, consumer = edge.edge.partition("->")
-        settled = edge.confirmed + edge.returned + edge.given_up + edge.unproven
-        kept = opened.get(producer, 0) - opened.get(consumer, 0) if ways_out[producer] == 1 else 0
-        found[edge.edge] = max(0, edge.sent - settled, kept)
+        producer = edge.edge.partition("->")[0]
+        if edge.HasField("outstanding"):
+            found[edge.edge] = edge.outstanding
+        else:
+            held = opened.get(producer, 0)
+            found[edge.edge] = held if ways_out[producer] == 1 or not held else None
     return found
 
 
-def _instance(held: wire.InstanceStatus) -> Data:
+def _instance(held: wire.InstanceStatus, silent: Collection[str]) -> Data:
     instance, counters = held.instance, held.counters
+    is_current = instance.sidecar_id not in silent
+    is_counted = is_current or held.HasField("counters")
     return {
         "index": instance.index,
         "sidecar": instance.sidecar_id,
         "service": instance.service_id,
         "endpoint": instance.service_endpoint,
-        "health": health_word(instance.health),
+        "health": health_word(instance.health) if is_current else "Unknown",
         "partitions": held.partitions,
-        "records_in": counters.records_in,
-        "records_out": counters.records_out,
-        "open": counters.open_records,
-        "dead_lettered": counters.dead_lettered,
+        "records_in": counters.records_in if is_counted else None,
+        "records_out": counters.records_out if is_counted else None,
+        "open": counters.open_records if is_current else None,
+        "dead_lettered": counters.dead_lettered if is_counted else None,
         "last_error": counters.last_error,
     }
 

@@ -16,6 +16,7 @@ from conveyor_grpc.errors import ListenError
 from conveyor_grpc.identity.call_security import CallSecurity
 from conveyor_grpc.identity.credentials import Credentials
 from conveyor_router.dashboard.application import application
+from conveyor_router.dashboard.exposure import Exposure
 from conveyor_router.dashboard.looks import Looks, NewestEvents
 from conveyor_sdk.carrier import wildcard_socket
 
@@ -32,10 +33,18 @@ class Dashboard:
         listen_address: Where to listen for browsers.
         router_address: Where this router's own services are.
         credentials: Of this router; None: it asks nobody who he is.
+        public_url: See `exposure.Exposure`.
+        proxy_authenticates: See there.
     """
 
     def __init__(
-        self, listen_address: str, router_address: str, credentials: Credentials | None
+        self,
+        listen_address: str,
+        router_address: str,
+        credentials: Credentials | None,
+        *,
+        public_url: str = "",
+        proxy_authenticates: bool = False,
     ) -> None:
         """Take the port.
 
@@ -45,7 +54,7 @@ class Dashboard:
         self._router = router_address
         self._credentials = credentials
         self._socket = _listening(listen_address)
-        self._loopback_only = is_loopback(listen_address)
+        self._exposure = Exposure(is_loopback(listen_address), public_url, proxy_authenticates)
 
     @property
     def port(self) -> int:
@@ -62,12 +71,7 @@ class Dashboard:
             looks = Looks(client, [self._router], events)
             server = _Server(
                 uvicorn.Config(
-                    application(
-                        looks,
-                        self._credentials,
-                        self._router,
-                        loopback_only=self._loopback_only,
-                    ),
+                    application(looks, self._credentials, self._router, self._exposure),
                     lifespan="off",
                     ws="none",
                     http="h11",

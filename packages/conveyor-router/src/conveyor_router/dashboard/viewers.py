@@ -22,7 +22,7 @@ from conveyor_grpc.identity.principals import Principal
 from conveyor_grpc.wire.admin_pb2 import ListRequest, PipelineStatusRequest
 from conveyor_router.dashboard.looks import Page
 
-_SCHEME = "Bearer "
+_SCHEME, _PASS = "Bearer ", "x-conveyor-pass"
 _ADMIN, _LETTERS = "/conveyor.control.v1.RouterAdmin", "/conveyor.control.v1.DeadLetters"
 _METHODS = (f"{_ADMIN}/List", f"{_ADMIN}/ClusterStatus", f"{_ADMIN}/PipelineStatus")
 
@@ -44,38 +44,41 @@ class Viewer:
     Attributes:
         credentials: Of this router; None: it asks nobody who he is.
         bearer: Who he has proved to be.
-        local: Only who works on this machine gets here.
+        refusal: Why a viewer without a bearer cannot act; empty: such a viewer can.
     """
 
     credentials: Credentials | None = None
     bearer: Bearer | None = None
-    local: bool = False
+    refusal: str = "the viewer is not authenticated"
 
     @classmethod
-    def of(cls, request: Request, credentials: Credentials | None, *, local: bool) -> Viewer:
+    def of(cls, request: Request, credentials: Credentials | None, *, refusal: str) -> Viewer:
         """Return who sends a request.
 
         Args:
             request: What the browser sends.
             credentials: Of this router; None: it asks nobody who he is.
-            local: Only who works on this machine can send one.
+            refusal: See the attribute.
 
         Raises:
             UnauthenticatedError: he has no pass, or none that can be believed.
             DeniedError: he may not look.
         """
         if credentials is None:
-            return cls(local=local)
-        said = request.headers.get("authorization", "")
-        if not said.startswith(_SCHEME):
+            return cls(refusal=refusal)
+        # Pages use a header of their own, which leaves `Authorization` to the login of a proxy.
+        said, authorization = request.headers.get(_PASS), request.headers.get("authorization", "")
+        if said is None and authorization.startswith(_SCHEME):
+            said = authorization.removeprefix(_SCHEME)
+        if said is None:
             raise UnauthenticatedError("this cluster is secured, and the browser has shown no pass")
         try:
-            bearer = bearer_of(said.removeprefix(_SCHEME), credentials)
+            bearer = bearer_of(said, credentials)
         except ValueError as error:
             raise UnauthenticatedError(str(error)) from None
         for method in _METHODS:
             check_method(bearer.caller.principal, method)
-        return cls(credentials, bearer, local)
+        return cls(credentials, bearer)
 
     @property
     def principal(self) -> Principal | None:
@@ -103,8 +106,7 @@ class Viewer:
 
     def _refused(self, action: str) -> str:
         if self.bearer is None:
-            elsewhere = "without certificates this is for browsers on the router's machine alone"
-            return "" if self.local else elsewhere
+            return self.refusal
         try:
             for method in ACTIONS[action]:
                 check_method(self.bearer.caller.principal, method)

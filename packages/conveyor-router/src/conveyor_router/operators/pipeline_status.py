@@ -26,6 +26,7 @@ from conveyor_registry import Matcher, instances_of, model, parsed_pipeline
 from conveyor_router.control_plane import IMBALANCE_SHOWN_MS, ControlPlane
 from conveyor_router.operators.apply import service_names
 from conveyor_router.operators.resources import pipeline_resource, summary_message
+from conveyor_router.operators.silent_sidecars import SilentSidecars
 from conveyor_router.operators.status import audit_spans
 
 PAGE_BYTES = 1_000_000
@@ -65,6 +66,10 @@ class PipelineStatuses:
     @cached_property
     def _dead_letters_kept(self) -> Counter[str]:
         return self._plane.counters.dead_letters_kept()
+
+    @cached_property
+    def _silent(self) -> SilentSidecars:
+        return SilentSidecars(self._plane, self._state)
 
     @cached_property
     def _unbalanced(self) -> dict[str, list[str]]:
@@ -115,6 +120,8 @@ class PipelineStatuses:
         plane, pipeline_id = self._plane, record.pipeline_id
         pipeline = parsed_pipeline(record.manifest)
         since_ms, complete = plane.counters.counted_since(pipeline_id, record.created_ms)
+        silent, now_ms = self._silent.of(pipeline_id), plane.now_ms()
+        unknown = {stage for one in silent for stage in one.stages}
         return wire.PipelineStatusResponse(
             revision=self._state.revision,
             pipeline=pipeline_id,
@@ -128,7 +135,12 @@ class PipelineStatuses:
                     wanted=stage.parallelism or 0,
                     database=record.databases.get(stage.id, ""),
                     total=plane.counters.total(pipeline_id, stage.id),
-                    records_per_second=plane.counters.rate(pipeline_id, stage.id, plane.now_ms()),
+                    records_per_second=(
+                        None
+                        if stage.id in unknown
+                        else plane.counters.rate(pipeline_id, stage.id, now_ms)
+                    ),
+                    recent=plane.counters.recent(pipeline_id, stage.id, now_ms),
                 )
                 for stage in _stages_in_order(record.manifest)
             ],
@@ -137,7 +149,8 @@ class PipelineStatuses:
             edges=[plane.audit.total(pipeline_id, edge.id) for edge in pipeline.edges],
             imbalances=self._imbalances(pipeline_id, pipeline),
             dead_letters_kept=self._dead_letters_kept[pipeline_id],
-            checkpoints=plane.checkpoints.of(record, plane.now_ms()),
+            checkpoints=plane.checkpoints.of(record, now_ms),
+            silent_sidecars=silent,
         )
 
     def _imbalances(self, pipeline_id: str, pipeline: model.Pipeline) -> list[wire.AuditSpan]:

@@ -85,6 +85,7 @@ def cluster_status(
         authority=vitals.authority if vitals.HasField("authority") else None,
         network_trusted=plane.options.open_links,
         dashboard_address=plane.options.dashboard_address,
+        dashboard_url=plane.options.dashboard_url,
         disk_free_bytes=vitals.disk_free_bytes,
         disk_bytes=vitals.disk_bytes,
         settings=plane.told_settings if sees("") else None,

@@ -16,12 +16,16 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
+from google.protobuf.message import Message
+
+from conveyor_grpc.wire.admin_pb2 import RecentCounts
 from conveyor_grpc.wire.sidecar_pb2 import (
     DeadLetterCount,
     SidecarHeartbeatRequest,
     StageCounters,
     StageWatermark,
 )
+from conveyor_router.sidecars.recent_counts import COUNTED, RecentWindow
 from conveyor_router.sidecars.vitals import HeardVitals
 from conveyor_sdk.wire.frame_pb2 import WATERMARK_STATUS_ACTIVE, WATERMARK_STATUS_IDLE
 
@@ -33,6 +37,13 @@ RATE_INTERVAL_MIN_MS = 1_000
 
 RATE_AGE_MAX_MS = 30_000
 """An older rate says nothing of the present."""
+
+RATE_RECORDS_MIN = 3
+"""With fewer records per heartbeat, the rate is the average over the recent window."""
+
+REMOVED_SHOWN_MS = 3_600_000
+"""For so long status names a removed sidecar that held dead letters."""
+REMOVED_MAX = 1_000
 
 # What counts up; the other fields describe the moment and end with their boot.
 _SUMMED = (
@@ -58,7 +69,7 @@ _MOMENTARY = (
     "uncommitted",
     "unread",
 )
-_OLDEST = ("oldest_open_ms", "oldest_call_ms")
+_OLDEST = ("oldest_open_ms", "oldest_call_ms", "stalled_ms")
 _StageKey = tuple[str, str]
 
 
@@ -76,6 +87,9 @@ class SidecarReport:
     measured_ms: int | None = None
     said_all: bool = False
     vitals: HeardVitals = field(default_factory=HeardVitals)
+    heard_ms: int = 0
+    recent: RecentWindow = field(default_factory=RecentWindow)
+    _interval_ms: int = 0
     _measured: dict[_StageKey, int] = field(default_factory=dict)
 
     def measure(self, now_ms: int) -> None:
@@ -86,10 +100,27 @@ class SidecarReport:
         counted = {key: counters.records_in for key, counters in self.stages.items()}
         if self.measured_ms is not None:
             self.rates = {
-                key: (records - self._measured.get(key, 0)) * 1_000 / passed_ms
+                key: max(0, records - self._measured.get(key, 0)) * 1_000 / passed_ms
                 for key, records in counted.items()
             }
-        self.measured_ms, self._measured = now_ms, counted
+        self.measured_ms, self._measured, self._interval_ms = now_ms, counted, passed_ms
+
+    def rate(self, key: _StageKey) -> float:
+        """Return a stage's records per second; a trickle is not zero between two records."""
+        latest = self.rates[key]
+        sparse = RATE_RECORDS_MIN * 1_000 / self._interval_ms
+        recent = None if latest >= sparse else self.recent.counts(key, self.stages[key])
+        if recent is None:
+            return latest
+        average = recent.records_in * 1_000 / recent.window_ms
+        return average if average < sparse else latest
+
+    def forget(self, key: _StageKey) -> None:
+        """Remove a stage whose counters start from zero again."""
+        del self.stages[key]
+        self.rates.pop(key, None)
+        self._measured.pop(key, None)
+        self.recent.forget(key)
 
     def open_of(self, pipeline: str) -> int:
         """Return how many records of a pipeline the sidecar holds, as far as it says; ended ones
@@ -119,6 +150,7 @@ class CountersBook:
         self._of_stage: defaultdict[_StageKey, dict[str, SidecarReport]] = defaultdict(dict)
         self._past: dict[_StageKey, StageCounters] = {}
         self._gaps: dict[str, int] = {}
+        self._removed: dict[str, SidecarReport] = {}
         self._held = 0
         self.since_ms = 0
 
@@ -128,6 +160,7 @@ class CountersBook:
         self._of_stage.clear()
         self._past.clear()
         self._gaps.clear()
+        self._removed.clear()
         self._held = 0
         self.since_ms = now_ms
 
@@ -139,6 +172,8 @@ class CountersBook:
         if report is None or report.boot_id != heartbeat.boot_id:
             self._fold(heartbeat.sidecar_id, report, wall_ms)
             report = self._reports[heartbeat.sidecar_id] = SidecarReport(heartbeat.boot_id)
+        self._removed.pop(heartbeat.sidecar_id, None)
+        report.heard_ms = now_ms
         report.said_all = False
         report.revision_applied = heartbeat.revision_applied
         report.table_age_ms = heartbeat.table_age_ms
@@ -160,6 +195,7 @@ class CountersBook:
                 self._of_stage[key][heartbeat.sidecar_id] = report
             report.stages[key] = counters
         report.measure(now_ms)
+        report.recent.update(report.stages, now_ms)
         return report
 
     def leave(self, sidecar_id: str) -> None:
@@ -171,7 +207,19 @@ class CountersBook:
     def forget(self, sidecar_ids: Iterable[str], wall_ms: int = 0) -> None:
         """Fold the reports of sidecars that are gone at `wall_ms`."""
         for sidecar_id in sidecar_ids:
-            self._fold(sidecar_id, self._reports.pop(sidecar_id, None), wall_ms)
+            report = self._reports.pop(sidecar_id, None)
+            self._fold(sidecar_id, report, wall_ms)
+            if report is not None and any(held.records for held in report.dead_letters):
+                self._removed[sidecar_id] = SidecarReport(
+                    report.boot_id, dead_letters=report.dead_letters, heard_ms=report.heard_ms
+                )
+                if len(self._removed) > REMOVED_MAX:
+                    del self._removed[next(iter(self._removed))]
+
+    def removed_with_letters(self, now_ms: int) -> dict[str, SidecarReport]:
+        """Return the recently removed sidecars that held dead letters, by ID."""
+        since_ms = now_ms - REMOVED_SHOWN_MS
+        return {name: one for name, one in self._removed.items() if one.heard_ms > since_ms}
 
     def counted_since(self, pipeline: str, created_ms: int) -> tuple[int, bool]:
         """Return since when all that a pipeline handles is counted, and whether that is all ever.
@@ -187,7 +235,7 @@ class CountersBook:
         """A pipeline is made: what an earlier one of its name has counted is not its own."""
         for key in [key for key in self._of_stage if key[0] == pipeline]:
             for report in self._of_stage.pop(key).values():
-                del report.stages[key]
+                report.forget(key)
                 self._held -= 1
         for key in [key for key in self._past if key[0] == pipeline]:
             del self._past[key]
@@ -245,6 +293,7 @@ class CountersBook:
             for name in _OLDEST:
                 setattr(total, name, max(getattr(total, name), getattr(counters, name)))
             troubled = counters.put_off + counters.unread + counters.letters_refused
+            troubled += counters.stalled_ms > counters.oldest_call_ms
             if counters.last_error and troubled > trouble:
                 total.last_error, trouble = counters.last_error, troubled
             if counters.HasField("watermark"):
@@ -255,13 +304,32 @@ class CountersBook:
 
     def rate(self, pipeline: str, stage: str, now_ms: int) -> float | None:
         """Return how many records a second go into a stage; None if that is not known yet."""
+        key = pipeline, stage
         rates = [
-            report.rates[pipeline, stage]
-            for report in self._reports_on(pipeline, stage)
-            if report.measured_ms is not None and now_ms - report.measured_ms <= RATE_AGE_MAX_MS
-            if (pipeline, stage) in report.rates
+            report.rate(key) for report in self._current_on(key, now_ms) if key in report.rates
         ]
         return sum(rates) if rates else None
+
+    def recent(self, pipeline: str, stage: str, now_ms: int) -> RecentCounts | None:
+        """Return what a stage has counted in about the last minute; None if that is not known."""
+        key = pipeline, stage
+        total: RecentCounts | None = None
+        for report in self._current_on(key, now_ms):
+            part = report.recent.counts(key, report.stages[key])
+            if total is None:
+                total = part
+            elif part is not None:
+                total.window_ms = max(total.window_ms, part.window_ms)
+                _add(total, part, COUNTED)
+        return total
+
+    def _current_on(self, key: _StageKey, now_ms: int) -> list[SidecarReport]:
+        """The reports on a stage that are recent enough for rates."""
+        return [
+            report
+            for report in self._reports_on(*key)
+            if report.measured_ms is not None and now_ms - report.measured_ms <= RATE_AGE_MAX_MS
+        ]
 
     def _reports_on(self, pipeline: str, stage: str) -> Collection[SidecarReport]:
         """The reports that say something of a stage."""
@@ -300,6 +368,6 @@ def _event_time(watermark: StageWatermark) -> tuple[bool, int]:
     return watermark.HasField("event_time"), watermark.event_time.ToNanoseconds()
 
 
-def _add(total: StageCounters, part: StageCounters, names: Iterable[str]) -> None:
+def _add(total: Message, part: Message, names: Iterable[str]) -> None:
     for name in names:
         setattr(total, name, getattr(total, name) + getattr(part, name))

@@ -169,8 +169,14 @@ class AuditBook:
     def total(self, pipeline: str, edge: str) -> EdgeAccount:
         """Return the sums of an edge over all sidecars' present boots."""
         total = EdgeAccount(pipeline=pipeline, edge=edge)
-        for report in self._reports_on((pipeline, edge)).values():
-            account = report.edges[pipeline, edge]
+        accounts = [
+            one.edges[pipeline, edge] for one in self._reports_on((pipeline, edge)).values()
+        ]
+        if accounts and all(account.HasField("outstanding") for account in accounts):
+            total.outstanding = sum(account.outstanding for account in accounts)
+        for account in accounts:
+            for name in ("unconfirmed_ms", "oldest_outstanding_ms"):
+                setattr(total, name, max(getattr(total, name), getattr(account, name)))
             for name in _COUNTS:
                 setattr(total, name, getattr(total, name) + getattr(account, name))
             total.problem = account.problem or total.problem

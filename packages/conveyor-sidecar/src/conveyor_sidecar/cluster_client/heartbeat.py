@@ -63,6 +63,8 @@ def heartbeat_request(
                     reported.oldest_open_ms = max(0, statistics.now_ms - held.since_ms)
                 if held.call_since_ms is not None:
                     reported.oldest_call_ms = max(0, statistics.now_ms - held.call_since_ms)
+                if held.stalled_since_ms is not None:
+                    reported.stalled_ms = max(0, statistics.now_ms - held.stalled_since_ms)
             watermark = statistics.watermarks.get((pipeline, stage))
             if watermark is not None:
                 reported.watermark.CopyFrom(_watermark(watermark))
@@ -110,10 +112,19 @@ def _edges(statistics: EngineStatistics) -> list[wire.EdgeAccount]:
             surplus=account.surplus,
             disagreements=account.disagreements,
             problem=account.problem[:256],
+            outstanding=0,
             spill_refused=statistics.spills_refused.get((pipeline, edge), "")[:256],
         )
         if account.since_ms is not None:
             found[pipeline, edge].unconfirmed_ms = max(1, statistics.now_ms - account.since_ms)
+    for (pipeline, edge), backlog in statistics.backlogs.items():
+        if backlog.since_ms is None or ((pipeline, edge) not in found and len(found) >= _EDGES_MAX):
+            continue
+        # An edge whose consumer has never had an instance has a backlog and no account.
+        empty = wire.EdgeAccount(pipeline=pipeline, edge=edge.replace(">", "->"))
+        waiting = found.setdefault((pipeline, edge), empty)
+        waiting.outstanding = backlog.records
+        waiting.oldest_outstanding_ms = max(0, statistics.now_ms - backlog.since_ms)
     for lane in statistics.lanes:
         reported = found.get((lane.pipeline, lane.edge))
         if reported is not None:

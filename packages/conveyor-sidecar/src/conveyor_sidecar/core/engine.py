@@ -29,7 +29,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from conveyor_sidecar.core import events
-from conveyor_sidecar.core.account.statistics import EngineStatistics, OpenRecords
+from conveyor_sidecar.core.account.statistics import Backlog, EngineStatistics, OpenRecords
 from conveyor_sidecar.core.callbacks import Part
 from conveyor_sidecar.core.context import LOCAL, EngineContext, LeftWrongError
 from conveyor_sidecar.core.effects import Drained, Effect, PositionCommit
@@ -158,6 +158,7 @@ class Engine:
             stages=dict(self._context.stages),
             watermarks=self._watermarks.statistics(),
             open=self._open_records(),
+            backlogs=self._backlogs(),
         )
 
     def service_in_use(self, service_id: str) -> bool:
@@ -175,6 +176,12 @@ class Engine:
         return (
             0 if service is None else self._context.process(service.process or service_id).answers
         )
+
+    def _backlogs(self) -> dict[tuple[str, str], Backlog]:
+        found: dict[tuple[str, str], Backlog] = {}
+        for part in self._parts():
+            part.out_edges.count_into(found)
+        return found
 
     def _open_records(self) -> dict[tuple[str, str], OpenRecords]:
         found: dict[tuple[str, str], OpenRecords] = {}

@@ -2,17 +2,16 @@
 //
 // No other site can send these requests: its pages may not set a header of their own.
 
-import { forgetPass, knownPass } from "./pass.js";
+import { forgetPass, passHeader } from "./pass.js";
 import { events } from "./stream.js";
 
 async function send(pipeline, action, body, signal) {
-  const pass = knownPass();
   const answer = await fetch(`pipelines/${pipeline.split("/").map(encodeURIComponent).join("/")}/${action}`, {
     method: "POST",
     headers: {
       "content-type": "application/json",
       "x-conveyor-page": "1",
-      ...(pass ? { authorization: `Bearer ${pass}` } : {}),
+      ...passHeader(),
     },
     body: JSON.stringify(body),
     signal,
@@ -22,7 +21,7 @@ async function send(pipeline, action, body, signal) {
   if (answer.ok) return answer;
   if (answer.status === 401) forgetPass();
   const said = await answer.json().catch(() => ({}));
-  throw new Error(said.error ?? `the router answers ${answer.status}`);
+  throw new Error(said.error ?? `HTTP ${answer.status} from the router or a proxy; check whether the action was done`);
 }
 
 export async function ask(pipeline, action, body = {}) {

@@ -2,7 +2,7 @@
 
 import * as dagre from "./vendor/dagre.js";
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
-import { shortCount, shortRate, span, toneOf } from "./words.js";
+import { duration, shortCount, shortRate, span, toneOf } from "./words.js";
 
 const NODE = { width: 184, height: 76 };
 const LABEL = { width: 100, height: 60 };
@@ -119,7 +119,7 @@ function curve(from, to, place, down) {
 
 function Label({ edge, place }) {
   const rate = shortRate(edge.records_per_second);
-  const waits = edge.waiting > 0 && `${shortCount(edge.waiting)} waiting`;
+  const waits = edge.waiting > 0 && `${shortCount(edge.waiting)} outstanding`;
   const held = waits ? `${waits}, no credit` : "no credit";
   const said = isBroken(edge) ? "not delivered" : isHeldBack(edge) ? held : waits;
   const lasts = edge.to_the_end_s != null && `${span(edge.to_the_end_s)} to the end`;
@@ -133,11 +133,27 @@ function Label({ edge, place }) {
   </div>`;
 }
 
-function Stage({ stage, place, tone, selected, href }) {
+// One line for a stage: what is wrong with it, or else what it does.
+function Activity({ stage }) {
+  if (!stage.known) return html`<span class="warn-text">no report</span>`;
+  if (stage.stuck) return html`<span class="bad-text">stuck for ${duration(stage.stalled_ms / 1000)}</span>`;
   const errors = [
-    stage.put_off > 0 && `${shortCount(stage.put_off)} tried again`,
-    stage.dead_lettered > 0 && `${shortCount(stage.dead_lettered)} given up`,
+    stage.put_off > 0 && `${shortCount(stage.put_off)} to retry`,
+    stage.dead_lettered > 0 && `${shortCount(stage.dead_lettered)} dead-lettered`,
+    stage.dropped > 0 && `${shortCount(stage.dropped)} dropped`,
   ].filter(Boolean);
+  if (errors.length > 0) return html`<span class="bad-text">${errors.join(", ")}</span>`;
+  const doing = [
+    stage.records_per_second > 0 && shortRate(stage.records_per_second),
+    stage.open_records > 0 && `${shortCount(stage.open_records)} in flight`,
+  ].filter(Boolean);
+  if (doing.length > 0) return doing.join(", ");
+  if (!stage.instances) return "not running";
+  if (!stage.recent) return "no rate yet";
+  return stage.recent.records_in ? `${shortCount(stage.recent.records_in)} in the last ${duration(stage.recent.window_ms / 1000)}` : "idle";
+}
+
+function Stage({ stage, place, tone, selected, href }) {
   const missing = stage.instances < (stage.wanted || 1);
   return html`<li style=${{ left: px(place.x), top: px(place.y), width: px(NODE.width), height: px(NODE.height) }}>
     <a class="stage ${stage.kind.toLowerCase()} ${tone}" href=${href} aria-current=${selected ? "true" : null}>
@@ -146,13 +162,7 @@ function Stage({ stage, place, tone, selected, href }) {
         ${missing ? `${stage.instances} of ${stage.wanted || 1}` : `×${stage.instances}`}
       </span>
       <strong>${stage.stage}</strong>
-      <span class="figures">
-        ${errors.length > 0
-          ? html`<span class="bad-text">${errors.join(", ")}</span>`
-          : stage.open_records > 0
-            ? `${shortCount(stage.open_records)} under way`
-            : "idle"}
-      </span>
+      <span class="figures"><${Activity} stage=${stage} /></span>
     </a>
   </li>`;
 }

@@ -100,7 +100,7 @@ export function Letters({ id, stage, may }) {
         ${picked.size ? `${count(picked.size)} picked` : letters(meant)}
       </label>`}
       <span role="status">${said.text}</span>
-      ${stage.dead_lettered > seen.dead &&
+      ${(stage.dead_lettered > seen.dead || !seen.complete) &&
       !said.busy &&
       html`<button class="action" onClick=${() => look()}>Look again</button>`}
       ${number > 0 &&
@@ -122,7 +122,11 @@ export function Letters({ id, stage, may }) {
               (one) => html`<${Letter} key=${one.letter} letter=${one} picked=${picked.has(one.letter)} pick=${said.busy ? null : pick} />`,
             )}
         </ul>`
-      : html`<${Empty}>There are no dead letters of this stage.<//>`}
+      : html`<${Empty}>
+          ${seen.complete
+            ? "There are no dead letters of this stage."
+            : `The dead letters of this stage are unknown: ${seen.away.length ? "not every sidecar responds" : "no sidecar is registered"}.`}
+        <//>`}
     ${more && html`<button class="more" onClick=${() => look(seen.next)}>Show more of ${letters(meant)}</button>`}
     ${question &&
     html`<${Question}
@@ -168,7 +172,9 @@ function Letter({ letter, picked, pick }) {
 }
 
 const missed = (away) =>
-  away.length ? ` Not asked, because they do not answer: ${away.map((one) => one.sidecar).join(", ")}.` : "";
+  away.length ? ` The dead letters of these sidecars are not included, because they do not respond: ${away.map(lastKnown).join(", ")}.` : "";
+
+const lastKnown = (one) => (one.letters ? `${one.sidecar} (last reported ${count(one.letters)} for this pipeline)` : one.sidecar);
 
 function outcome(done) {
   const left = [

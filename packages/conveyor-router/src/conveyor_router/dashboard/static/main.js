@@ -83,8 +83,8 @@ function Health({ seen }) {
 function Notice({ seen }) {
   const cluster = seen.items.cluster;
   if (seen.state === "lost") {
-    const own = location.host;
-    const others = (cluster?.members ?? []).filter((one) => one.dashboard && one.dashboard !== own);
+    const own = `${location.origin}${location.pathname}`;
+    const others = (cluster?.members ?? []).filter((one) => one.dashboard_url && one.dashboard_url !== own);
     return html`<div class="notice bad" role="alert">
       <p>
         This router does not answer; it is asked again and again.
@@ -93,7 +93,7 @@ function Notice({ seen }) {
       ${others.length > 0 &&
       html`<p>
         Look from another one:${" "}
-        ${others.map((one) => html`<a key=${one.node_id} href=${elsewhere(one.dashboard)}>router ${one.node_id}</a> `)}
+        ${others.map((one) => html`<a key=${one.node_id} href=${elsewhere(one.dashboard_url)}>router ${one.node_id}</a> `)}
       </p>`}
     </div>`;
   }
@@ -115,4 +115,6 @@ function Refused({ reason }) {
 }
 
 takePass();
+// Pasting an address with a pass into this tab changes only the fragment, and loads nothing.
+addEventListener("hashchange", () => takePass() && location.reload());
 render(html`<${Dashboard} />`, document.body);

@@ -8,7 +8,7 @@ import { Empty, State, Table, Title } from "./parts.js";
 import { pathOf } from "./pipelines.js";
 import { Question } from "./question.js";
 import { Records } from "./records.js";
-import { ago, count, duration, rate, span } from "./words.js";
+import { ago, atLeast, count, duration, rate, span } from "./words.js";
 
 export function Pipeline({ seen, id, stage, view }) {
   const { pipeline, why, missing } = seen.items;
@@ -69,7 +69,7 @@ function Switch({ id, enabled }) {
 }
 
 function Why({ why, state }) {
-  const tone = !why.culprit ? "calm" : state === "Degraded" ? "warn" : "bad";
+  const tone = !why.culprit ? "calm" : ["Degraded", "Unknown"].includes(state) ? "warn" : "bad";
   return html`<section class="why ${tone}" aria-label="Why">
     <p class="sentence"><${Said} text=${why.sentence} /></p>
     ${why.evidence.length > 0 &&
@@ -87,15 +87,18 @@ function Why({ why, state }) {
 const Said = ({ text }) =>
   text.split("`").map((part, place) => (place % 2 ? html`<code>${part}</code>` : part));
 
+const inFlight = (stage) => (stage.known ? count(stage.open_records) : "unknown");
+
 function Overview({ pipeline, path }) {
   const columns = [
     { name: "Stage", main: true, cell: (one) => html`<a class="row-link" href=${path(one.stage)}><strong>${one.stage}</strong></a>` },
-    { name: "In", number: true, cell: (one) => count(one.records_in) },
-    { name: "Out", number: true, cell: (one) => count(one.records_out) },
-    { name: "Filtered", number: true, cell: (one) => count(one.filtered) },
-    { name: "Under way", number: true, cell: (one) => count(one.open_records) },
-    { name: "Oldest", number: true, cell: (one) => (one.oldest_open_ms >= 1000 ? duration(one.oldest_open_ms / 1000) : "–") },
-    { name: "Given up", number: true, cell: (one) => count(one.dead_lettered) },
+    { name: "In", number: true, cell: (one) => atLeast(one.records_in, one.known) },
+    { name: "Out", number: true, cell: (one) => atLeast(one.records_out, one.known) },
+    { name: "Filtered", number: true, cell: (one) => atLeast(one.filtered, one.known) },
+    { name: "In flight", number: true, cell: inFlight },
+    { name: "Oldest", number: true, cell: (one) => (one.known && one.oldest_open_ms >= 1000 ? duration(one.oldest_open_ms / 1000) : "–") },
+    { name: "Dead-lettered", number: true, cell: (one) => atLeast(one.dead_lettered, one.known) },
+    { name: "Dropped", number: true, seldom: true, cell: (one) => (one.dropped ? atLeast(one.dropped, one.known) : "") },
     { name: "Last error", wide: true, seldom: true, cell: (one) => one.last_error },
   ];
   return html`<h2>Stages</h2>
@@ -110,7 +113,7 @@ function Overview({ pipeline, path }) {
 const EDGES = [
   { name: "Edge", main: true, cell: (one) => html`<strong>${endsOf(one).join(" → ")}</strong>` },
   { name: "Rate", number: true, cell: (one) => rate(one.records_per_second) },
-  { name: "Waiting", number: true, cell: (one) => count(one.waiting) },
+  { name: "Outstanding", number: true, cell: (one) => (one.waiting == null ? "unknown" : count(one.waiting)) },
   { name: "Oldest", number: true, cell: (one) => (one.oldest_ms > 0 ? span(one.oldest_ms / 1000) : "–") },
   { name: "To the end", number: true, cell: (one) => span(one.to_the_end_s) },
   { name: "Credit", number: true, cell: creditOf },
@@ -121,7 +124,8 @@ const EDGES = [
 ];
 
 // A lane leads from one instance to another, and carries records as long as that one gives it credit.
-function creditOf({ lanes, lanes_open: open, lanes_starved: starved }) {
+function creditOf({ known, lanes, lanes_open: open, lanes_starved: starved }) {
+  if (!known) return "unknown";
   if (open < lanes) return html`<span class="bad-text">${lanes - open} of ${lanes} lanes closed</span>`;
   return starved ? html`<span class="warn-text">${starved} of ${lanes} lanes without</span>` : lanes ? "yes" : "–";
 }
@@ -143,12 +147,14 @@ function Stage({ seen, pipeline, id, name, view = "", may, path }) {
   const facts = [
     ["Service", stage.service],
     ["Rate", rate(stage.records_per_second)],
-    [source ? "Read" : "In", count(stage.records_in)],
-    [stage.kind === "Sink" ? "Written" : "Out", count(stage.records_out)],
-    ["Under way", count(stage.open_records)],
+    [source ? "Read" : "In", atLeast(stage.records_in, stage.known)],
+    [stage.kind === "Sink" ? "Written" : "Out", atLeast(stage.records_out, stage.known)],
+    ["In flight", inFlight(stage)],
+    ["Stuck for", stage.stuck && duration(stage.stalled_ms / 1000)],
     ["To the end", stage.to_the_end_s != null && span(stage.to_the_end_s)],
-    ["Tried again", count(stage.retried)],
-    ["Given up", count(stage.dead_lettered)],
+    ["Retried", atLeast(stage.retried, stage.known)],
+    ["Dead-lettered", atLeast(stage.dead_lettered, stage.known)],
+    ["Dropped", stage.dropped > 0 && atLeast(stage.dropped, stage.known)],
     ["Watermark", stage.watermark?.event_time && `${ago(stage.watermark.event_time)} ago`],
   ].filter(([, value]) => value);
   const views = VIEWS.filter((one) => !one.right || may.includes(one.right));
@@ -197,7 +203,7 @@ const INSTANCES = [
   { name: "Partitions", number: true, cell: (one) => count(one.partitions) },
   { name: "In", number: true, cell: (one) => count(one.records_in) },
   { name: "Out", number: true, cell: (one) => count(one.records_out) },
-  { name: "Under way", number: true, cell: (one) => count(one.open) },
-  { name: "Given up", number: true, cell: (one) => count(one.dead_lettered) },
+  { name: "In flight", number: true, cell: (one) => count(one.open) },
+  { name: "Dead-lettered", number: true, cell: (one) => count(one.dead_lettered) },
   { name: "Last error", wide: true, seldom: true, cell: (one) => one.last_error },
 ];

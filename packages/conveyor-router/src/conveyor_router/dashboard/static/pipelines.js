@@ -2,8 +2,8 @@
 
 import { html, useState } from "./vendor/preact.js";
 import { Empty, Search, State, Table, Title, useSearch } from "./parts.js";
-import { itemsOf } from "./stream.js";
-import { ago, count, rate, severity } from "./words.js";
+import { isCurrent, itemsOf } from "./stream.js";
+import { ago, atLeast, count, rate, severity } from "./words.js";
 
 export const pathOf = (id) => `#/pipelines/${id.split("/").map(encodeURIComponent).join("/")}`;
 
@@ -45,7 +45,7 @@ export function Pipelines({ seen }) {
           widths="minmax(11rem, 4fr) 8rem 5rem 6.5rem 7.5rem 5rem minmax(14rem, 7fr)"
           part=${`${state} ${search.text}`}
         />`
-      : seen.state === "live" &&
+      : isCurrent(seen) &&
         html`<${Empty}>
           ${all.length
             ? `No pipeline matches “${search.text}”.`
@@ -57,11 +57,11 @@ const COLUMNS = [
   { name: "Pipeline", main: true, cell: (row) => html`<${Name} id=${row.name} />` },
   { name: "State", plain: true, cell: (row) => html`<${State} of=${row.state} />` },
   { name: "Read", number: true, cell: (row) => rate(row.rate) },
-  { name: "Under way", number: true, cell: (row) => count(row.open) },
+  { name: "In flight", number: true, cell: (row) => (row.open == null ? "unknown" : count(row.open)) },
   {
     name: "Dead letters",
     number: true,
-    cell: (row) => (row.dead ? html`<span class="bad-text">${count(row.dead)}</span>` : "0"),
+    cell: (row) => (row.dead ? html`<span class="bad-text">${atLeast(row.dead, row.dead_known)}</span>` : atLeast(0, row.dead_known)),
   },
   { name: "Since", number: true, cell: (row) => ago(row.since) },
   { name: "Reason", wide: true, cell: (row) => row.says },

@@ -82,5 +82,5 @@ export function Records({ id, stage }) {
             </li>`,
           )}
         </ul>`
-      : html`<${Empty}>${ended ? "Nothing was shown." : "Nothing has passed yet."}<//>`}`;
+      : html`<${Empty}>${ended ? "Nothing was shown." : trouble ? "No records from the sidecars that respond." : "Nothing has passed yet."}<//>`}`;
 }

@@ -2,8 +2,8 @@
 
 import { html } from "./vendor/preact.js";
 import { Empty, Search, State, Table, Title, useSearch } from "./parts.js";
-import { itemsOf } from "./stream.js";
-import { ago, count, severity } from "./words.js";
+import { isCurrent, itemsOf } from "./stream.js";
+import { ago, atLeast, count, severity } from "./words.js";
 
 export function Sidecars({ seen }) {
   const search = useSearch("sidecars");
@@ -14,7 +14,7 @@ export function Sidecars({ seen }) {
       .sort((a, b) => severity(a.health) - severity(b.health) || a.id.localeCompare(b.id));
   const sidecars = listed("sidecar");
   const services = listed("service");
-  const nothing = seen.state === "live" && !sidecars.length && !services.length;
+  const nothing = isCurrent(seen) && !sidecars.length && !services.length;
   return html`<header class="page-head">
       <${Title}>Sidecars and services<//>
       <${Search} search=${search} label="Search sidecars and services" />
@@ -33,7 +33,9 @@ export function Sidecars({ seen }) {
       <${Table} label="Services" columns=${SERVICES} rows=${services} keyOf=${(one) => one.id} />`}`;
 }
 
-const health = (one) => html`<${State} of=${one.draining ? "Draining" : one.health} />`;
+const health = (one) => html`<${State} of=${one.draining ? "Draining" : one.silent_since && one.health === "Healthy" ? "Unknown" : one.health} />`;
+
+const reports = (sidecar) => sidecar.revision_applied > 0 && !sidecar.silent_since;
 
 const reason = (one) =>
   [one.health_reason, one.silent_since && `silent for ${ago(one.silent_since)}`].filter(Boolean).join("; ");
@@ -44,11 +46,11 @@ const SIDECARS = [
   { name: "Pod", seldom: true, cell: (one) => (["unknown", one.id].includes(one.pod) ? "" : one.pod) },
   { name: "Address", cell: (one) => html`<code>${one.endpoint}</code>` },
   { name: "Services", number: true, cell: (one) => count(one.services.length) },
-  { name: "Load", number: true, cell: (one) => `${Math.round(one.load * 100)}%` },
+  { name: "Load", number: true, cell: (one) => (reports(one) ? `${Math.round(one.load * 100)}%` : "unknown") },
   {
     name: "Dead letters",
     number: true,
-    cell: (one) => count(one.dead_letters.reduce((sum, held) => sum + held.records, 0)),
+    cell: (one) => atLeast(one.dead_letters.reduce((sum, held) => sum + held.records, 0), reports(one)),
   },
   { name: "Release", cell: (one) => one.version },
   { name: "Reason", wide: true, seldom: true, cell: reason },

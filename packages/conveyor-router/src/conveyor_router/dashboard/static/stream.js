@@ -4,7 +4,7 @@
 // why it was refused.
 
 import { useEffect, useState } from "./vendor/preact.js";
-import { forgetPass, knownPass } from "./pass.js";
+import { forgetPass, passHeader } from "./pass.js";
 
 const SILENCE_MS = 20_000; // the router sends something after each look, ten seconds later at most
 const RETRY_MS = 2_000;
@@ -53,9 +53,7 @@ async function read(path, ended, tell) {
   ended.addEventListener("abort", stop);
   let silence = setTimeout(stop, SILENCE_MS);
   try {
-    const pass = knownPass();
-    const headers = pass ? { authorization: `Bearer ${pass}` } : {};
-    const answer = await fetch(`events/${path}`, { headers, signal: attempt.signal });
+    const answer = await fetch(`events/${path}`, { headers: passHeader(), signal: attempt.signal });
     if (!answer.ok) {
       if (answer.status >= 500) return "";
       const said = await answer.json().catch(() => ({}));
@@ -90,6 +88,9 @@ export async function* events(body) {
     for (const event of whole) yield JSON.parse(event.slice("data: ".length));
   }
 }
+
+// Whether an empty list means that there is nothing, and not that the leader has not responded.
+export const isCurrent = ({ state, items }) => state === "live" && !items.cluster?.trouble;
 
 // The items whose names begin with a word, as [rest of the name, item].
 export function itemsOf(items, word) {

@@ -6,12 +6,20 @@ const short = new Intl.NumberFormat("en", { notation: "compact", maximumFraction
 
 export const count = (number) => (number == null ? "–" : whole.format(number));
 
-export const rate = (number) =>
-  number == null ? "–" : `${(number < 10 ? tenths : whole).format(number)}/s`;
+// A lower bound, where a sidecar does not report.
+export const atLeast = (number, known) => (known ? count(number) : number ? `${count(number)}+` : "unknown");
+
+// A trickle never reads as zero.
+const isTrickle = (number) => number > 0 && number < 0.1;
+
+export function rate(number) {
+  if (number == null) return "–";
+  return isTrickle(number) ? `${tenths.format(number * 60)}/min` : `${(number < 10 ? tenths : whole).format(number)}/s`;
+}
 
 // For graphs, where there is little room.
 export const shortCount = (number) => short.format(number);
-export const shortRate = (number) => (number == null ? "" : `${short.format(number)}/s`);
+export const shortRate = (number) => (number == null ? "" : isTrickle(number) ? rate(number) : `${short.format(number)}/s`);
 
 export function size(bytes) {
   const unit = Math.min(4, Math.floor(Math.log2(Math.max(1, bytes)) / 10));

@@ -87,6 +87,7 @@ class OpenRecords:
         refused: Those whose dead letter could not be stored yet.
         calls: To the service, under way.
         call_since_ms: Since when the first of them.
+        stalled_since_ms: Since when the service is called without one record succeeding.
         deserted: Instances that have records and no service.
         released: Source partitions that others may have: they drain, and nothing of them is left.
             Of other stages the numbers of instances that leave and have nothing under way.
@@ -107,6 +108,7 @@ class OpenRecords:
     released: list[str] = field(default_factory=list)
     unread: int = 0
     problem: str = ""
+    stalled_since_ms: int | None = None
 
     def add(self, other: OpenRecords) -> None:
         """Count another instance's in."""
@@ -119,10 +121,30 @@ class OpenRecords:
         self.refused += other.refused
         self.calls += other.calls
         self.call_since_ms = earliest([self.call_since_ms, other.call_since_ms])
+        self.stalled_since_ms = earliest([self.stalled_since_ms, other.stalled_since_ms])
         self.deserted += other.deserted
         self.released += other.released
         self.unread += other.unread
         self.problem = self.problem or other.problem
+
+
+@dataclass(slots=True)
+class Backlog:
+    """The records of an edge that are queued, spilled or sent, and not acknowledged.
+
+    Attributes:
+        records: Their number.
+        since_ms: When the oldest was put on the edge; None if there is none.
+    """
+
+    records: int = 0
+    since_ms: int | None = None
+
+    def add(self, records: int, since_ms: int | None) -> None:
+        """Count in records, of which the oldest was put on the edge at `since_ms`."""
+        if records:
+            self.records += records
+            self.since_ms = earliest([self.since_ms, since_ms])
 
 
 def earliest(moments: Iterable[int | None]) -> int | None:
@@ -186,6 +208,7 @@ class EngineStatistics:
         open: What is in custody, by (pipeline, stage).
         watermarks: By (pipeline, stage).
         spills_refused: Why edges cannot spill, by (pipeline, edge).
+        backlogs: By (pipeline, edge).
     """
 
     table_revision: int = 0
@@ -204,3 +227,4 @@ class EngineStatistics:
     open: dict[tuple[str, str], OpenRecords] = field(default_factory=dict)
     watermarks: dict[tuple[str, str], StageWatermark] = field(default_factory=dict)
     spills_refused: dict[tuple[str, str], str] = field(default_factory=dict)
+    backlogs: dict[tuple[str, str], Backlog] = field(default_factory=dict)

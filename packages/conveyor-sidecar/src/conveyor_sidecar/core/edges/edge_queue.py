@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 
+from conveyor_sidecar.core.account.statistics import Backlog
 from conveyor_sidecar.core.lanes.custody import TrackedFrame, cut_tracked
 from conveyor_sidecar.core.options import EngineOptions
 
@@ -40,6 +41,11 @@ class EdgeQueue:
         self.tracked_frames.appendleft(tracked)
         self.records += tracked.frame.count
         self.bytes += len(tracked.frame.body)
+
+    def count_into(self, backlog: Backlog) -> None:
+        """Add the queued records to a backlog."""
+        if self.tracked_frames:
+            backlog.add(self.records, self.tracked_frames[0].since_ms)
 
     def cut_first(self, records: int) -> None:
         """Have the first tracked frame come to so many records; the rest of it waits behind it."""

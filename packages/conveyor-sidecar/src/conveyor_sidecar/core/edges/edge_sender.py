@@ -22,6 +22,7 @@ from typing import Protocol
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sdk.carrier.progress import CommitMark
+from conveyor_sidecar.core.account.statistics import Backlog
 from conveyor_sidecar.core.callbacks import Part
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.edge_queue import EdgeQueue, EdgeQueues
@@ -273,6 +274,20 @@ class EdgeSender:
             moved = True
         overflow.write()
         return moved
+
+    def count_into(self, backlog: Backlog) -> None:
+        """Add the records that are not acknowledged yet to a backlog."""
+        for queue in self._queues.values():
+            queue.count_into(backlog)
+        if self._overflow is not None:
+            self._overflow.count_into(backlog)
+        for lane in self.lanes.values():
+            if lane.retained:
+                settled = sum(
+                    [last - first + 1 for part in lane.elsewhere.values() for first, last in part]
+                )
+                oldest = next(iter(lane.retained.values())).since_ms
+                backlog.add(lane.outstanding_records - settled, oldest)
 
     def account_waiting(self) -> None:
         """Count the time since when nobody had credit for what waits here."""

@@ -14,6 +14,7 @@ from typing import Protocol
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sdk.carrier.progress import CommitMark
+from conveyor_sidecar.core.account.statistics import Backlog
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.edge_sender import EdgeSender, LaneCarrier
 from conveyor_sidecar.core.edges.order import in_order
@@ -128,6 +129,12 @@ class OutEdges:
         plain = sender.edge.condition is None and sender.edge.order is Order.NONE
         fits = len(frame.body) <= self._context.options.record_bytes_max
         return sender.lane_at_once(frame) if plain and fits else None
+
+    def count_into(self, backlogs: dict[tuple[str, str], Backlog]) -> None:
+        """Add the unacknowledged records of each edge to the backlogs by (pipeline, edge)."""
+        for sender in self._senders:
+            place = self._owner.key.pipeline, sender.edge.name
+            sender.count_into(backlogs.setdefault(place, Backlog()))
 
     def account_waiting(self) -> None:
         """Count the time for which records have waited for credit until now."""

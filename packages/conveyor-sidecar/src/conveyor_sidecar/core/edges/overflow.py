@@ -15,6 +15,7 @@ from __future__ import annotations
 from itertools import islice
 
 from conveyor_sdk.carrier.frame import Frame
+from conveyor_sidecar.core.account.statistics import Backlog
 from conveyor_sidecar.core.callbacks import Part
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.edge_queue import EdgeQueue, EdgeQueues
@@ -91,6 +92,13 @@ class Overflow:
         return (
             records >= options.stage_records_max // 2 or size >= options.lane_window_bytes_max // 2
         )
+
+    def count_into(self, backlog: Backlog) -> None:
+        """Add the records that wait here, in memory or on disk, to a backlog."""
+        self._new.count_into(backlog)
+        if self._spilled:
+            oldest = next(iter(self._spilled.values())).tracked.since_ms
+            backlog.add(sum([one.records for one in self._spilled.values()]), oldest)
 
     def add(self, tracked: TrackedFrame) -> None:
         """Let records wait behind all others."""

@@ -110,6 +110,7 @@ class Calls:
         self._pace = CallPace(context.options.first_call_records, owner.stage.timeout_ms)
         self._service = ServiceUp(owner.service_id)
         self._began_ms = 0
+        self._stalled_ms: int | None = None
         self._linger: Timer | None = None
         self.records = 0
 
@@ -122,6 +123,11 @@ class Calls:
     def since_ms(self) -> int | None:
         """When the first of them began."""
         return min([call.since_ms for call in self._open.values()], default=None)
+
+    @property
+    def stalled_since_ms(self) -> int | None:
+        """Since when the service is called without progress, across timeouts and retries."""
+        return self._stalled_ms if self.records else None
 
     @property
     def put_off(self) -> int:
@@ -141,6 +147,8 @@ class Calls:
 
     def add(self, tracked: TrackedFrame) -> None:
         """Let these records wait for their first delivery."""
+        if not self.records:
+            self._stalled_ms = None
         self._count(tracked.frame.count, len(tracked.frame.body))
         for part in set_apart(
             tracked, self._context.suspects.among(self._owner.key, tracked.frame)
@@ -278,6 +286,12 @@ class Calls:
         else:
             call.process.ended(call_id)
 
+    def succeeded(self, records: int) -> None:
+        """The service has processed so many records of a call."""
+        self.recent_failures.successes += records
+        if records:
+            self._stalled_ms = self._context.now_ms if self._open else None
+
     def worked_off(self, tracked: TrackedFrame) -> None:
         """The records of a call need no further delivery to this service."""
         self._count(-tracked.frame.count, -len(tracked.frame.body))
@@ -337,6 +351,8 @@ class Calls:
 
     def failed_records(self, tracked: TrackedFrame, failures: Sequence[Failure]) -> None:
         """Single records of an answered call failed; `tracked` itself is then worked off."""
+        if any(failure.kind is FailureKind.REJECT for failure in failures):
+            self._stalled_ms = None  # a rejection is a final result
         attempts = self._owner.stage.retry.attempts
         groups: dict[FailureKind, list[Failure]] = {kind: [] for kind in FailureKind}
         together: list[Failure] = []
@@ -491,6 +507,8 @@ class Calls:
             lambda: self._too_late(call_id, patience),
         )
         self._began_ms = context.now_ms
+        if self._stalled_ms is None:
+            self._stalled_ms = context.now_ms
         self._open[call_id] = OpenCall(tracked, deadline, context.now_ms, process)
         context.callers[call_id] = owner
         process.began(call_id, tracked.suspicion is not None)

@@ -149,6 +149,7 @@ class Runner:
         found.in_hand = self.calls.records
         found.put_off, found.calls = self.calls.put_off, self.calls.open
         found.call_since_ms = self.calls.since_ms
+        found.stalled_since_ms = self.calls.stalled_since_ms
         found.refused = self._letters.refused(self.key)
         found.deserted = int(self.service is None and found.records > 0)
         found.released = [str(self.key.number)] if self._released else []
@@ -277,7 +278,7 @@ class Runner:
         if self.stage.kind is StageKind.SINK:
             written = count - len(failures) - len(again)
             self._counters.written += written
-            self.calls.recent_failures.successes += written
+            self.calls.succeeded(written)
             if (part := _part(tracked, again, failures)) is not None:
                 part.release()
         if failures:
@@ -405,7 +406,7 @@ class Runner:
         self._counters.passed += passed
         handled = inputs.count - len(failures) - len(again)
         self._counters.filtered += handled - passed
-        self.calls.recent_failures.successes += handled
+        self.calls.succeeded(handled)
         part = _part(tracked, again, failures)
         if frame.count:
             self.end_of_input.gave(tracked)

@@ -28,6 +28,10 @@ class LastErrors:
         """A stage's call has failed now."""
         self._noted[pipeline, stage] = reason, self._clock()
 
+    def has(self, pipeline: str, stage: str) -> bool:
+        """Whether a failure of the stage is being reported."""
+        return (pipeline, stage) in self._noted
+
     def told(self) -> dict[tuple[str, str], str]:
         """Return what is still news, and forget the rest."""
         since = self._clock() - NEWS_S

@@ -49,6 +49,7 @@ from conveyor_sidecar.core.events import (
     CallFinished,
     Event,
     Failure,
+    FailureKind,
     Outputs,
 )
 from conveyor_sidecar.core.redrive_ids import call_progress, service_frame
@@ -312,7 +313,11 @@ class ServiceCalls:
         elif event.failures:
             for failure in event.failures:
                 _hide_secrets(failure, effect.config)
-            self.errors.note(*place, said + event.failures[0].reason)
+            # A record that the service did not start only waited for the one that is the cause.
+            begun = (one for one in event.failures if one.kind is not FailureKind.NOT_BEGUN)
+            cause = next(begun, None)
+            if cause is not None or not self.errors.has(*place):
+                self.errors.note(*place, said + (cause or event.failures[0]).reason)
 
     def _start_on(
         self, line: ServiceConnection, effect: CallService, service: LocalService
