@@ -141,10 +141,12 @@ class CsvReader:
 
     def _find_header(self, resumed: bool) -> Header:
         wanted = _SAMPLE_LINES + (self._options.header_line or 0)
+        has_text = False
         for line in self._lines:
             self._sample.append(line)
+            has_text = has_text or bool(line.text.strip(" ,;\t|\r\n"))
             if len(self._sample) >= wanted:
-                if any(one.text.strip(" ,;\t|\r\n") for one in self._sample):
+                if has_text:
                     break
                 wanted += _SAMPLE_LINES
             if not self._source.is_ready(_IDLE_PIPE_S) and self._can_decide():

@@ -187,3 +187,13 @@ def test_some_records_of_a_request():
     found = attrgetter("payloads", "others", "lineage", "turns")(some)
     assert found == ([b"0", b"2"], [b"", b""], bytes([*range(16), *range(32, 48)]), [5, 7])
     assert request.select([1]).others == [b"\x12\x01k"]
+
+
+def test_the_fields_around_a_payload_are_kept_however_many_there_are() -> None:
+    """Appending them one by one would copy terabytes here."""
+    keys = b"\x12\x01k" * (1_000_000 if native.COMPILED else 10)
+    run = native.record_run.RecordRun(0)
+    run.add(b"", keys + b"\x0a\x01p" + keys)
+    data = b"".join(run.parts)
+    lengths = len(data).to_bytes(4, "little")
+    assert native.payloads.cut_payloads(data, 0, lengths) == ([b"p"], [keys * 2])

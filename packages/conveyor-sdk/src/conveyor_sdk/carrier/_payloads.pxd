@@ -11,7 +11,7 @@ cpdef tuple cut_payloads(bytes data, Py_ssize_t at, bytes lengths)
 @cython.locals(size=Py_ssize_t, at=Py_ssize_t, start=Py_ssize_t)
 cpdef bint has_digits(bytes payload, Py_ssize_t count) except -1
 cdef bint _is_digit(int byte) noexcept nogil
-@cython.locals(start=Py_ssize_t, stop=Py_ssize_t, payload=bytes, others=bytes)
+@cython.locals(start=Py_ssize_t, stop=Py_ssize_t, kept=Py_ssize_t, payload=bytes, others=list)
 cdef tuple _split(bytes data, Py_ssize_t at, Py_ssize_t end)
 @cython.locals(size=int64_t, shift=int, byte=int64_t, fits=bint)
 cdef Py_ssize_t _content(const unsigned char* data, Py_ssize_t at, Py_ssize_t end, bint whole) noexcept nogil

@@ -69,7 +69,8 @@ def _is_digit(byte: int) -> bool:
 def _split(data: bytes, at: int, end: int) -> tuple[bytes, bytes]:
     """Return a record's payload, and its other fields in one piece."""
     payload = b""
-    others = b""
+    others: list[bytes] = []
+    kept = at
     while at < end:
         start = _content(data, at + 1, end, False) if at else 0
         if not start:
@@ -77,10 +78,12 @@ def _split(data: bytes, at: int, end: int) -> tuple[bytes, bytes]:
         stop = start + _number(data, at + 1)
         if data[at] == _PAYLOAD:
             payload = _part(data, start, stop)
-        else:
-            others += _part(data, at, stop)
+            if kept < at:
+                others.append(_part(data, kept, at))
+            kept = stop
         at = stop
-    return payload, others
+    others.append(_part(data, kept, end))
+    return payload, b"".join(others)
 
 
 def _content(data: bytes, at: int, end: int, whole: bool) -> int:
