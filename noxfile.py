@@ -146,6 +146,13 @@ def install_locked(session: nox.Session) -> None:
     uv(session, *INSTALL_LOCKED, str(requirements))
 
 
+def install_group(session: nox.Session, name: str) -> None:
+    """Install a locked dependency group that only some sessions need."""
+    requirements = str(Path(session.create_tmp()) / f"{name}.txt")
+    uv(session, "export", "--locked", "--only-group", name, "--output-file", requirements)
+    uv(session, *INSTALL_LOCKED, requirements)
+
+
 def build_wheels(session: nox.Session) -> list[str]:
     """Build all wheels from the source tree into `dist/` and return their paths."""
     session.install("uv", silent=True)
@@ -265,10 +272,7 @@ def run_compat(session: nox.Session) -> None:
 def run_kubernetes(session: nox.Session) -> None:
     """Test what is deployed; the tools for that are large, and nothing else needs them."""
     with part(session, "kubernetes"):
-        requirements = str(Path(session.create_tmp()) / "kubernetes.txt")
-        export = ("export", "--locked", "--only-group", "kubernetes")
-        uv(session, *export, "--output-file", requirements)
-        uv(session, *INSTALL_LOCKED, requirements)
+        install_group(session, "kubernetes")
         run_tests(session, "-o", "cache_dir=.pytest_cache/deploy", "deploy/tests", *session.posargs)
 
 
@@ -277,9 +281,7 @@ def install_browser(session: nox.Session) -> None:
 
     Without one the tests are skipped, and say what to install.
     """
-    requirements = str(Path(session.create_tmp()) / "browser.txt")
-    uv(session, "export", "--locked", "--only-group", "browser", "--output-file", requirements)
-    uv(session, *INSTALL_LOCKED, requirements)
+    install_group(session, "browser")
     if any(map(shutil.which, BROWSERS)) or not shutil.which("apt-get") or os.geteuid() != 0:
         return
     install = ("apt-get", "-qq", "install", "--yes", "--no-install-recommends", "chromium")
@@ -488,11 +490,15 @@ def simulate(session: nox.Session) -> None:
 
 @nox.session
 def fuzz(session: nox.Session) -> None:
-    """Mutated, foreign and repeated messages against simulated clusters: `-- --minutes 60`."""
+    """Fuzz our parsers for 30 minutes each (`-- --help`), or Raft: `-- raft --minutes 60`."""
     install_wheels(session)
-    session.run(
-        "python", "-m", "conveyor_raft.testing.fuzzing", *(session.posargs or ["--minutes", "5"])
-    )
+    if session.posargs[:1] == ["raft"]:
+        words = session.posargs[1:] or ["--minutes", "5"]
+        session.run("python", "-m", "conveyor_raft.testing.fuzzing", *words)
+        return
+    install_group(session, "fuzz")
+    words = ["python", "-m", "harness.fuzzing", *session.posargs]
+    session.run(*words, env={"PYTHONPATH": "integration-tests"})
 
 
 @nox.session
@@ -582,7 +588,8 @@ def servers(session: nox.Session) -> None:
     """Every test that uses real Kafka, PostgreSQL, PgBouncer or MinIO; `-- -k name` picks some."""
     install_wheels(session)
     fetch_servers(session)
-    run_unit(session, "integration-tests", "-m", "servers", *session.posargs)
+    run_unit(session, "-m", "servers", *session.posargs)
+    run_integration(session, "-m", "servers", *session.posargs)
 
 
 @nox.session

@@ -97,7 +97,7 @@ async def test_counts_and_windows_are_exact_from_one_instance_to_three_to_two(
     assert table.execute(rows, ("minute",)).fetchall() == [
         (*minute, total) for minute, total in sorted(minutes.items())
     ]
-    with psycopg.connect(server) as connection:
+    with psycopg.connect(postgresql) as connection:
         stored = connection.execute("SELECT key, value FROM conveyor_state WHERE name = 'counts'")
         assert {int(key.strip('"')): int(value) for key, value in stored} == counts
         assert connection.execute("SELECT 1 FROM conveyor_state_commits").fetchone()

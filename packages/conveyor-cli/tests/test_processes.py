@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -57,6 +58,14 @@ def test_children_are_found_while_threads_end() -> None:
 def test_free_ports_are_different() -> None:
     """Ports handed out together never collide with each other."""
     assert len(set(free_ports(20))) == 20
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="tests how Linux assigns ports")
+def test_free_ports_stay_reserved_for_their_servers() -> None:
+    """Without the reservation, 1,000 random choices among 14,000 ports would repeat dozens."""
+    ports = [port for _ in range(100) for port in free_ports(10)]
+    assert len(set(ports)) == len(ports)
+    socket.create_server(("127.0.0.1", ports[0])).close()
 
 
 @pytest.mark.processes
