@@ -155,8 +155,8 @@ def test_a_cut_reaches_the_unix_socket_that_carries_the_records(tmp_path: Path) 
 
 
 def test_the_quick_matrix_has_every_step_and_every_harm() -> None:
-    """Twenty-eight of 632: every step, every harm, and those of a process to every target."""
-    assert (len(CASES), len(NAMED), len(set(QUICK))) == (632, 632, 28)
+    """Twenty-eight of 648: every step, every harm, and those of a process to every target."""
+    assert (len(CASES), len(NAMED), len(set(QUICK))) == (648, 648, 28)
     assert sum(case.exactly_once for case in QUICK if case.harm != "power") >= 20
     assert {(case.harm, case.target) for case in QUICK} >= set(product(PROCESS_HARMS, TARGETS))
     assert {case.step for case in QUICK} == set(STEPS)
@@ -181,7 +181,7 @@ async def test_a_service_that_breaks_the_promise_is_caught(
 ) -> None:
     """With real processes, in a case that is good without the flaw."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent))  # for the fork server
-    (outcome,) = await run_all([NAMED[name]._replace(flaw=flaw)], tmp_path, Servers("", ""))
+    (outcome,) = await run_all([NAMED[name]._replace(flaw=flaw)], tmp_path, Servers())
     if outcome.skipped:
         pytest.skip(outcome.skipped)
     assert verdict in outcome.problem

@@ -1,13 +1,14 @@
 """Harm every participant before and after every step of a delivery, and count the records.
 
-    python -m harness.crash [--quick] [--json FILE] [CASE...]
+    python -m harness.crash [--quick] [--kafka] [--json FILE] [CASE...]
 
 Before and after each step a process is killed, paused beyond its lease, or has its connections cut
 or its power; or a message is lost or sent twice (`steps`, `failpoints`, `matrix`, `cases`). One
 sink counts every delivery; seven write exactly once what a transform with a state has made: into
 SQLite, PostgreSQL, a file, objects, a Delta table, a topic of Kafka and a target of two phases.
-Three routers live through all cases; a few run at a time, and those that harm a router run alone.
-A case that fails is replayed by its name.
+Three routers live through all cases; a few run at a time, and those that harm a router or a Kafka
+broker run alone. A case that fails is replayed by its name. Cases whose server is unavailable are
+skipped, unless `CI=true`.
 """
 
 from __future__ import annotations
@@ -20,15 +21,17 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 
 from harness.crash.cases import LEASE_SECONDS, CaseRun, Outcome, Servers
-from harness.crash.matrix import CASES, NAMED, QUICK, Case
+from harness.crash.matrix import CASES, KAFKA, KAFKA_QUICK, NAMED, QUICK, Case
 from harness.crash.roles import ARMED
 from harness.deployment import deployed
 from harness.servers.kafka import kafka
 from harness.servers.postgresql import postgresql
+from harness.servers.programs import ServerUnavailableError, servers_are_required
 
 AT_A_TIME = 3
 ROUTERS = {
@@ -40,7 +43,7 @@ ROUTERS = {
     "CONVEYOR_BUFFER__MAX_PER_STAGE": "2000",
 }
 _HEAD = (
-    f"{'case':32} {'lost':>5} {'twice':>6} {'looks':>6} {'gone':>5} {'open':>6} {'new after':>10}"
+    f"{'case':39} {'lost':>5} {'twice':>6} {'looks':>6} {'gone':>5} {'open':>6} {'new after':>10}"
     f" {'seconds':>8}"
 )
 
@@ -66,15 +69,38 @@ async def run_all(
                 return _told(await run.run())
 
         print(_HEAD, flush=True)
-        alone = [case for case in cases if case.step.actor == "router"]
+        alone = [case for case in cases if case.step.actor == "router" or case.broker]
         async with asyncio.TaskGroup() as group:
             runs = [group.create_task(one(case)) for case in cases if case not in alone]
         return [run.result() for run in runs] + [await one(case) for case in alone]
 
 
+def run_with_servers(cases: Sequence[Case], folder: Path, at_a_time: int) -> list[Outcome]:
+    """Start the servers that cases need, and run them. Failover cases get three Kafka brokers."""
+    outcomes: list[Outcome] = []
+    for brokers in (1, 3):
+        chosen = [case for case in cases if (case.broker in {"", "only"}) == (brokers == 1)]
+        with ExitStack() as stack:
+            started = {}
+            for target, server in (("topic", kafka(brokers)), ("postgresql", postgresql())):
+                needing = [case for case in chosen if case.target == target]
+                try:
+                    started[target] = stack.enter_context(server) if needing else None
+                except ServerUnavailableError as error:
+                    if servers_are_required():
+                        raise
+                    outcomes += [_told(Outcome(one.name, skipped=str(error))) for one in needing]
+                    chosen = [case for case in chosen if case not in needing]
+            if chosen:
+                servers = Servers(started.get("topic"), started.get("postgresql"))
+                directory = folder if brokers == 1 else folder / "failover"
+                outcomes += asyncio.run(run_all(chosen, directory, servers, at_a_time))
+    return outcomes
+
+
 def _told(outcome: Outcome) -> Outcome:
     print(
-        f"{outcome.case:32} {outcome.lost:5} {outcome.duplicates:6} {outcome.looks:6}"
+        f"{outcome.case:39} {outcome.lost:5} {outcome.duplicates:6} {outcome.looks:6}"
         f" {outcome.taken_back:5} {outcome.open_records:6} {outcome.recovery_seconds:9.1f}s"
         f" {outcome.seconds:7.1f}s  {outcome.problem}"
         + (f"skipped: {outcome.skipped}" if outcome.skipped else ""),
@@ -89,6 +115,11 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument("cases", nargs="*", metavar="CASE", help="only these")
     parser.add_argument("--quick", action="store_true", help=f"only {len(QUICK)} of {len(CASES)}")
+    parser.add_argument(
+        "--kafka",
+        action="store_true",
+        help=f"only the {len(KAFKA)} that write to Kafka; with --quick, {len(KAFKA_QUICK)} of them",
+    )
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the outcomes there, too")
     parser.add_argument("--keep", type=Path, metavar="FOLDER", help="keep logs and accounts there")
     parser.add_argument("--jobs", type=int, default=AT_A_TIME, help="at a time (%(default)s)")
@@ -106,13 +137,12 @@ def main() -> int:
     # As Ctrl-C, which lets each case stop its processes.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
-    cases = arguments.cases or (QUICK if arguments.quick else CASES)
+    full, quick = (KAFKA, KAFKA_QUICK) if arguments.kafka else (CASES, QUICK)
+    cases = arguments.cases or (quick if arguments.quick else full)
     began = time.monotonic()
-    with tempfile.TemporaryDirectory() as temporary, kafka() as broker, postgresql() as server:
+    with tempfile.TemporaryDirectory() as temporary:
         folder = arguments.keep or Path(temporary)
-        outcomes = asyncio.run(
-            run_all(cases, folder, Servers(broker.servers, server), arguments.jobs)
-        )
+        outcomes = run_with_servers(cases, folder, arguments.jobs)
     if arguments.json:
         arguments.json.write_text(json.dumps([asdict(one) for one in outcomes], indent=1) + "\n")
     bad = [outcome for outcome in outcomes if outcome.problem]

@@ -233,8 +233,12 @@ class Account:
         ]
         return Balance(totals.count(0), duplicates, phantoms)
 
-    def rows(self) -> list[bytes]:
-        """Return the rows of the target, as anybody would read them at this moment."""
+    def rows(self, *, wait: bool = True) -> list[bytes]:
+        """Return the rows of the target, as any client would read them at this moment.
+
+        Args:
+            wait: For Kafka's open transactions. A commit is visible only after it is acknowledged.
+        """
         found: list[bytes] = []
         if (table := self._target / TABLE).exists():
             with closing(sqlite3.connect(table, timeout=30)) as database:
@@ -255,7 +259,8 @@ class Account:
                     row for (row,) in server.execute("SELECT record FROM written", binary=True)
                 ]
         if (place := self._target / TOPIC).exists():
-            found += [one.value() or b"" for one in committed(*place.read_text().split())]
+            messages = committed(*place.read_text().split(), wait=wait)
+            found += [one.value() or b"" for one in messages]
         return found
 
     def _written(self) -> list[bytes]:

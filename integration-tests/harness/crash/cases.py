@@ -33,6 +33,7 @@ from typing import Any, NamedTuple
 from conveyor_cli.processes import free_ports
 from conveyor_grpc.errors import ControlError
 from conveyor_raft.testing.crash.power_cuts import Mounted, file_system, obstacle
+from harness.crash import brokers
 from harness.crash.account import (
     LAKE,
     OBJECTS,
@@ -68,6 +69,7 @@ from harness.crash.roles import (
     run_two_phase_sink,
 )
 from harness.deployment import Deployment
+from harness.servers.kafka import KafkaCluster
 from harness.servers.kafka_clients import make_topic
 from harness.servers.postgresql import make_database
 
@@ -88,10 +90,10 @@ _PODS = {"source": "reader", "transform": "middle", "sink": "writer"}
 
 
 class Servers(NamedTuple):
-    """How to reach what all cases share."""
+    """The servers that all cases share. One that no case needs, or is unavailable, is None."""
 
-    kafka: str
-    postgresql: str
+    kafka: KafkaCluster | None = None
+    postgresql: str | None = None
 
 
 @dataclass
@@ -179,8 +181,23 @@ class CaseRun:
                 with self._router_armed():
                     await self._live(outcome)
                 await asyncio.to_thread(self._judge, outcome)
+                if self._case.broker and (harmed := self._failpoint.harmed()):
+                    await asyncio.to_thread(self._restore_cluster, harmed)
         outcome.seconds = round(time.monotonic() - began, 1)
         return outcome
+
+    @property
+    def _kafka(self) -> KafkaCluster:
+        assert self._servers.kafka is not None
+        return self._servers.kafka
+
+    def _restore_cluster(self, harmed: Harmed) -> None:
+        """Restart the broker that was killed, unless that is done, and let it catch up."""
+        for node, broker in self._kafka.brokers.items():
+            if broker.pid == harmed.broker:
+                self._kafka.kill(node)
+                self._kafka.restart(node)
+        self._kafka.wait_until_replicated()
 
     def _use(self, disk: Mounted) -> None:
         """Have on a disk of its own what the actor keeps; the rest stays as a witness."""
@@ -192,9 +209,10 @@ class CaseRun:
             self._account = Account(self._folder, COUNT, disk.path)
 
     async def _live(self, outcome: Outcome) -> None:
+        seconds = brokers.CASE_SECONDS_MAX if self._case.broker else CASE_SECONDS_MAX
         try:
             self._start()
-            async with asyncio.timeout(CASE_SECONDS_MAX), asyncio.TaskGroup() as group:
+            async with asyncio.timeout(seconds), asyncio.TaskGroup() as group:
                 watching = group.create_task(self._see_harm())
                 reading = group.create_task(self._read_all_the_while())
                 await self._apply()
@@ -207,7 +225,7 @@ class CaseRun:
                 async with self._looking:
                     reading.cancel()
         except TimeoutError:
-            outcome.problem = f"not at its end after {CASE_SECONDS_MAX:g} s"
+            outcome.problem = f"not at its end after {seconds:g} s"
         finally:
             processes = [one for pods in self._pods.values() for one in pods]
             for process in processes:
@@ -243,7 +261,9 @@ spec:
             run, place = in_a_folder[self._case.target]
             return run, (name, self._target / place)
         if self._case.target == "topic":
-            return run_topic_sink, (name, self._servers.kafka)
+            pids = {node: broker.pid for node, broker in self._kafka.brokers.items()}
+            victim = brokers.BrokerVictim(self._case.broker, pids) if self._case.broker else None
+            return run_topic_sink, (name, self._kafka.servers, victim)
         if self._case.target == "postgresql":
             return run_postgresql_sink, (name, (self._target / POSTGRESQL).read_text())
         return run_sink, (name, self._folder / f"sink-{number}", COUNT)
@@ -253,9 +273,10 @@ spec:
         if self._case.target == "table":
             make_table(self._target)
         if self._case.target == "topic":
-            make_topic(self._servers.kafka, f"to-{name}")
-            (self._target / TOPIC).write_text(f"{self._servers.kafka} to-{name}")
+            make_topic(self._kafka.servers, f"to-{name}")
+            (self._target / TOPIC).write_text(f"{self._kafka.servers} to-{name}")
         if self._case.target == "postgresql":
+            assert self._servers.postgresql is not None
             self._state = make_database(self._servers.postgresql, name)
             make_postgresql_table(self._target, self._state)
         for number in (1, 2):
@@ -304,11 +325,12 @@ spec:
 
     async def _read_all_the_while(self) -> None:
         seen = self._failpoint.mark.with_name(SEEN)
+        waits = bool(self._case.broker)  # a new leader's high watermark can lag at first
         while self._case.exactly_once:
             began = time.monotonic()
             async with self._looking:
                 try:
-                    rows = await asyncio.to_thread(self._account.rows)
+                    rows = await asyncio.to_thread(self._account.rows, wait=waits)
                 except Exception:
                     if self._has_power():
                         raise
@@ -385,6 +407,8 @@ spec:
                 self._course.is_back = True
             for process in pods:
                 process.start()
+        if self._case.broker == "only":
+            await asyncio.to_thread(self._restore_cluster, harmed)
         if self._case.harm == "pause":
             await asyncio.sleep(harmed.at_seconds + SILENCE_SECONDS - time.monotonic())
             os.kill(harmed.pid, signal.SIGCONT)
@@ -417,6 +441,8 @@ spec:
         outcome.recovery_seconds = round(course.recovery_seconds, 1)
         is_known_at_once = self._case.harm in ("cut", "twice")
         late = RECOVERY_SECONDS_MAX + (0.0 if is_known_at_once else LEASE_SECONDS)
+        if self._case.broker:
+            late = brokers.RECOVERY_SECONDS_MAX
         strange = [
             f"{partition} {number}"
             for partition, number in balance.duplicates

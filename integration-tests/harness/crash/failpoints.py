@@ -8,6 +8,7 @@ Harms to a process: `kill` is SIGKILL; `pause` is SIGSTOP, and the harness lets 
 after its lease has ended; `cut` shuts all of its connections down, whichever library owns them.
 To a message: `lose` has it never arrive though its connection stands, `twice` has it sent twice.
 `power` stops the disk under a service, which loses all that was not flushed, and kills the service.
+`broker` kills a Kafka broker and spares the process; with `kill`, both may die together.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import socket
 import struct
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -46,6 +47,7 @@ class Harmed:
 
     pid: int
     at_seconds: float
+    broker: int = 0
 
 
 @dataclass
@@ -61,6 +63,7 @@ class Failpoint:
         victim: Process that is harmed if it is not the one that takes the step; 0: itself.
         victim_port: Where that one listens.
         disk: What loses its power.
+        broker: The process of a Kafka broker that is killed first; 0: none.
     """
 
     step: str
@@ -71,6 +74,7 @@ class Failpoint:
     victim: int = 0
     victim_port: int = 0
     disk: Mounted | None = None
+    broker: int = 0
 
     def reach(self, step: str, moment: str) -> bool:
         """Say that a step is reached; this may be the end of the process.
@@ -85,6 +89,10 @@ class Failpoint:
             return False
         if self.harm in ("lose", "twice"):
             return True
+        if self.broker:
+            os.kill(self.broker, signal.SIGKILL)
+        if self.harm == "broker":
+            return False
         if self.harm == "cut":
             cut_connections(self.victim_port, self.victim)
             return False
@@ -104,9 +112,8 @@ class Failpoint:
 
     def _is_first(self) -> bool:
         mine = self.mark.with_suffix(f".{os.getpid()}")
-        mine.write_text(
-            json.dumps({"pid": self.victim or os.getpid(), "at_seconds": time.monotonic()})
-        )
+        harmed = Harmed(self.victim or os.getpid(), time.monotonic(), self.broker)
+        mine.write_text(json.dumps(asdict(harmed)))
         try:
             os.link(mine, self.mark)
         except FileExistsError:

@@ -2,7 +2,8 @@
 
 At least once, and exactly once into SQLite and into PostgreSQL, every step has every harm. What
 differs for the other targets is the sink: its steps have every harm, and each other step has one.
-Further cases have dead letters, which are redriven at the end (`bugs`).
+Further cases have dead letters, which are redriven at the end (`bugs`), or kill a Kafka broker
+(`brokers`).
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Iterator
 from itertools import product
 from typing import NamedTuple
 
+from harness.crash.brokers import VICTIMS
 from harness.crash.failpoints import MOMENTS, PROCESS_HARMS
 from harness.crash.steps import STEPS, Step
 
@@ -33,12 +35,13 @@ class Case(NamedTuple):
     target: str
     flaw: str = ""
     has_dead_letters: bool = False
+    broker: str = ""
 
     @property
     def name(self) -> str:
         """What it is called on the command line, and its pipeline."""
         into = self.target if self.exactly_once else ""
-        words = self.step.name, self.moment, self.harm, into, self.flaw
+        words = self.step.name, self.moment, self.harm, into, self.broker, self.flaw
         return "-".join(filter(None, (*words, "redrive" if self.has_dead_letters else "")))
 
     @property
@@ -74,7 +77,18 @@ def _with_dead_letters() -> Iterator[Case]:
         yield Case(propose, "before", "kill", target, has_dead_letters=True)
 
 
-CASES = [*(case for target in TARGETS for case in _cases(target)), *_with_dead_letters()]
+def _with_broker_kills() -> Iterator[Case]:
+    """Before and after a commit; the broker alone, and together with the sink."""
+    (write,) = (step for step in STEPS if step.name == "write")
+    for victim, moment, harm in product(VICTIMS, MOMENTS, ("broker", "kill")):
+        yield Case(write, moment, harm, "topic", broker=victim)
+
+
+CASES = [
+    *(case for target in TARGETS for case in _cases(target)),
+    *_with_dead_letters(),
+    *_with_broker_kills(),
+]
 NAMED = {case.name: case for case in CASES}
 QUICK = [
     NAMED[name]
@@ -110,3 +124,15 @@ QUICK = [
     )
 ]
 """Every step, every harm, and those of a process to every target."""
+KAFKA = [case for case in CASES if case.target == "topic"]
+KAFKA_QUICK = [
+    NAMED[name]
+    for name in (
+        "write-before-kill-topic",
+        "write-after-kill-topic",
+        "write-before-pause-topic",
+        "write-before-broker-topic-only",
+        "write-after-kill-topic-leader",
+        "write-before-broker-topic-coordinator",
+    )
+]

@@ -59,6 +59,7 @@ from harness.crash.account import (
     stamped,
     write_rows,
 )
+from harness.crash.brokers import BrokerVictim
 from harness.crash.failpoints import HALF, Failpoint, WatchedPump
 from harness.staged_files import StagedFiles
 
@@ -232,7 +233,9 @@ def run_object_sink(name: str, folder: Path, failpoint: Failpoint) -> None:
     run(sink(name=name, database=ObjectDatabase(folder))(write))
 
 
-def run_topic_sink(name: str, servers: str, failpoint: Failpoint) -> None:
+def run_topic_sink(
+    name: str, servers: str, victim: BrokerVictim | None, failpoint: Failpoint
+) -> None:
     """Run a sink that writes exactly once, into a topic that has its name."""
 
     def write(batch: list[bytes], db: Messages) -> None:
@@ -242,6 +245,8 @@ def run_topic_sink(name: str, servers: str, failpoint: Failpoint) -> None:
     commit = Writer.commit
 
     def committed(writer: Writer) -> None:
+        if victim is not None and not failpoint.broker and failpoint.harmed() is None:
+            failpoint.broker = victim.pid(servers, name, writer._notes._stage)
         failpoint.reach("write", "before")  # the messages are there, and nobody may read them
         commit(writer)
         failpoint.reach("write", "after")

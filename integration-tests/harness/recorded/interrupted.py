@@ -117,7 +117,8 @@ class Sales:
                 files = self.directory.glob("objects/*.jsonl")
                 return [json.loads(row) for file in files for row in file.read_text().splitlines()]
             case "delta":
-                return DeltaTable(self.directory / "delta").to_pyarrow_table().to_pylist()
+                table = DeltaTable(self.directory / "delta")
+                return table.to_pyarrow_table(engine="datafusion").to_pylist()
             case "kafka":
                 return [json.loads(one.value()) for one in committed(self.broker, "items")]
             case "two-phase":

@@ -9,6 +9,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
+from ctypes import c_int32
 from typing import Any, TypeVar
 
 from confluent_kafka import (
@@ -97,6 +98,15 @@ def partition_state(servers: str, topic: str, partition: int = 0) -> admin.Parti
     if found.error is not None:
         raise KafkaException(found.error)
     return found.partitions[partition]
+
+
+def coordinator(servers: str, transactional_id: str) -> int:
+    """Return the broker that coordinates an ASCII transactional ID, by Java's string hash."""
+    log = administrator(servers).list_topics(timeout=5).topics["__transaction_state"]
+    code = 0
+    for byte in transactional_id.encode():
+        code = c_int32(31 * code + byte).value
+    return int(log.partitions[abs(code) % len(log.partitions)].leader)
 
 
 def allow(servers: str, user: str, kind: str, name: str, operations: Iterable[str]) -> None:
