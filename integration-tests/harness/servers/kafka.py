@@ -193,7 +193,9 @@ class KafkaCluster:
         lines = (f"{name}={value}\n" for name, value in settings.items())
         (directory / "server.properties").write_text("".join(lines))
         command = self._java("kafka.Kafka", "server.properties")
-        return ServerProcess(command, directory, partial(self._has_started, node))
+        # Linux shares CPU time by session, and each process of a test cluster has its own.
+        is_ready = partial(self._has_started, node)
+        return ServerProcess(command, directory, is_ready, start_new_session=True)
 
     def _java(self, *arguments: str) -> list[str]:
         return [str(program("java", _REMEDY)), *_JVM, "-cp", self._class_path, *arguments]
