@@ -12,6 +12,7 @@ from conveyor_control.errors import DecisionError, Fenced, StoreError, StoreUnav
 from conveyor_control.store.base import ControlStore
 from conveyor_control.store.memory import MemoryStore
 from conveyor_control.testing.faulty_store import FaultyStore
+from conveyor_control.testing.manual_clock import ManualClock
 
 pytestmark = pytest.mark.asyncio
 
@@ -142,3 +143,13 @@ async def test_nobody_allocates_without_taking_over() -> None:
     world = World()
     with pytest.raises(Fenced, match="take_over comes first"):
         await EpochAllocator(world.store, world.decisions).allocate()
+
+
+async def test_old_reservations_are_pruned() -> None:
+    world, clock = World(), ManualClock()
+    epochs = EpochAllocator(world.store, world.decisions, reserve=1, clock=clock)
+    await epochs.take_over(1)
+    for expected in range(1, 101):
+        assert await epochs.allocate() == expected
+        clock.advance(600)
+    assert len(await world.store.list("checkpoint-epochs/")) <= 13

@@ -31,14 +31,16 @@ def test_no_lease_and_one_that_was_given_back_are_free_at_once() -> None:
     assert observer.free_at() <= 101.0
 
 
-def test_an_earlier_life_of_this_node_is_known_by_the_first_look_alone() -> None:
-    mine = replace(LEASE, owner=ME)
+def test_a_lease_with_the_observer_s_own_id_is_waited_out() -> None:
     observer = LeaseObserver(ME, 0.05)
-    observer.see(mine, 100.0)
-    assert observer.free_at() <= 100.0
-    observer.see(replace(mine, seq=2, incarnation="b"), 101.0)
-    assert observer.free_at() > 106.0
-    late = LeaseObserver(ME, 0.05)
-    late.see(None, 100.0)
-    late.see(mine, 101.0)
-    assert late.free_at() > 106.0
+    observer.see(replace(LEASE, owner=ME), 100.0)
+    assert observer.free_at() == pytest.approx(105.25)
+
+
+def test_a_deleted_lease_is_waited_out_from_when_it_was_first_missed() -> None:
+    """For the longer of the observer's TTL and the one that it last saw."""
+    observer = LeaseObserver(ME, 0.05)
+    observer.see(LEASE, 100.0)
+    observer.see(None, 102.0)
+    assert observer.free_at(missing_ttl_ms=1_000) == pytest.approx(107.25)
+    assert observer.free_at(missing_ttl_ms=10_000) == pytest.approx(112.5)

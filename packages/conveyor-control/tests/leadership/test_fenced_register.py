@@ -6,12 +6,13 @@ import asyncio
 
 import pytest
 
-from conveyor_control.errors import Fenced, StoreUnavailable, UnreadableObject
+from conveyor_control.errors import Fenced, StoreUnavailable, UnknownOutcome, UnreadableObject
 from conveyor_control.leadership.fenced_register import FencedRegister, FencedValue
 from conveyor_control.leadership.leader_lease import LeaderLeaseStore
 from conveyor_control.members import NodeId
 from conveyor_control.store.memory import MemoryStore
 from conveyor_control.testing.faulty_store import FaultyStore
+from conveyor_control.testing.manual_clock import ManualClock
 
 pytestmark = pytest.mark.asyncio
 
@@ -98,3 +99,50 @@ async def test_a_store_that_refuses_writes_is_told_as_it_is() -> None:
     store.writes_fail = True
     with pytest.raises(StoreUnavailable):
         await FencedRegister(store, "register").write(1, b"")
+
+
+async def write_often(register: FencedRegister, clock: ManualClock, times: int, every: float):
+    for _ in range(times):
+        await register.write(2, b"new")
+        clock.advance(every)
+
+
+@pytest.mark.parametrize(("times", "every", "left_max"), [(2_400, 0.5, 370), (96, 900, 13)])
+async def test_writes_prune_old_versions(times: int, every: float, left_max: int) -> None:
+    store, clock = MemoryStore(), ManualClock()
+    await write_often(FencedRegister(store, "jobs", clock=clock), clock, times, every)
+    assert len(await store.list("jobs/")) <= left_max
+    assert await FencedRegister(store, "jobs").read() == FencedValue(times, 2, b"new")
+
+
+@pytest.mark.parametrize("frozen_in_create", [False, True])
+async def test_a_stalled_writer_cannot_reuse_a_pruned_version(frozen_in_create: bool) -> None:
+    shared, clock = MemoryStore(), ManualClock()
+    store = FaultyStore(shared)
+    old, new = (FencedRegister(one, "jobs", clock=clock) for one in (store, shared))
+    await old.write(1, b"old")
+
+    async def stall(call: str = "create", key: str = "") -> None:
+        if call == "create":
+            store.before = None
+            await write_often(new, clock, 40, 10)
+            assert await new.objects.read(2) is None
+
+    if frozen_in_create:
+        store.before = stall
+    else:
+        await stall()
+    with pytest.raises(UnknownOutcome if frozen_in_create else Fenced):
+        await old.write(1, b"stale")
+    assert await old.read() == FencedValue(41, 2, b"new")
+
+
+async def test_a_failed_prune_does_not_fail_the_write(monkeypatch, caplog) -> None:
+    async def delete(keys):
+        raise StoreUnavailable("403")
+
+    store, clock = MemoryStore(), ManualClock()
+    monkeypatch.setattr(store, "delete", delete)
+    await write_often(FencedRegister(store, "jobs", clock=clock), clock, 20, 60)
+    assert len(await store.list("jobs/")) == 20
+    assert "Cannot delete old objects in jobs" in caplog.text

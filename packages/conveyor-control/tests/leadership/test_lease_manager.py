@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import random
+import threading
 from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -17,11 +19,13 @@ from conveyor_control.leadership.leader_lease import LeaderLeaseStore, lease_gra
 from conveyor_control.leadership.lease_manager import LeaderLeaseConfig, LeaderLeaseManager
 from conveyor_control.members import NodeId
 from conveyor_control.store.base import ControlStore
+from conveyor_control.store.directory import DirectoryStore
 from conveyor_control.store.memory import MemoryStore
 from conveyor_control.testing.faulty_store import FaultyStore
 from conveyor_control.testing.simulated_time import LoopClock, run_simulated
 
 CONFIG = LeaderLeaseConfig()
+HOUR = LeaderLeaseConfig(ttl=3_600, renew_interval=600)
 GAP = CONFIG.renew_interval + CONFIG.ttl * (1 + CONFIG.clock_error) + 0.1
 
 
@@ -302,21 +306,155 @@ async def test_a_candidate_whose_store_was_away_for_long_still_follows() -> None
 
 
 @simulated
-async def test_a_node_that_starts_anew_leads_at_once_with_a_greater_token() -> None:
-    shared, (first, second) = await start(2)
+async def test_a_restarted_node_leads_with_a_greater_token_after_its_old_lease() -> None:
+    shared, (first,) = await start(1)
     first.kill()
     again = Process(shared, 5)
-    assert await next_leader([again, second], within=0.1) is again
+    assert await next_leader([again], within=GAP) is again
     assert again.manager.token() == 2
 
 
+async def leaders_during(seconds: float, processes: Sequence[Process]) -> set[Process]:
+    """Return every process that leads in that time; two at once fail the test."""
+    seen = set()
+    for _ in range(round(seconds * 20)):
+        await asyncio.sleep(0.05)
+        assert len(leaders(processes)) <= 1
+        seen.update(leaders(processes))
+    return seen
+
+
+def test_a_second_process_with_the_same_id_waits_and_warns(caplog) -> None:
+    async def run(_: random.Random) -> None:
+        shared, (first,) = await start(1)
+        second = Process(shared, 5)
+        assert await leaders_during(60, [first, second]) == {first}
+        assert second.manager.lease_watch().value is None
+        first.kill()
+        await next_leader([second], within=GAP)
+        assert second.manager.token() == 2
+
+    with caplog.at_level("WARNING"):
+        run_simulated(run, 1)
+    assert caplog.text.count("Another process leads as node 5") == 1
+
+
 @simulated
-async def test_two_processes_with_one_id_do_not_take_the_lease_from_each_other_for_ever() -> None:
-    shared, (first,) = await start(1)
-    second = Process(shared, 5)
-    await asyncio.sleep(600)
-    assert leaders([first, second]) == [second]
+async def test_deleting_the_leases_never_gives_a_second_leader() -> None:
+    """Neither among the running processes, nor with one that starts right afterwards."""
+    shared, processes = await start(2)
+    for turn in range(10):
+        await shared.delete(await shared.list("control/"))
+        processes.append(Process(shared, 10 + turn))
+        assert await leaders_during(20.3, processes) == {processes[0]}
+    assert processes[0].manager.token() == 1
+
+
+def test_a_deletion_does_not_let_the_loser_of_a_takeover_win() -> None:
+    """The loser's write arrives after the deletion, when the winner's number is free again."""
+
+    async def race(old_leader: bool, deleted: str) -> None:
+        shared = MemoryStore()
+        if old_leader:
+            shared, (old,) = await start(1)
+            old.kill()
+        loser, writing, resume = Process(shared, 6), asyncio.Event(), asyncio.Event()
+
+        async def delay(call: str, _: str) -> None:
+            if call == "create":
+                writing.set()
+                await resume.wait()
+
+        loser.store.before = delay
+        await asyncio.sleep(1 if old_leader else 0)
+        if not old_leader:
+            await writing.wait()
+        winner = await next_leader([Process(shared, 7)], within=GAP)
+        assert writing.is_set()
+        await shared.delete(await shared.list(deleted))
+        resume.set()
+        assert await leaders_during(30, [winner, loser])
+
+    for old_leader, deleted in ((False, "control/"), (True, "control/"), (True, "")):
+        run_simulated(lambda _, case=(old_leader, deleted): race(*case), 1)
+
+
+@simulated
+async def test_a_released_lease_that_a_partial_deletion_exposes_is_not_free() -> None:
+    shared, (first, second) = await start(2)
+    await first.manager.release()
+    before = await shared.list("control/")
+    await next_leader([second], within=GAP)
+    await shared.delete(set(await shared.list("control/")) - set(before))
+    await leaders_during(30, [first, second, Process(shared, 9)])
+
+
+@simulated
+async def test_tokens_keep_rising_if_the_leases_are_deleted_while_nothing_runs() -> None:
+    shared = MemoryStore()
+    for expected in range(1, 8):
+        process = Process(shared, 5)
+        await next_leader([process], within=GAP)
+        assert process.manager.token() == expected
+        await asyncio.sleep(70)
+        process.kill()
+        await shared.delete(await shared.list("control/"))
+    assert len(await shared.list("")) == 4
+
+
+@simulated
+async def test_running_processes_survive_the_deletion_of_the_whole_store() -> None:
+    shared, (first, second) = await start(2)
+    first.store.writes_fail = True
+    await shared.delete(await shared.list(""))
+    assert await leaders_during(20, [first, second]) == {first, second}
     assert second.manager.token() == 2
+
+
+@simulated
+async def test_a_newcomer_to_an_emptied_store_stands_down_within_two_renewals() -> None:
+    """It cannot tell the store from a new one, so this overlap cannot be prevented."""
+    shared, (first,) = await start(1)
+    await shared.delete(await shared.list(""))
+    second = Process(shared, 6)
+    await asyncio.sleep(2 * CONFIG.renew_interval + 0.1)
+    assert await leaders_during(60, [first, second]) == {first}
+
+
+@simulated
+async def test_the_leases_of_an_earlier_release_have_no_token_record() -> None:
+    shared, (first,) = await start(1)
+    first.kill()
+    await shared.delete(await shared.list("leader-tokens/"))
+    second = await next_leader([Process(shared, 6)], within=GAP)
+    assert second.manager.token() == 2
+
+
+@pytest.mark.asyncio
+async def test_a_forked_child_neither_leads_nor_owns_the_lease(monkeypatch) -> None:
+    leases = LeaderLeaseStore(MemoryStore(), 3_600_000)
+    manager, shutdown = LeaderLeaseManager(leases, NodeId(1), HOUR), asyncio.Event()
+    task = manager.spawn(shutdown)
+    lease = await manager.lease_watch().wait_for(lambda _: manager.is_leader(), 60)
+    with monkeypatch.context() as child:
+        child.setattr("os.getpid", lambda: -1)
+        assert (manager.is_leader(), manager.token(), leases.is_mine(lease)) == (False, None, False)
+    shutdown.set()
+    await task
+
+
+@pytest.mark.asyncio
+async def test_a_lease_in_a_directory_needs_no_thread_of_the_default_executor(tmp_path) -> None:
+    loop, unblock = asyncio.get_running_loop(), threading.Event()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    job = loop.run_in_executor(None, unblock.wait)
+    try:
+        leases = LeaderLeaseStore(DirectoryStore(tmp_path, timeout=60), 3_600_000)
+        for seq in (1, 2):
+            assert (await leases.try_acquire(NodeId(1), 0)).lease.seq == seq
+    finally:
+        unblock.set()
+        await job
 
 
 @simulated

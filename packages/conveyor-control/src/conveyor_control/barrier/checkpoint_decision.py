@@ -150,6 +150,7 @@ class CheckpointDecisionStore:
             clock=clock,
             keep_seconds=keep_seconds,
             write_seconds=write_seconds,
+            auto_prune=True,
         )
         self._mark = LowWaterMark()
         self._mark_number = 0

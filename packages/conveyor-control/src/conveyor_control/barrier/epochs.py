@@ -47,7 +47,7 @@ class EpochAllocator:
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
         """Reserve so many epochs at a time; a new leader has to end as many, at most."""
-        self._row = NumberedObjects(store, prefix, clock=clock)
+        self._row = NumberedObjects(store, prefix, clock=clock, auto_prune=True)
         self._decisions = decisions
         self._reserve = reserve
         self._reserved = _Reservation()

@@ -100,30 +100,42 @@ def lease_grants_leadership(lease: LeaderLease | None, me: NodeId, now_ms: int) 
 
 
 class LeaseObserver:
-    """Somebody who waits for another's lease to run out."""
+    """A candidate's timer for the lease of another process.
+
+    The candidate's own node ID earns no shortcut: a process that has ended cannot be told from a
+    second one that runs with the same ID.
+    """
 
     def __init__(self, me: NodeId, clock_error: float) -> None:
         self._me = me
         self._clock_error = clock_error
         self._lease: LeaderLease | None = None
-        self._since = 0.0
-        self._earlier_life: str | None = None
+        self._since: float | None = None
+        self._last_ttl_ms = 0
 
     def see(self, lease: LeaderLease | None, now: float) -> None:
         """Note the newest lease; `now` is any time after it was read, in seconds of one clock."""
-        if self._earlier_life is None:  # this is the first look
-            mine = lease is not None and lease.owner == self._me
-            self._earlier_life = lease.incarnation if lease is not None and mine else ""
-        if lease != self._lease:
+        if lease != self._lease or self._since is None:
             self._lease, self._since = lease, now
+        if lease is not None and lease.ttl_ms:
+            self._last_ttl_ms = lease.ttl_ms
 
-    def free_at(self) -> float:
-        """Return when anybody may take the lease, unless it changes before.
+    def restart(self, now: float) -> None:
+        """Start the timer again, because a lease was written and deleted without being seen."""
+        self._since = now
 
-        It is at once for an earlier life of this node: of two processes, only the older one can
-        have been there when the younger looked for the first time, and it has ended.
+    def free_at(self, missing_ttl_ms: int = 0) -> float:
+        """Return when the lease may be taken, unless it changes before.
+
+        If newer leases were deleted, `missing_ttl_ms` is how long their holder may still lead.
         """
-        lease = self._lease
-        if lease is None or (lease.owner == self._me and lease.incarnation == self._earlier_life):
-            return self._since
-        return self._since + lease.ttl_ms / 1000 * (1 + self._clock_error)
+        ttl_ms = 0 if self._lease is None else self._lease.ttl_ms
+        if missing_ttl_ms:
+            ttl_ms = max(missing_ttl_ms, self._last_ttl_ms)
+        return (self._since or 0.0) + ttl_ms / 1000 * (1 + self._clock_error)
+
+    def is_renewal_under_my_id(self, lease: LeaderLease) -> bool:
+        """Return whether a process with this node's ID renewed the lease that was seen last."""
+        last = self._lease
+        renewed = last is not None and last.token == lease.token and last.seq < lease.seq
+        return renewed and lease.owner == self._me and lease.ttl_ms > 0

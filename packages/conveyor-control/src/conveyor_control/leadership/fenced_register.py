@@ -29,6 +29,8 @@ TOKEN_MAX = 2**63 - 1
 _HEAD = re.compile(rb"conveyor-register (\d{1,9}) (\d{1,19}) [0-9a-f]+\n")
 _FORMAT = 1
 _RACES_MAX = 20
+_KEEP_SECONDS = 120.0
+"""Four times the 30 s after which a writer of any release rechecks the newest version."""
 
 
 class FencedValue(NamedTuple):
@@ -41,10 +43,16 @@ class FencedValue(NamedTuple):
 
 
 class FencedRegister:
-    """One value at a prefix of a store, for the holders of one lease."""
+    """One value at a prefix of a store, for the holders of one lease.
+
+    Writes delete the versions that this object has known to be replaced for two minutes, so keep
+    one object for the life of the process.
+    """
 
     def __init__(self, store: ControlStore, prefix: str, *, clock: Clock = SYSTEM_CLOCK) -> None:
-        self.objects = NumberedObjects(store, prefix, clock=clock)
+        self.objects = NumberedObjects(
+            store, prefix, clock=clock, keep_seconds=_KEEP_SECONDS, auto_prune=True
+        )
         self._seen: FencedValue | None = None
 
     async def read(self) -> FencedValue | None:

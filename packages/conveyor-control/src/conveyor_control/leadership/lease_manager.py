@@ -5,6 +5,7 @@ Rules kept:
 * Who holds the lease knows how long without asking anybody (`is_leader`), by a clock that nobody
   sets. A store that fails or hangs, or a process that was frozen, ends his leadership on time.
 * Any process may lead whose `should_acquire` says so; nobody takes a lease that is renewed.
+* A candidate also waits out a lease with its own node ID, and one that was deleted.
 * A renewal whose answer is lost is found again, and not taken for somebody else's lease.
 * Whatever the store holds or does, the loop goes on: it tells, counts, and tries again.
 
@@ -17,8 +18,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections import Counter
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import NamedTuple
 
 from conveyor_control.clock import SYSTEM_CLOCK, Clock
@@ -80,20 +83,27 @@ class LeaderLeaseManager:
         self._clock = clock
         self._watch: Watch[LeaderLease | None] = Watch(None)
         self._observer = LeaseObserver(me, config.clock_error)
+        self._free_at = 0.0
         self._mine: LeaderLease | None = None
         self._held_until = 0.0
+        self._holder_pid = 0
+        self._warned_of_duplicate = False
         self._aside_until = 0.0
         self._troubled = False
         self._turn = asyncio.Lock()
         self._counts: Counter[str] = Counter()
 
     def lease_watch(self) -> Watch[LeaderLease | None]:
-        """Return the newest lease known, whoever's it is; None if there is none, or it ran out."""
+        """Return a watch of the newest known lease.
+
+        Its value is None if there is no lease, if it has expired, or if another process holds it
+        under this node's ID.
+        """
         return self._watch
 
     def is_leader(self) -> bool:
-        """Whether this process holds the lease at this moment."""
-        return self._clock.elapsed() < self._held_until
+        """Whether this process holds the lease at this moment. A forked child does not."""
+        return self._clock.elapsed() < self._held_until and self._holder_pid == os.getpid()
 
     def token(self) -> int | None:
         """Return the fencing token to write with; None if this process does not lead."""
@@ -160,25 +170,73 @@ class LeaderLeaseManager:
         if problem and not self._troubled:
             _log.warning("node %s cannot use the leader lease: %s", self._me, problem)
         self._troubled = bool(problem)
+        if not problem:
+            pause -= await self._check_for_newer_lease()
         now = self._clock.elapsed()
         if self._held_until:
             if not self.is_leader():
                 self._stand_down("the lease has run out")
             return max(_PAUSE_MIN, min(pause, self._held_until - now))
-        waits = self._observer.free_at() - now
+        waits = self._free_at - now
         return max(_PAUSE_MIN, min(pause, waits)) if waits > 0 else pause
+
+    async def _check_for_newer_lease(self) -> float:
+        """Stand down if another process wrote a later lease; return the seconds that this took.
+
+        A renewal only proves that the next number was free. After leases were deleted, two
+        processes can renew at different numbers without ever colliding.
+        """
+        if not self.is_leader() or self._mine is None:
+            return 0.0
+        began = self._clock.elapsed()
+        with suppress(LeaseError, TimeoutError):
+            async with asyncio.timeout(min(self._config.renew_interval, self._held_until - began)):
+                lease = await self._store.load()
+            if lease is not None and not self._store.is_mine(lease) and lease.seq >= self._mine.seq:
+                self._follow(lease)
+        return min(self._clock.elapsed() - began, self._config.renew_interval)
 
     async def _look(self, fit: bool) -> None:
         """Learn who leads, and take the lease if nobody does."""
         lease = await self._store.load()
         now = self._clock.elapsed()
-        self._observer.see(lease, now)
-        mine = lease is not None and self._store.is_mine(lease) and lease.ttl_ms > 0
-        free = mine or now >= self._observer.free_at()
+        self._observe(lease, now)
+        if fit and self._is_free(lease, now):
+            known = self._store.highest_token
+            if await self._store.load_highest_token() > known:
+                self._observer.restart(self._clock.elapsed())
+            self._observe(lease, now)
+        free = self._is_free(lease, now)
         if free and fit and now >= self._aside_until:
+            if self._store.is_outdated(lease):
+                _log.warning("Leases in %s were deleted. Node %s takes over.", LEASES, self._me)
             await self._write(lease)
         else:
-            self._watch.publish(None if free else lease)
+            self._publish(None if free else lease)
+
+    def _is_free(self, lease: LeaderLease | None, now: float) -> bool:
+        mine = lease is not None and self._store.is_mine(lease) and lease.ttl_ms > 0
+        return (mine and not self._store.is_outdated(lease)) or now >= self._free_at
+
+    def _observe(self, lease: LeaderLease | None, now: float) -> None:
+        """Time the newest lease, and warn once about a duplicate node ID."""
+        renewed = lease is not None and self._observer.is_renewal_under_my_id(lease)
+        if lease and renewed and not self._store.is_mine(lease) and not self._warned_of_duplicate:
+            self._warned_of_duplicate = True
+            _log.warning("Another process leads as node %s. Give each its own node ID.", self._me)
+        self._observer.see(lease, now)
+        outdated = self._store.is_outdated(lease)
+        self._free_at = self._observer.free_at(self._store.ttl_ms if outdated else 0)
+
+    def _follow(self, lease: LeaderLease) -> None:
+        """Accept that another process wrote the newest lease."""
+        self._observe(lease, self._clock.elapsed())
+        self._stand_down(f"node {lease.owner} does")
+        self._publish(lease)
+
+    def _publish(self, lease: LeaderLease | None) -> None:
+        """Publish another process's lease, unless watchers would take it for this node's."""
+        self._watch.publish(None if lease is None or lease.owner == self._me else lease)
 
     async def _write(self, lease: LeaderLease | None) -> None:
         """Write the successor of a lease that is this process's, or nobody's."""
@@ -187,12 +245,14 @@ class LeaderLeaseManager:
             outcome = await self._store.replace(lease, self._me, self._clock.wall_ms())
             lease = outcome.lease
             if isinstance(outcome, Acquired):
+                if not self.is_leader():  # A successor's leases may have been deleted meanwhile.
+                    await self._store.load_highest_token()
+                    if self._store.is_outdated(lease):
+                        return
                 await self._hold(lease, began)
                 return
             if not self._store.is_mine(lease):
-                self._observer.see(lease, self._clock.elapsed())
-                self._stand_down(f"node {lease.owner} does")
-                self._watch.publish(lease)
+                self._follow(lease)
                 return
             # An earlier renewal has taken effect, and its answer was lost: renew that one.
 
@@ -204,6 +264,7 @@ class LeaderLeaseManager:
         self._counts["renewed" if self._held_until else "acquired"] += 1
         if before is None or before.token != lease.token:
             _log.info("node %s leads with token %s", self._me, lease.token)
+        self._holder_pid = os.getpid()
         self._held_until = began + self._config.ttl * (1 - self._config.clock_error)
         if self.is_leader():
             self._watch.publish(lease)

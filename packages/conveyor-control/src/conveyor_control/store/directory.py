@@ -18,9 +18,11 @@ import os
 import secrets
 import time
 from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
+from weakref import WeakKeyDictionary
 
 from conveyor_control.errors import StoreError, StoreUnavailable, UnknownOutcome
 from conveyor_control.store.base import check_object
@@ -31,6 +33,11 @@ _UNCLEAR = {errno.EIO, errno.ETIMEDOUT}
 """What a disk or a file server says that may have done it."""
 _DRAFTS = ".drafts"
 _DRAFT_SECONDS = 3_600.0
+_THREADS_MAX = 32
+_EXECUTORS: WeakKeyDictionary[DirectoryStore, ThreadPoolExecutor] = WeakKeyDictionary()
+"""Each store has its own threads, so that a lease renewal never queues behind the application's
+`asyncio.to_thread` jobs. They start on demand, end with the store, and do not survive a fork."""
+os.register_at_fork(after_in_child=_EXECUTORS.clear)
 
 
 class DirectoryStore:
@@ -68,9 +75,11 @@ class DirectoryStore:
 
     async def _call(self, late: type[StoreError], key: str, function: Callable[[], T]) -> T:
         """Do something in a thread; raise `late` if it takes too long, for it goes on."""
+        if self not in _EXECUTORS:
+            _EXECUTORS[self] = ThreadPoolExecutor(_THREADS_MAX, "directory store")
         try:
             async with asyncio.timeout(self._timeout):
-                return await asyncio.to_thread(function)
+                return await asyncio.get_running_loop().run_in_executor(_EXECUTORS[self], function)
         except TimeoutError:
             where = self.directory / key
             raise late(f"the disk did not answer within {self._timeout:g} s at {where}") from None

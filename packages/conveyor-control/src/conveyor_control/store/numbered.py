@@ -21,16 +21,21 @@ alone.
 
 from __future__ import annotations
 
+import asyncio
+import logging
 import re
 from itertools import pairwise
 from typing import NamedTuple
 
 from conveyor_control.clock import SYSTEM_CLOCK, Clock
-from conveyor_control.errors import StoreUnavailable, UnknownOutcome
+from conveyor_control.errors import StoreError, StoreUnavailable, UnknownOutcome
 from conveyor_control.store.base import ControlStore
+
+_log = logging.getLogger(__name__)
 
 NUMBER_MAX = 10**16 - 1
 _LOOKS = 3
+_PRUNE_TIMEOUT = 10.0
 
 
 class NumberedObject(NamedTuple):
@@ -56,8 +61,12 @@ class NumberedObjects:
         keep_newest: int = 10,
         keep_seconds: float = 600.0,
         write_seconds: float = 30.0,
+        auto_prune: bool = False,
     ) -> None:
-        """Look at a row; `keep_seconds` must be far longer than `write_seconds`."""
+        """Look at a row; `keep_seconds` must be far longer than `write_seconds`.
+
+        With `auto_prune`, `append` also prunes, at most four times in `keep_seconds`.
+        """
         if keep_newest < 2 or keep_seconds < 2 * write_seconds:
             raise ValueError("keep_newest is at least 2, keep_seconds at least twice write_seconds")
         self.store = store
@@ -68,6 +77,8 @@ class NumberedObjects:
         self._write_seconds = write_seconds
         self._name = re.compile(re.escape(self.prefix) + r"/v(\d{1,16})\.json")
         self._known_since: dict[int, float] = {}  # what is listed → when this process saw it first
+        self._auto_prune = auto_prune
+        self._pruned_at = clock.elapsed()
         self._last = 0
         self._free_at = 0.0  # when the number after `_last` was surely free
 
@@ -109,6 +120,8 @@ class NumberedObjects:
             StoreUnavailable: surely nothing was written.
             UnknownOutcome: the body may be in force, or may have been; read the newest object.
         """
+        if self._auto_prune and after > self._keep_newest:
+            await self._prune_if_due()  # First, so that it never delays the result of a write.
         if after != self._last or self._late():
             newest = await self.newest()
             if newest is not None and newest.number != after:
@@ -139,6 +152,17 @@ class NumberedObjects:
         ]
         await self.store.delete(map(self.key, old))
         return len(old)
+
+    async def _prune_if_due(self) -> None:
+        now = self._clock.elapsed()
+        if now - self._pruned_at < self._keep_seconds / 4:
+            return
+        self._pruned_at = now
+        try:
+            async with asyncio.timeout(_PRUNE_TIMEOUT):
+                await self.prune()
+        except (StoreError, TimeoutError) as error:
+            _log.warning("Cannot delete old objects in %s, will retry: %r", self.prefix, error)
 
     async def _create(self, number: int, body: bytes) -> bool:
         """Create an object, or find out who did."""

@@ -1,5 +1,7 @@
 """Processes with wrong clocks want to lead and to write, while they freeze, die and are cut off.
 
+Some start with the ID of a running process, and some right after the leases were deleted.
+
 The rules: no two believe at one moment that they lead; no two have one token; along a register that
 only leaders write, the tokens never fall; and when all is well again, somebody leads.
 """
@@ -14,7 +16,7 @@ from contextlib import suppress
 
 from conveyor_control.errors import ClusterError
 from conveyor_control.leadership.fenced_register import FencedRegister
-from conveyor_control.leadership.leader_lease import LeaderLeaseStore
+from conveyor_control.leadership.leader_lease import LEASES, LeaderLeaseStore
 from conveyor_control.leadership.lease_manager import LeaderLeaseConfig, LeaderLeaseManager
 from conveyor_control.members import NodeId
 from conveyor_control.store.memory import MemoryStore
@@ -36,6 +38,10 @@ class _LateLists(MemoryStore):
     async def list(self, prefix: str) -> builtins.list[str]:
         self._earlier.append(await super().list(""))
         return [key for key in self._chance.choice(self._earlier) if key.startswith(prefix)]
+
+    async def keys(self) -> builtins.list[str]:
+        """Return the keys that exist now."""
+        return await super().list("")
 
     def watch(self, prefix: str) -> asyncio.Event:
         return asyncio.Event()
@@ -117,7 +123,9 @@ class _World:
         chance = self.chance
         leaders = [process for process in self.processes if process.leads]
         victim = chance.choice(leaders * 4 + self.processes)
-        trouble = chance.choice(["kill", "freeze", "cut off", "slow", "hand over"])
+        trouble = chance.choice(
+            ["kill", "freeze", "cut off", "slow", "hand over", "twin", "delete"]
+        )
         if trouble == "kill":
             victim.host.kill()
             await self.live(chance.random() * 8)
@@ -134,6 +142,12 @@ class _World:
             victim.host.delay = 1.0
             await self.live(chance.random() * 15)
             victim.host.delay = 0.1
+        elif trouble == "twin":
+            self.processes.append(_Process(self, victim.node))
+        elif trouble == "delete":
+            await self.store.delete([key for key in await self.store.keys() if LEASES in key])
+            self.processes.append(_Process(self, len(self.processes) + 1))
+            await self.live(15)
         else:
             with suppress(ClusterError):
                 await victim.manager.release()
