@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import threading
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -18,6 +20,7 @@ from conveyor_raft import (
     Locked,
     NodeStopped,
     RaftConfig,
+    RaftError,
     RaftNode,
     WrongIdentity,
 )
@@ -213,3 +216,28 @@ async def test_peers_by_id_give_the_listening_address(tmp_path: Path, addresses:
     async with running(*nodes) as leader:
         assert leader.address == peers[leader.node_id]
         await leader.propose(put("a", b"1"))
+
+
+async def test_votes_and_commits_need_no_thread_of_the_default_executor(make: Start) -> None:
+    """The application may keep all of them busy."""
+    loop, unblock = asyncio.get_running_loop(), threading.Event()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    async with AsyncExitStack() as stack:
+        nodes = [await stack.enter_async_context(make(node_id)) for node_id in (1, 2, 3)]
+        leader = await wait_for_leader(nodes, 60)
+        await leader.propose(put("k", b"1"), timeout=60)
+        for node in nodes:
+            await node.wait_applied(leader.applied_index, 60)
+        term = leader.term
+        stack.callback(unblock.set)
+        loop.run_in_executor(None, unblock.wait)
+        async with asyncio.timeout(60):
+            while True:
+                for node in nodes:
+                    with suppress(RaftError):
+                        if node.term == term:
+                            await node.transfer_leadership()
+                        else:
+                            await node.propose(put("k", b"2"))
+                            return
+                await asyncio.sleep(0.01)

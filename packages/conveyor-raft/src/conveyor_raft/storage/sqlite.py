@@ -35,6 +35,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from conveyor_raft.core.frames import Frame, decode_frames
@@ -429,8 +430,10 @@ class SQLiteLogStorage:
             await self._hard_work(self._hard.store, record)
 
     async def _hard_work(self, work: Callable[..., None], *values: object) -> None:
+        """Write votes and the seal without queueing behind the application's thread pool jobs."""
+        run = self._database.connection.call if self._database.is_usable else asyncio.to_thread
         try:
-            await asyncio.to_thread(work, *values)
+            await run(partial(work, *values))
         except Failed as error:
             self._database.failure = error
             raise
