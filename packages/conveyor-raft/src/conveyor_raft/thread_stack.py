@@ -23,13 +23,16 @@ from operator import attrgetter, call, methodcaller
 from types import CodeType
 from typing import Any
 
+_FIRST_SAFE_VERSION = 0x030B0200
+
 
 def stack_of(thread: int) -> list[tuple[CodeType, int | None]]:
     """Return the code and the line number of each frame of a thread, innermost first.
 
-    The list is empty if the thread has ended, or if the interpreter runs without the GIL.
+    The list is empty if the thread has ended, and where no snapshot is safe: without the GIL, and
+    before Python 3.11.2, whose `f_back` crashes on frames that C extensions create (gh-99110).
     """
-    if not getattr(sys, "_is_gil_enabled", lambda: True)():
+    if sys.hexversion < _FIRST_SAFE_VERSION or not getattr(sys, "_is_gil_enabled", lambda: True)():
         return []
     stack: list[tuple[CodeType, int | None]] = []
     was_enabled: list[bool] = []
