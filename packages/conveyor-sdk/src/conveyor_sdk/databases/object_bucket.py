@@ -1,31 +1,27 @@
-"""Objects in a bucket of S3, or of a server that speaks like it, through obstore.
+"""Objects in a bucket of S3 or an S3-compatible server, through obstore.
 
-Rules kept: secrets are in the environment, and never in a URL, which ends up in logs. With an
-endpoint of its own it never asks a cloud's metadata service for credentials. A server that ignores
-the conditions of a put would let two processes commit the same records, so it is tried first.
+A server that ignores the conditions of a put would let two processes commit the same records, so
+the first conditional write is preceded by a probe.
 """
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING
-from urllib.parse import parse_qsl, urlsplit
 
 import obstore
 from obstore import exceptions
-from obstore.store import S3Store
+
+from conveyor_sdk.s3_access import open_bucket
 
 if TYPE_CHECKING:
     from obstore import PutMode
-    from obstore.store import S3Config
 
 RETRIES = 2
 """Of a request; after them the records wait, and the pipeline says why."""
-_ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 
 
 class ObjectBucket:
@@ -39,24 +35,9 @@ class ObjectBucket:
     """
 
     def __init__(self, url: str) -> None:
-        parts = urlsplit(url)
-        if not parts.netloc or "@" in parts.netloc:
-            raise ValueError("a bucket is s3://BUCKET/PREFIX; credentials are no part of its name")
-        options = dict(parse_qsl(parts.query, keep_blank_values=True))
-        if unknown := options.keys() - {"endpoint", "region"}:
-            raise ValueError(f"a bucket has the options endpoint and region, not {min(unknown)!r}")
-        endpoint = options.get("endpoint") or next(filter(None, map(os.getenv, _ENDPOINTS)), "")
-        config: S3Config = _at(endpoint) if endpoint else {}
-        config["conditional_put"] = "etag"
-        if region := options.get("region"):
-            config["region"] = region
         try:
-            self._store = S3Store(
-                parts.netloc,
-                prefix=parts.path.strip("/") or None,
-                config=config,
-                client_options={"allow_http": endpoint.startswith("http://")},
-                retry_config={"max_retries": RETRIES, "retry_timeout": timedelta(seconds=10)},
+            self._store = open_bucket(
+                url, {}, {"max_retries": RETRIES, "retry_timeout": timedelta(seconds=10)}
             )
         except exceptions.BaseError as error:
             raise ValueError(_text(error)) from error
@@ -120,23 +101,6 @@ class ObjectBucket:
             except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
                 return False
         return True
-
-
-def _at(endpoint: str) -> S3Config:
-    """Return what is said to an endpoint, and to no other."""
-    if urlsplit(endpoint).scheme not in {"http", "https"}:
-        raise ValueError(f"the endpoint {endpoint!r} is no http:// or https:// address")
-    key_id, secret = map(os.getenv, ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"))
-    if not key_id or not secret:
-        raise ValueError(
-            f"{endpoint} needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
-        )
-    return {
-        "endpoint": endpoint,
-        "aws_endpoint_url_s3": endpoint,  # else that of the environment would go first
-        "access_key_id": key_id,
-        "secret_access_key": secret,
-    }
 
 
 @contextmanager

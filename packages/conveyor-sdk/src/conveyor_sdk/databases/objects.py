@@ -213,6 +213,8 @@ def _store_at(location: str | Path) -> ObjectStore:
 
         return ObjectBucket(str(location))
     except ImportError as error:
-        raise DefinitionError("a bucket needs obstore: pip install 'conveyor-sdk[s3]'") from error
+        raise DefinitionError(
+            "a bucket needs the extra s3: pip install 'conveyor-sdk[s3]'"
+        ) from error
     except ValueError as error:
         raise DefinitionError(f"ObjectDatabase: {error}") from error
