@@ -97,17 +97,17 @@ def test_columns_are_those_of_the_rows(tmp_path: Path) -> None:
         if row.get("sum") == 4:
             raise Reject("not this one")
 
-    rows = [*ORDERS, {"city": None, "at": ""}, {"city": 7}, {"sum": 2.5}, {"new": None}, {}]
-    run = run_pipeline(source_of(rows), save, attempts=1)
+    rows = [*ORDERS, {"city": None, "at": ""}, {"city": 7}, {"sum": 2.5}, {}]
+    run = run_pipeline(source_of(rows), save, batch=1, attempts=1)
     reasons = [letter.reason for letter in run.dead_letters]
     for part in (
         "not this one",
         "column 'city' holds string",
         "column 'sum' holds int64",
-        "needs a value",
+        "needs a column",
     ):
         assert any(part in reason for reason in reasons), reasons
-    assert len(reasons) == 5
+    assert len(reasons) == 4
     assert lake.rows() == [
         {"at": None, "city": "Köln", "sum": 3},
         {"at": None, "city": "Köln", "sum": 5},
@@ -205,7 +205,7 @@ async def test_who_was_held_up_writes_nothing_twice(
         request = SinkRequest.parse(call_of(numbers))
         meanwhile.append(partial(asyncio.run, other.answer(request)))
         refused = sink_pb2.SinkResponse.FromString(await held_up.answer(request))
-        assert re.search("others have made|Concurrent transaction", refused.failures[0].reason)
+        assert re.search("has created the table|Concurrent transaction", refused.failures[0].reason)
         again = sink_pb2.SinkResponse.FromString(await held_up.answer(request))
         assert not again.failures
     assert [row["number"] for row in lake.rows()] == [0, 1, 2, 3]
@@ -248,6 +248,8 @@ def test_what_cannot_work_is_said_at_once(tmp_path: Path) -> None:
     options = {
         "AWS_ENDPOINT_URL": "http://127.0.0.1:9",
         "AWS_ALLOW_HTTP": "true",
+        "AWS_ACCESS_KEY_ID": "test",
+        "AWS_SECRET_ACCESS_KEY": "test",
         "max_retries": "1",
     }
     with pytest.raises(Busy, match="s3://lake/away"):

@@ -1,18 +1,14 @@
-"""A Delta Lake table that sinks add rows to: in an object store, or on a disk.
+"""A Delta Lake table as the destination of exactly-once sinks, in an object store or on a disk.
 
-What for: an object store has no transactions, and whoever reads its objects sees what a crash has
-left half written. A Delta table has a log that says which objects belong to it, so the rows of a
-call are there together or not at all, for everything that reads such tables.
-
-How each row comes once: with the rows the log gets a number for the stage, by which the notes of
-its written records are found (`delta_notes`). Delta refuses rows if the number has moved since the
-table was read. So of two processes that write for one stage at the same moment one begins anew, and
-so does one that was held up until another had taken over.
+The rows of a call are one commit. It also carries the stage's transaction version, which names the
+stage's deduplication records (`delta_notes`). Delta rejects the commit if that version has changed
+since the table was read, so of two processes that write for one stage at once, one retries.
 """
 
 from __future__ import annotations
 
 import logging
+import re
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -40,21 +36,25 @@ and so does what reading the table costs.
 COMPACT_BYTES = 16 * 1024 * 1024
 """Objects of that size are left as they are; smaller ones are written anew each time."""
 
+_STORE_FAULT = re.compile(r"Generic \w+ error|[Oo]bject ?[Ss]tore|Error performing|\(os error")
+"""deltalake reports many storage failures as a plain `DeltaError`, like a violated constraint."""
+_RECORD_FAULT = re.compile(r"Invalid data found|name too long|KeyTooLong|InvalidObjectName")
+_WARNINGS_MAX = 100
+_COLORS = re.compile(r"\x1b\[[0-9;]*m")
+
 
 class DeltaDatabase(Database):
     """A Delta Lake table. Sinks get `Rows`; the threads of a process take turns.
 
     Args:
-        location: A folder, or a URL as deltalake takes it: `s3://bucket/sales`. The table is made
-            with the first row if it does not exist.
-        schema: The types of columns that the table does not have yet; by default those of their
-            first values. Whole numbers that come first, for instance, would allow no others.
-        partition_by: The columns by which a table that is made is parted into folders.
-        options: For the object store, as deltalake's `storage_options`. What the environment says
-            (`AWS_ACCESS_KEY_ID`, ...) needs none.
+        location: A directory, or a URL such as `s3://bucket/sales`. If there is no table, the
+            first row creates it.
+        schema: The columns to create or to add. Other new columns get their types from the rows.
+        partition_by: The partition columns of a table that the sink creates.
+        options: deltalake's `storage_options`. S3 needs none: the AWS configuration applies.
 
     Raises:
-        DefinitionError: The extra `delta` is not installed, or there is no such kind of location.
+        DefinitionError: The extra `delta` is not installed, or an argument is invalid.
     """
 
     keeps_answers = False
@@ -67,28 +67,28 @@ class DeltaDatabase(Database):
         partition_by: Sequence[str] = (),
         options: Mapping[str, str] | None = None,
     ) -> None:
-        self._options = dict(options or {})
         try:
             import deltalake  # noqa: PLC0415 - comes with the extra `delta`
             import pyarrow  # noqa: PLC0415
 
-            if "://" not in str(location):
-                Path(location).mkdir(parents=True, exist_ok=True)
-                location = Path(location).absolute().as_uri()
-            self._location = str(location)
-            self.notes = NotesStore(self._location, self._options)
+            from conveyor_sdk.databases import delta_storage, delta_table  # noqa: PLC0415
+
+            self._storage = delta_storage.DeltaStorage(location, options or {})
+            self.notes = NotesStore(self._storage.objects())
         except ImportError as error:
             raise DefinitionError(
-                "DeltaDatabase needs deltalake, pyarrow and obstore:"
-                " pip install 'conveyor-sdk[delta]'"
+                "DeltaDatabase needs the extra delta: pip install 'conveyor-sdk[delta]'"
             ) from error
         except Exception as error:
-            raise DefinitionError(f"{location} is no place for a Delta table: {error}") from error
+            shown = re.sub(r"//[^/]*@|\?.*", "", str(location))
+            raise DefinitionError(f"{shown} is no place for a Delta table: {error}") from error
         self._delta, self.arrow = deltalake, pyarrow
-        self._given = schema
+        self._location = self._storage.url
+        self._table = delta_table.OpenTable(self._location, self.notes.fingerprint, schema)
         self._partition_by = list(partition_by)
         self._turn = threading.Lock()
-        self._table: deltalake.DeltaTable | None = None
+        self._reported: set[str] = set()
+        """The untyped columns that the log has warned of."""
         self._commits = 0
         """Since the last time that small objects were joined."""
         self._known: dict[str, Notes] = {}
@@ -101,11 +101,14 @@ class DeltaDatabase(Database):
             raise Busy(f"{self._location}: another call has been writing for {WAIT_S:g} s", after=1)
         try:
             with self._faults(self._delta.exceptions.DeltaError):
-                self._read()
-                transaction = DeltaTransaction(self, self._schema())
+                self._table.refresh(self._storage.options())
+                table = self._table.snapshot
+                partition_by = table.metadata().partition_columns if table else self._partition_by
+                transaction = DeltaTransaction(self, self._table.writable_columns(), partition_by)
             yield transaction
             with self._faults():
                 transaction.commit()
+            self._warn_of(transaction.connection.untyped_columns())
             if self._commits >= COMPACT_AFTER:
                 self._compact()
         finally:
@@ -114,15 +117,13 @@ class DeltaDatabase(Database):
     def close(self) -> None:
         """See `Database`; nothing stays open, and the table is read anew."""
         with self._turn:
-            self._table = None
+            self._table.snapshot = None
             self._known.clear()
 
     def written(self, stage: str) -> Notes:
         """Return what holds for a stage, as of the table that was read."""
-        with self._faults():
-            version = 0
-            if self._table is not None:
-                version = self._table.transaction_version(_identifier(stage)) or 0
+        with self._faults(self._delta.exceptions.DeltaError):
+            version = self._table.transaction_version(_identifier(stage))
             known = self._known.get(stage)
             if known is None or known.version != version:
                 known = self.notes.read(stage, version)
@@ -140,76 +141,59 @@ class DeltaDatabase(Database):
         if before is not None and before.version:
             self.notes.remove(stage, before.version)
 
-    def no_rows(self) -> pa.Table:
-        """Return an empty batch, for a commit that changes only the deduplication records."""
-        assert self._table is not None
-        return self.arrow.schema(self._table.schema().to_arrow()).empty_table()
-
-    def _schema(self) -> list[pa.Field]:
-        """Return the columns that are known; the table's own come last, and hold."""
-        given = [] if self._given is None else list(self._given)
-        if self._table is None:
-            return given
-        return [*given, *self.arrow.schema(self._table.schema().to_arrow())]
+    def no_rows(self) -> pa.Table | None:
+        """Return an empty batch, to commit only deduplication records; None without a table."""
+        return self._table.columns().empty_table() if self._table.snapshot else None
 
     def _commit(self, rows: pa.Table, number: deltalake.Transaction) -> None:
-        properties = self._delta.CommitProperties(app_transactions=[number])
-        if self._table is None:
-            try:
-                self._delta.write_deltalake(
-                    self._location,
-                    rows,
-                    mode="error",
-                    partition_by=self._partition_by or None,
-                    storage_options=self._options,
-                    commit_properties=properties,
+        self._table.append(rows, number, self._partition_by)
+
+    def _warn_of(self, untyped: Iterable[str]) -> None:
+        for name in untyped:
+            if name not in self._reported and len(self._reported) < _WARNINGS_MAX:
+                self._reported.add(name)
+                _log.warning(
+                    "%s: column %r has only had nulls and empty values, so it has no type yet and"
+                    " will read as null in these rows. Declare it with schema=",
+                    *(self._location, name),
                 )
-            except self._delta.exceptions.DeltaError as error:
-                if not self._delta.DeltaTable.is_deltatable(self._location, self._options):
-                    raise
-                raise Busy(f"{self._location}: others have made the table", after=0.1) from error
-        else:
-            self._delta.write_deltalake(
-                self._table, rows, mode="append", schema_mode="merge", commit_properties=properties
-            )
 
     def _compact(self) -> None:
-        """Join small objects to large ones. Who reads the old ones still finds them."""
+        """Merge small files. The rows are committed already, so a failure does not fail them."""
         self._commits = 0
         try:
-            with self._faults(self._delta.exceptions.DeltaError):
-                self._read()
-                if self._table is not None:
-                    self._table.optimize.compact(target_size=COMPACT_BYTES)
-        except Busy as error:
-            _log.info("compacted later: %s", error)
-        self._table = None  # one that is opened anew is quicker than one that has followed for long
-
-    def _read(self) -> None:
-        """Come to the newest version of the table."""
-        if self._table is not None:
-            self._table.update_incremental()
-            return
-        try:
-            self._table = self._delta.DeltaTable(self._location, storage_options=self._options)
-        except self._delta.exceptions.TableNotFoundError:
-            return
+            self._table.refresh(self._storage.options())
+            if self._table.snapshot is not None:
+                self._table.snapshot.optimize.compact(target_size=COMPACT_BYTES)
+        except Exception as error:  # deltalake also raises the base class
+            _log.warning("%s: compaction is postponed: %s", self._location, _text(error))
+        self._table.snapshot = None  # a fresh snapshot is faster than one with many updates
 
     @contextmanager
     def _faults(self, *more: type[Exception]) -> Iterator[None]:
-        """Have records wait while the store is away, or another process has written.
-
-        What else Delta has against rows is theirs: one breaks a rule of the table, for instance.
-        """
-        away: tuple[type[Exception], ...] = (*self.notes.faults, *more)
+        """Make records wait unless their own content has failed, such as by a CHECK constraint."""
+        errors = self._delta.exceptions
         try:
             yield
-        except self._delta.exceptions.CommitFailedError as error:
-            self._table = None
-            raise Busy(f"{self._location}: {error}", after=0.1) from error
-        except away as error:
-            self._table = None
-            raise Busy(f"{self._location}: {error}", after=1) from error
+        except (errors.DeltaError, *self.notes.faults) as error:
+            text = _text(error)
+            if not more and _RECORD_FAULT.search(text):
+                raise
+            self._table.snapshot = None
+            if isinstance(error, errors.CommitFailedError):
+                raise Busy(f"{self._location}: {text}", after=0.1) from error
+            # The rows fitted the columns that were read, so a mismatch is a concurrent change.
+            of_table = (errors.DeltaProtocolError, errors.SchemaMismatchError)
+            waits = (*self.notes.faults, *of_table, *more)
+            if isinstance(error, waits) or _STORE_FAULT.search(text) or self._is_replaced():
+                raise Busy(f"{self._location}: {text}", after=1) from error
+            raise
+
+    def _is_replaced(self) -> bool:
+        try:
+            return self._table.is_replaced()
+        except self.notes.faults:
+            return True
 
 
 class DeltaTransaction(Transaction):
@@ -217,8 +201,10 @@ class DeltaTransaction(Transaction):
 
     connection: Rows
 
-    def __init__(self, database: DeltaDatabase, columns: Iterable[pa.Field]) -> None:
-        self.connection = Rows(database.arrow, columns)
+    def __init__(
+        self, database: DeltaDatabase, columns: Iterable[pa.Field], partition_by: Sequence[str] = ()
+    ) -> None:
+        self.connection = Rows(database.arrow, columns, partition_by)
         self._database = database
         self._written: dict[str, Notes] = {}
         """By stage, as of the beginning; to ask the table's log takes milliseconds."""
@@ -261,3 +247,9 @@ class DeltaTransaction(Transaction):
 def _identifier(stage: str) -> str:
     """Return by which name the table's log knows a stage."""
     return f"conveyor {stage}"
+
+
+def _text(error: Exception) -> str:
+    """Return the message of deltalake or obstore as one line."""
+    text = _COLORS.sub("", str(error)).partition("Debug source:")[0]
+    return " ".join(text.replace("↳", "-").split())

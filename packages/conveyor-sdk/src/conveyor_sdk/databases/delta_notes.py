@@ -1,34 +1,27 @@
-"""What a Delta table's sinks have written, in objects beside its data.
+"""The deduplication records of a Delta table's sinks, in objects beside its data.
 
-Each version of a stage's notes is an object of its own, `_conveyor/STAGE/VERSION.json`; Delta
-leaves folders alone whose names begin with an underscore. Which version holds stands in the table's
-log, where it comes together with the rows. So a version whose rows were never committed means
-nothing, and is removed when nobody can commit it any more.
+Each version of a stage's records is one object, `_conveyor/STAGE/VERSION.json`; Delta ignores
+directories whose names start with an underscore. The table's log names the valid version, in the
+same commit as the rows. A version that was never committed is removed once it no longer can be.
 """
 
 from __future__ import annotations
 
 import json
-import re
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from conveyor_sdk.databases.written_runs import Changes, Run, changed
 from conveyor_sdk.errors import Busy
 
+if TYPE_CHECKING:
+    from obstore.store import ObjectStore
+
 FOLDER = "_conveyor"
 _RANDOM_BITS = 28
 """Of a version: two processes that write the next one at the same moment have two objects."""
-_CLIENT_OPTIONS = frozenset(
-    {"allow_http", "allow_invalid_certificates", "connect_timeout", "proxy_url", "timeout"}
-)
-
-_OF_DELTA = re.compile(
-    r"aws_s3_locking_provider|.*unsafe_rename|(delta|.*dynamo).*|(max_retries|retry_timeout|backoff).*"
-)
-"""Options of deltalake that say nothing about the objects of notes."""
 
 
 class Notes(NamedTuple):
@@ -46,36 +39,23 @@ class Notes(NamedTuple):
 
 
 class NotesStore:
-    """The objects of one table. For one thread at a time.
+    """The objects of one table. For one thread at a time."""
 
-    Args:
-        location: Of the table, as a URL.
-        options: As deltalake has them; what the environment says holds besides.
-    """
-
-    def __init__(self, location: str, options: Mapping[str, str]) -> None:
+    def __init__(self, store: ObjectStore) -> None:
         import obstore.exceptions  # noqa: PLC0415 - comes with the extra `delta`
-        from obstore.store import from_url  # noqa: PLC0415
 
-        plain = {
-            name.lower(): value
-            for name, value in options.items()
-            if not _OF_DELTA.fullmatch(name.lower())
-        }
-        of_client: dict[str, Any] = {
-            name: plain.pop(key)
-            for key in sorted(plain)
-            if (name := key.removeprefix("aws_").removeprefix("azure_")) in _CLIENT_OPTIONS
-        }
-        others: dict[str, Any] = {}  # a local folder takes none
-        if plain:
-            others["config"] = plain
-        if of_client:
-            others["client_options"] = of_client
         self._objects = obstore
         self.faults: tuple[type[Exception], ...] = (OSError, obstore.exceptions.BaseError)
-        """What is raised where the store cannot be reached, or does not let us."""
-        self._store = from_url(location, **others)
+        """Raised when the store is unreachable or denies access."""
+        self._store = store
+
+    def fingerprint(self, path: str) -> object:
+        """Return a value that changes when an object is rewritten; None if it does not exist."""
+        try:
+            found = self._objects.head(self._store, path)
+        except FileNotFoundError:
+            return None
+        return found["e_tag"], found["last_modified"], found["size"]
 
     def read(self, stage: str, version: int) -> Notes:
         """Return a version that the table's log names.
@@ -89,7 +69,11 @@ class NotesStore:
         try:
             data = bytes(self._objects.get(self._store, _path(stage, version)).bytes())
         except FileNotFoundError as error:
-            raise Busy("another process has written to the table", after=0.1) from error
+            raise Busy(
+                f"the table's deduplication record {_path(stage, version)} is missing. Another"
+                f" process may have just replaced it; if this persists, restore {FOLDER}/",
+                after=0.1,
+            ) from error
         return Notes(
             version, [Run(int(first, 16), int(end, 16)) for first, end in json.loads(data)]
         )

@@ -23,9 +23,9 @@ from conveyor_sdk.numeric_forms import numeric_form_for
 _DECIMAL_PRECISION, _DECIMAL_SCALE = 38, 18
 _DECIMAL_STEP = Decimal(1).scaleb(-_DECIMAL_SCALE)
 _DECIMAL_CONTEXT = Context(_DECIMAL_PRECISION, traps=[Inexact, InvalidOperation])
-_SMALL = "small integer"
+SMALL_INTEGER = "small integer"
 """An integer that is not stored yet and that a double can hold: its column may still widen."""
-_WIDENED = {(_SMALL, "int64"), (_SMALL, "double"), (_SMALL, "decimal")}
+_WIDENED = {(SMALL_INTEGER, wider) for wider in ("int64", "double", "decimal")}
 _SCALARS: dict[type, str] = {
     bool: "boolean",
     float: "double",
@@ -58,7 +58,7 @@ def typed(value: Any, path: str = "") -> tuple[Any, Any]:
     if kind is int:
         if not -(2**63) <= value < 2**63:
             raise ValueError(f"column {path}: {depicted(value)} does not fit in 64 bits")
-        return value, _SMALL if abs(value) <= 2**53 else "int64"
+        return value, SMALL_INTEGER if abs(value) <= 2**53 else "int64"
     if kind is datetime:
         return value, "timestamp" if value.utcoffset() is None else "timestamp with time zone"
     if kind is time and value.tzinfo is None:
@@ -79,7 +79,7 @@ def typed(value: Any, path: str = "") -> tuple[Any, Any]:
         for _, one in items:
             item_type = merged(item_type, one, path)
         return [one for one, _ in items], [item_type]
-    return typed(_simpler(value, path), path)
+    return typed(simpler(value, path), path)
 
 
 def _decimal(value: Decimal, path: str) -> Decimal:
@@ -94,7 +94,7 @@ def _decimal(value: Decimal, path: str) -> Decimal:
     )
 
 
-def _simpler(value: Any, path: str) -> object:
+def simpler(value: Any, path: str) -> object:
     """Return the built-in value behind a subclass, a NumPy value, a dataclass and the like."""
     kind: type = type(value)
     if isinstance(value, enum.Enum):
@@ -106,6 +106,8 @@ def _simpler(value: Any, path: str) -> object:
         return bytes(value)
     if hasattr(kind, "model_dump"):
         return value.model_dump()
+    if kind.__module__.startswith("pydantic"):  # a URL or a secret, which model_dump() leaves
+        return str(value)
     try:
         form: Any = form_of(value)
     except TypeError as error:
@@ -160,15 +162,15 @@ def settled(kind: Any) -> Any:
         return {key: settled(one) for key, one in kind.items()}
     if isinstance(kind, list):
         return [settled(kind[0])]
-    return "int64" if kind == _SMALL else kind
+    return "int64" if kind == SMALL_INTEGER else kind
 
 
-def parquet_of(rows: Sequence[Mapping[str, object]], columns: Mapping[str, Any]) -> bytes:
-    """Return a Parquet file with rows from `typed` and their settled column types."""
+@cache
+def scalar_types() -> Mapping[str | None, Any]:
+    """Return the Arrow type of each settled scalar type."""
     import pyarrow as pa  # noqa: PLC0415 - an extra
-    from pyarrow import parquet  # noqa: PLC0415
 
-    scalars = {
+    return {
         None: pa.null(),
         "boolean": pa.bool_(),
         "int64": pa.int64(),
@@ -182,6 +184,14 @@ def parquet_of(rows: Sequence[Mapping[str, object]], columns: Mapping[str, Any])
         "timestamp": pa.timestamp("us"),
         "timestamp with time zone": pa.timestamp("us", "UTC"),
     }
+
+
+def parquet_of(rows: Sequence[Mapping[str, object]], columns: Mapping[str, Any]) -> bytes:
+    """Return a Parquet file with rows from `typed` and their settled column types."""
+    import pyarrow as pa  # noqa: PLC0415 - an extra
+    from pyarrow import parquet  # noqa: PLC0415
+
+    scalars = scalar_types()
 
     def arrow_type(kind: Any) -> Any:
         if isinstance(kind, dict):
