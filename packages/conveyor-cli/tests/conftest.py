@@ -46,9 +46,14 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 @pytest.fixture(scope="session")
 def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address of a router, a cluster of one, in a process of its own."""
+    """The address of a router, a cluster of one, in a process of its own.
+
+    The sidecars of these tests send one heartbeat, which has to stay current.
+    """
     with LocalCluster(tmp_path_factory.mktemp("cluster")) as cluster:
-        routers = cluster.add_routers(1)
+        routers = cluster.add_routers(
+            1, environment={"CONVEYOR_REGISTRY__SIDECAR_LEASE_SECS": "3600"}
+        )
         cluster.start()
 
         async def leads() -> bool:

@@ -361,5 +361,12 @@ def test_stale_figures_are_no_answer() -> None:
     assert (found.unknown, found.others) == (True, ())
 
 
+def test_a_stage_is_not_blamed_for_records_that_are_outstanding_downstream() -> None:
+    status = status_of({"parse": FULL, "store": FULL})
+    status.edges[1].outstanding, status.edges[1].oldest_outstanding_ms = 1_000, 60_000
+    found = explain(status)
+    assert (found.culprit, found.others) == ("store", ())
+
+
 def test_a_trickle_does_not_read_as_zero() -> None:
     assert explain(status_of(rate=0.033)).evidence == ("0.03 records a second come from read",)

@@ -47,6 +47,18 @@ def test_a_fast_stage_that_stops_shows_it_at_once_and_is_idle_a_minute_later():
     assert book.recent(*STAGE, 155_000).records_in == 0
 
 
+def test_a_stage_that_takes_batches_has_a_rate_between_them_until_it_is_stuck():
+    book = CountersBook()
+    for second in range(20):
+        book.take(beat(records_in=50 * (second // 10), calls_open=1), second * 1_000)
+    assert book.rate(*STAGE, 19_000) == 50 / 19
+    book.take(beat(records_in=100, calls_open=1), 20_000)
+    book.take(beat(records_in=100, calls_open=1), 21_000)
+    assert book.rate(*STAGE, 21_000) == 100 / 21
+    book.take(beat(records_in=100, calls_open=1, stalled_ms=10_000), 22_000)
+    assert book.rate(*STAGE, 22_000) == 0
+
+
 def test_recent_counts_leave_out_what_happened_before_this_leader():
     book = CountersBook()
     book.take(beat(dead_lettered=900), 0)

@@ -12,7 +12,7 @@ again, calls that take long, a stage that is busy), wherever the two stand. A si
 before both, because the figures of its stages are stale.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
 from conveyor_grpc.overview.checkpoints import is_overdue, last_stored, pause_words
@@ -320,7 +320,7 @@ def _own(stage: StageStatus, graph: _Graph) -> list[Finding]:
     own = [finding for finding in found if finding is not None]
     if own or graph.is_victim(stage.stage):
         return own
-    return list(_busy(stage, graph.into.get(stage.stage, ())))
+    return list(_busy(stage, graph))
 
 
 def _with_backlog(finding: Finding, graph: _Graph) -> Finding:
@@ -447,7 +447,7 @@ def _stuck(stage: StageStatus, graph: _Graph) -> Finding | None:
         f"stage {stage.stage} is stuck{where}: service {stage.service_name} has not completed a "
         f"record for {age(total.stalled_ms / 1_000)}{error}",
         (
-            f"{total.calls_open} calls are in flight, {count(total.put_off)} records await a retry",
+            f"calls in flight: {total.calls_open}; records to retry: {count(total.put_off)}",
             *_held(stage),
         ),
         blocks=not some,
@@ -499,8 +499,10 @@ def _unread(stage: StageStatus) -> Finding | None:
     )
 
 
-def _busy(stage: StageStatus, edges: Sequence[EdgeAccount]) -> Iterator[Finding]:
+def _busy(stage: StageStatus, graph: _Graph) -> Iterator[Finding]:
     """A stage that takes no more, or holds records for long, and can blame nobody."""
+    edges, outgoing = graph.into.get(stage.stage, ()), graph.out_of.get(stage.stage, ())
+    is_held_downstream = any(edge.oldest_outstanding_ms >= OLD_MS for edge in outgoing)
     starved = sum(edge.lanes_starved for edge in edges)
     lanes = sum(edge.lanes for edge in edges)
     if starved:
@@ -509,7 +511,7 @@ def _busy(stage: StageStatus, edges: Sequence[EdgeAccount]) -> Iterator[Finding]
             f"stage {stage.stage} is the slowest: it takes records more slowly than they come",
             (f"{starved} of {lanes} lanes to it wait for credit", *_held(stage)),
         )
-    elif stage.kind != "Source" and stage.total.oldest_open_ms >= OLD_MS:
+    elif stage.kind != "Source" and stage.total.oldest_open_ms >= OLD_MS and not is_held_downstream:
         yield Finding(stage.stage, f"stage {stage.stage} holds records for long", _held(stage))
 
 

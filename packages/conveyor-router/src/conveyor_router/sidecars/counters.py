@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 
 from google.protobuf.message import Message
 
+from conveyor_grpc.overview.why import STUCK_MS
 from conveyor_grpc.wire.admin_pb2 import RecentCounts
 from conveyor_grpc.wire.sidecar_pb2 import (
     DeadLetterCount,
@@ -106,14 +107,16 @@ class SidecarReport:
         self.measured_ms, self._measured, self._interval_ms = now_ms, counted, passed_ms
 
     def rate(self, key: _StageKey) -> float:
-        """Return a stage's records per second; a trickle is not zero between two records."""
+        """Return a stage's records per second; it is not zero between two records or batches."""
         latest = self.rates[key]
         sparse = RATE_RECORDS_MIN * 1_000 / self._interval_ms
         recent = None if latest >= sparse else self.recent.counts(key, self.stages[key])
         if recent is None:
             return latest
         average = recent.records_in * 1_000 / recent.window_ms
-        return average if average < sparse else latest
+        counters = self.stages[key]
+        is_between_batches = counters.calls_open and counters.stalled_ms < STUCK_MS
+        return average if average < sparse or is_between_batches else latest
 
     def forget(self, key: _StageKey) -> None:
         """Remove a stage whose counters start from zero again."""

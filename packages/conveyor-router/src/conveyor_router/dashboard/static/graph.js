@@ -81,7 +81,7 @@ export const isBroken = (edge) =>
   Boolean(edge.trouble || edge.set_aside.length || edge.lanes_open < edge.lanes);
 
 // Starved lanes alone say little: a consumer may be about to give new credit.
-const isHeldBack = (edge) => edge.lanes_starved > 0 && !(edge.records_per_second >= 0.1);
+const isHeldBack = (edge) => edge.lanes_starved > 0 && (edge.oldest_ms >= 10_000 || !(edge.records_per_second >= 0.1));
 
 const stateOf = (edge) =>
   isBroken(edge) ? "broken" : isHeldBack(edge) ? "waiting" : edge.records_per_second > 0 ? "flowing" : "";
@@ -120,8 +120,7 @@ function curve(from, to, place, down) {
 function Label({ edge, place }) {
   const rate = shortRate(edge.records_per_second);
   const waits = edge.waiting > 0 && `${shortCount(edge.waiting)} outstanding`;
-  const held = waits ? `${waits}, no credit` : "no credit";
-  const said = isBroken(edge) ? "not delivered" : isHeldBack(edge) ? held : waits;
+  const said = isBroken(edge) ? "not delivered" : waits || (isHeldBack(edge) && "no credit");
   const lasts = edge.to_the_end_s != null && `${span(edge.to_the_end_s)} to the end`;
   if (!rate && !said) return null;
   return html`<div

@@ -25,7 +25,7 @@ export function Pipeline({ seen, id, stage, view }) {
       <${Title}><span class="namespace">${namespace}/</span>${name}<//>
       ${pipeline &&
       html`<${State} of=${pipeline.state} />
-        <span class="aside">for ${ago(pipeline.changed_at)} · version ${pipeline.version}</span>
+        <span class="aside">${pipeline.state !== pipeline.phase && `${pipeline.phase.toLowerCase()} `}for ${ago(pipeline.changed_at)} · version ${pipeline.version}</span>
         ${may.includes("pause") && html`<${Switch} id=${id} enabled=${pipeline.enabled} />`}`}
     </header>
     ${missing && html`<${Empty}>${missing.sentence}<//>`}

@@ -63,7 +63,7 @@ const COLUMNS = [
     number: true,
     cell: (row) => (row.dead ? html`<span class="bad-text">${atLeast(row.dead, row.dead_known)}</span>` : atLeast(0, row.dead_known)),
   },
-  { name: "Since", number: true, cell: (row) => ago(row.since) },
+  { name: "In phase", number: true, cell: (row) => ago(row.since) },
   { name: "Reason", wide: true, cell: (row) => row.says },
 ];
 
