@@ -124,6 +124,7 @@ class Course:
         read_to: How far the source had been read by then.
         recovery_seconds: How long after it a record arrived that had not been read by then.
         is_back: Whether a disk that has lost its power is there again.
+        outage_seconds: How long the only Kafka broker took to restart.
     """
 
     committed: dict[str, int] = field(default_factory=dict)
@@ -131,6 +132,7 @@ class Course:
     read_to: dict[str, int] = field(default_factory=dict)
     recovery_seconds: float = 0.0
     is_back: bool = False
+    outage_seconds: float = 0.0
 
 
 class CaseRun:
@@ -409,6 +411,7 @@ spec:
                 process.start()
         if self._case.broker == "only":
             await asyncio.to_thread(self._restore_cluster, harmed)
+            self._course.outage_seconds = time.monotonic() - harmed.at_seconds
         if self._case.harm == "pause":
             await asyncio.sleep(harmed.at_seconds + SILENCE_SECONDS - time.monotonic())
             os.kill(harmed.pid, signal.SIGCONT)
@@ -442,7 +445,7 @@ spec:
         is_known_at_once = self._case.harm in ("cut", "twice")
         late = RECOVERY_SECONDS_MAX + (0.0 if is_known_at_once else LEASE_SECONDS)
         if self._case.broker:
-            late = brokers.RECOVERY_SECONDS_MAX
+            late = brokers.RECOVERY_SECONDS_MAX + course.outage_seconds
         strange = [
             f"{partition} {number}"
             for partition, number in balance.duplicates
