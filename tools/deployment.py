@@ -154,15 +154,21 @@ def panel(index: int, title: str, text: str, query: str, unit: str, *, top: int)
 
 FREE = {"resources"}
 """Values that are passed on to Kubernetes as they are, although the chart gives some."""
+NUMERIC = {"tag", "secret", "className", "size"}
+"""Strings that YAML and `--set` turn into integers when they consist of digits."""
+DIGEST = {"type": ["string", "null"], "pattern": "^(sha256:[0-9a-f]{64})?$"}
 
 
 def schema_of(value: Any, key: str = "") -> Data:
     """Return the schema of values like this one: a key that the chart does not know is refused."""
     if isinstance(value, dict) and value and key not in FREE:
-        known = {name: schema_of(one, name) for name, one in value.items()}
+        known = {
+            name: DIGEST if key == "digests" else schema_of(one, name)
+            for name, one in value.items()
+        }
         return {"type": "object", "properties": known, "additionalProperties": False}
     if value is None or isinstance(value, str):
-        return {"type": ["string", "null"]}
+        return {"type": ["string", *(["integer"] if key in NUMERIC else []), "null"]}
     kinds = {bool: "boolean", int: "integer", list: "array", dict: "object"}
     return {"type": kinds[type(value)]}
 

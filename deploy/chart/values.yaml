@@ -3,6 +3,11 @@ image:
   registry: ""
   # Without it: the version of the chart's application.
   tag: ""
+  # Pin an image by digest (sha256:...), which takes precedence over the tag. The sidecar's appears in the release notes.
+  digests:
+    router: ""
+    kubernetes: ""
+    sidecar: ""
   pullPolicy: IfNotPresent
 
 # The network is trusted: links between routers, sidecars and commands are plain, and nobody proves who he is.
@@ -30,6 +35,7 @@ routers:
   # A limit of processor time would cost elections.
   resources:
     requests: {cpu: 250m, memory: 256Mi}
+  podAnnotations: {}
   # Further fields of the pods: nodeSelector, tolerations, priorityClassName, imagePullSecrets...
   pod: {}
   serviceAccount:
@@ -45,6 +51,7 @@ controller:
   definition: true
   resources:
     requests: {cpu: 20m, memory: 96Mi}
+  podAnnotations: {}
   pod: {}
 
 # The pods that `conveyor inject` has given a sidecar for these routers.

@@ -6,14 +6,14 @@ metadata:
   name: conveyor-router
   labels:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
 spec:
   selector:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
   ports:
     - {name: grpc, port: 50051, targetPort: grpc}
@@ -25,7 +25,7 @@ metadata:
   name: conveyor-router-peers
   labels:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
@@ -35,7 +35,7 @@ spec:
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
   ports:
     - {name: grpc, port: 50051, targetPort: grpc}
@@ -48,7 +48,7 @@ metadata:
   name: conveyor-router
   labels:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
@@ -63,13 +63,13 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: conveyor
-      app.kubernetes.io/instance: conveyor
+      app.kubernetes.io/instance: "conveyor"
       app.kubernetes.io/component: router
   template:
     metadata:
       labels:
         app.kubernetes.io/name: conveyor
-        app.kubernetes.io/instance: conveyor
+        app.kubernetes.io/instance: "conveyor"
         app.kubernetes.io/component: router
         app.kubernetes.io/version: "0.3.0"
         app.kubernetes.io/managed-by: kubectl
@@ -104,7 +104,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: router
-          image: registry.example/team/conveyor-router:0.3.0
+          image: "registry.example/team/conveyor-router:0.3.0"
           imagePullPolicy: IfNotPresent
           env:
             - name: CONVEYOR_NODE_ID
@@ -162,12 +162,12 @@ spec:
       volumes:
         - {name: tmp, emptyDir: {}}
         - name: ca
-          secret: {secretName: conveyor-ca, defaultMode: 0440}
+          secret: {secretName: "conveyor-ca", defaultMode: 0440}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
-        resources: {requests: {storage: 10Gi}}
+        resources: {requests: {storage: "10Gi"}}
 ---
 # One at a time; one that is not ready serves nobody, and holds up no node that is emptied.
 apiVersion: policy/v1
@@ -176,7 +176,7 @@ metadata:
   name: conveyor-router
   labels:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
@@ -186,7 +186,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: conveyor
-      app.kubernetes.io/instance: conveyor
+      app.kubernetes.io/instance: "conveyor"
       app.kubernetes.io/component: router
 ---
 apiVersion: networking.k8s.io/v1
@@ -195,7 +195,7 @@ metadata:
   name: conveyor-router
   labels:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
@@ -203,7 +203,7 @@ spec:
   podSelector:
     matchLabels:
       app.kubernetes.io/name: conveyor
-      app.kubernetes.io/instance: conveyor
+      app.kubernetes.io/instance: "conveyor"
       app.kubernetes.io/component: router
   policyTypes: [Ingress]
   ingress:
@@ -212,7 +212,7 @@ spec:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: conveyor
-              app.kubernetes.io/instance: conveyor
+              app.kubernetes.io/instance: "conveyor"
               app.kubernetes.io/component: router
     - ports: [{port: grpc}]
       from:
@@ -223,7 +223,7 @@ spec:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: conveyor
-              app.kubernetes.io/instance: conveyor
+              app.kubernetes.io/instance: "conveyor"
     - ports: [{port: metrics}]
 ---
 apiVersion: v1
@@ -232,7 +232,7 @@ metadata:
   name: conveyor-router
   labels:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
@@ -244,13 +244,13 @@ metadata:
   name: conveyor-conveyor-router
   labels:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: router
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:auth-delegator"}
 subjects:
-  - {kind: ServiceAccount, name: conveyor-router, namespace: conveyor}
+  - {kind: ServiceAccount, name: conveyor-router, namespace: "conveyor"}
 ---
 
 apiVersion: v1
@@ -259,7 +259,7 @@ metadata:
   name: conveyor-controller
   labels:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: controller
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
@@ -270,7 +270,7 @@ metadata:
   name: conveyor-conveyor-controller
   labels:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: controller
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
@@ -288,13 +288,13 @@ metadata:
   name: conveyor-conveyor-controller
   labels:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: controller
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: conveyor-conveyor-controller}
 subjects:
-  - {kind: ServiceAccount, name: conveyor-controller, namespace: conveyor}
+  - {kind: ServiceAccount, name: conveyor-controller, namespace: "conveyor"}
 ---
 # Lets people who may view or edit a namespace do so with its pipelines.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -303,7 +303,7 @@ metadata:
   name: conveyor-conveyor-controller-view
   labels:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: controller
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
@@ -317,7 +317,7 @@ metadata:
   name: conveyor-conveyor-controller-edit
   labels:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: controller
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
@@ -334,7 +334,7 @@ metadata:
   name: conveyor-controller
   labels:
     app.kubernetes.io/name: conveyor
-    app.kubernetes.io/instance: conveyor
+    app.kubernetes.io/instance: "conveyor"
     app.kubernetes.io/component: controller
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: kubectl
@@ -345,13 +345,13 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: conveyor
-      app.kubernetes.io/instance: conveyor
+      app.kubernetes.io/instance: "conveyor"
       app.kubernetes.io/component: controller
   template:
     metadata:
       labels:
         app.kubernetes.io/name: conveyor
-        app.kubernetes.io/instance: conveyor
+        app.kubernetes.io/instance: "conveyor"
         app.kubernetes.io/component: controller
         app.kubernetes.io/version: "0.3.0"
         app.kubernetes.io/managed-by: kubectl
@@ -367,7 +367,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: controller
-          image: registry.example/team/conveyor-kubernetes:0.3.0
+          image: "registry.example/team/conveyor-kubernetes:0.3.0"
           imagePullPolicy: IfNotPresent
           env:
             - {name: CONVEYOR_ENDPOINT, value: "conveyor-router:50051"}
@@ -403,4 +403,4 @@ spec:
           projected:
             sources:
               - serviceAccountToken: {audience: conveyor, expirationSeconds: 3600, path: token}
-              - secret: {name: conveyor-ca, items: [{key: tls.crt, path: ca.crt}]}
+              - secret: {name: "conveyor-ca", items: [{key: tls.crt, path: ca.crt}]}

@@ -9,7 +9,7 @@
 {{/* What selects the pods of a role: dict "role" "router" "all" . */}}
 {{- define "conveyor.selector" -}}
 app.kubernetes.io/name: conveyor
-app.kubernetes.io/instance: {{ .all.Release.Name }}
+app.kubernetes.io/instance: {{ quote .all.Release.Name }}
 app.kubernetes.io/component: {{ .role }}
 {{- end }}
 
@@ -22,11 +22,36 @@ app.kubernetes.io/managed-by: {{ .all.Release.Service }}
 {{/* dict "name" "conveyor-router" "all" . */}}
 {{- define "conveyor.image" -}}
 {{- $unnamed := "image.registry is empty, and Docker Hub's images of these names are not ours; say where yours are: --set image.registry=registry.example/team" -}}
-{{ required $unnamed .all.Values.image.registry | trimSuffix "/" }}/{{ .name }}:{{ .all.Values.image.tag | default .all.Chart.AppVersion }}
+{{- $tag := include "conveyor.string" .all.Values.image.tag | default .all.Chart.AppVersion -}}
+{{ required $unnamed .all.Values.image.registry | trimSuffix "/" }}/{{ .name }}:{{ $tag }}
+{{- with get .all.Values.image.digests (trimPrefix "conveyor-" .name) }}@{{ . }}{{ end }}
+{{- end }}
+
+{{/* A scalar as text. Helm reads every number of a values file as a float, and would print 33554432 as 3.3554432e+07. */}}
+{{- define "conveyor.string" -}}
+{{- if kindIs "float64" . }}{{ toJson . }}{{ else if not (kindIs "invalid" .) }}{{ . }}{{ end }}
+{{- end }}
+
+{{/* A map of labels or annotations as YAML; Kubernetes accepts only strings as their values. */}}
+{{- define "conveyor.stringMap" -}}
+{{- $strings := dict }}
+{{- range $key, $value := . }}
+{{- $_ := set $strings $key (include "conveyor.string" $value) }}
+{{- end }}
+{{- toYaml $strings }}
+{{- end }}
+
+{{/* A list of names as a JSON array of distinct strings. */}}
+{{- define "conveyor.stringList" -}}
+{{- $strings := list }}
+{{- range . }}
+{{- $strings = append $strings (include "conveyor.string" .) }}
+{{- end }}
+{{- uniq $strings | toJson }}
 {{- end }}
 
 {{- define "conveyor.ca" -}}
-{{ .Values.ca.secret | default (printf "%s-ca" (include "conveyor.router" .)) }}
+{{ include "conveyor.string" .Values.ca.secret | default (printf "%s-ca" (include "conveyor.router" .)) }}
 {{- end }}
 
 {{/* The label `conveyor` of this release's metrics and alarms. */}}

@@ -1,6 +1,7 @@
 {{- if .Values.controller.enabled }}
 {{- $name := include "conveyor.controller" . }}
 {{- $role := dict "role" "controller" "all" . }}
+{{- $namespaces := include "conveyor.stringList" .Values.controller.namespaces | fromJsonArray }}
 {{- if .Values.controller.definition }}
 {{ .Files.Get "generated/pipelines.yaml" }}
 ---
@@ -23,7 +24,7 @@ rules:
   - apiGroups: [conveyor.dev]
     resources: [pipelines/status, pipelines/finalizers]
     verbs: [patch, update]
-{{- range $namespace := .Values.controller.namespaces | uniq | default (list "") }}
+{{- range $namespace := $namespaces | default (list "") }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ if $namespace }}RoleBinding{{ else }}ClusterRoleBinding{{ end }}
@@ -35,7 +36,7 @@ metadata:
   labels: {{- include "conveyor.labels" $role | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $.Release.Namespace }}-{{ $name }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote $.Release.Namespace }}}
 {{- end }}
 ---
 # Lets people who may view or edit a namespace do so with its pipelines.
@@ -76,6 +77,9 @@ spec:
   template:
     metadata:
       labels: {{- include "conveyor.labels" $role | nindent 8 }}
+      {{- with .Values.controller.podAnnotations }}
+      annotations: {{- include "conveyor.stringMap" . | nindent 8 }}
+      {{- end }}
     spec:
       serviceAccountName: {{ $name }}
       enableServiceLinks: false
@@ -85,12 +89,12 @@ spec:
       {{- end }}
       containers:
         - name: controller
-          image: {{ include "conveyor.image" (dict "name" "conveyor-kubernetes" "all" .) }}
+          image: {{ include "conveyor.image" (dict "name" "conveyor-kubernetes" "all" .) | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           env:
             - {name: CONVEYOR_ENDPOINT, value: "{{ include "conveyor.router" . }}:50051"}
             - {name: CONVEYOR_HEALTH__LISTEN_ADDR, value: {{ printf "%s:9102" .Values.routers.listenHost | quote }}}
-            {{- with .Values.controller.namespaces }}
+            {{- with $namespaces }}
             - {name: CONVEYOR_NAMESPACES, value: {{ join " " . | quote }}}
             {{- end }}
             {{- if not .Values.insecure }}
@@ -115,6 +119,6 @@ spec:
           projected:
             sources:
               - serviceAccountToken: {audience: conveyor, expirationSeconds: 3600, path: token}
-              - secret: {name: {{ include "conveyor.ca" . }}, items: [{key: tls.crt, path: ca.crt}]}
+              - secret: {name: {{ include "conveyor.ca" . | quote }}, items: [{key: tls.crt, path: ca.crt}]}
         {{- end }}
 {{- end }}

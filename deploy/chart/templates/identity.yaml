@@ -6,7 +6,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "conveyor.labels" $role | nindent 4 }}
   {{- with .Values.routers.serviceAccount.annotations }}
-  annotations: {{- toYaml . | nindent 4 }}
+  annotations: {{- include "conveyor.stringMap" . | nindent 4 }}
   {{- end }}
 {{- if .Values.insecure }}
 automountServiceAccountToken: false
@@ -20,7 +20,7 @@ metadata:
   labels: {{- include "conveyor.labels" $role | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:auth-delegator"}
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}
 {{- if not .Values.ca.secret }}
 ---
 apiVersion: v1
@@ -36,6 +36,8 @@ data:
   tls.crt: {{ index $there.data "tls.crt" }}
   tls.key: {{ index $there.data "tls.key" }}
   {{- else }}
+  # WARNING: this is a new certificate authority. `helm template`, Argo CD and a client-side dry run cannot see an existing
+  # Secret, so each run generates another. Applying that to a running cluster invalidates all certificates: set ca.secret.
   {{- $authority := genCAWithKey "conveyor" 3650 (genPrivateKey "ecdsa") }}
   tls.crt: {{ $authority.Cert | b64enc }}
   tls.key: {{ $authority.Key | b64enc }}

@@ -19,7 +19,7 @@ spec:
         # Pods that `conveyor inject` has given a sidecar, in the namespaces of this release's sidecars.
         {{- with .Values.sidecars.namespaces }}
         - namespaceSelector:
-            matchExpressions: [{key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }}}]
+            matchExpressions: [{key: kubernetes.io/metadata.name, operator: In, values: {{ include "conveyor.stringList" . }}}]
         {{- else }}
         - namespaceSelector: {}
         {{- end }}
@@ -28,7 +28,7 @@ spec:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: conveyor
-              app.kubernetes.io/instance: {{ .Release.Name }}
+              app.kubernetes.io/instance: {{ quote .Release.Name }}
         {{- with .Values.networkPolicy.clients }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -37,7 +37,7 @@ spec:
 {{- if not .Values.sidecars.namespaces }}
 {{- fail "networkPolicy.sidecars needs sidecars.namespaces: a policy holds in one namespace, so name those with sidecars" }}
 {{- end }}
-{{- range $namespace := uniq .Values.sidecars.namespaces }}
+{{- range $namespace := include "conveyor.stringList" .Values.sidecars.namespaces | fromJsonArray }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -53,6 +53,9 @@ spec:
   template:
     metadata:
       labels: {{- include "conveyor.labels" $role | nindent 8 }}
+      {{- with .Values.routers.podAnnotations }}
+      annotations: {{- include "conveyor.stringMap" . | nindent 8 }}
+      {{- end }}
     spec:
       serviceAccountName: {{ $name }}
       enableServiceLinks: false
@@ -65,7 +68,7 @@ spec:
       {{- mergeOverwrite (dict "topologySpreadConstraints" (list $host $zone)) .Values.routers.pod | toYaml | nindent 6 }}
       containers:
         - name: router
-          image: {{ include "conveyor.image" (dict "name" "conveyor-router" "all" .) }}
+          image: {{ include "conveyor.image" (dict "name" "conveyor-router" "all" .) | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           env:
             - name: CONVEYOR_NODE_ID
@@ -94,7 +97,7 @@ spec:
             - {name: CONVEYOR_IDENTITY, value: /data/login}
             {{- end }}
             {{- range $variable, $value := .Values.routers.env }}
-            - {name: {{ $variable }}, value: {{ $value | toString | quote }}}
+            - {name: {{ quote $variable }}, value: {{ include "conveyor.string" $value | quote }}}
             {{- end }}
           {{- with .Values.routers.envFrom }}
           envFrom: {{- toYaml . | nindent 12 }}
@@ -126,16 +129,16 @@ spec:
         - {name: tmp, emptyDir: {}}
         {{- if not .Values.insecure }}
         - name: ca
-          secret: {secretName: {{ include "conveyor.ca" . }}, defaultMode: 0440}
+          secret: {secretName: {{ include "conveyor.ca" . | quote }}, defaultMode: 0440}
         {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.routers.storage.className }}
-        storageClassName: {{ . }}
+        storageClassName: {{ include "conveyor.string" . | quote }}
         {{- end }}
-        resources: {requests: {storage: {{ .Values.routers.storage.size }}}}
+        resources: {requests: {storage: {{ include "conveyor.string" .Values.routers.storage.size | quote }}}}
 {{- if gt (int .Values.routers.replicas) 1 }}
 ---
 # One at a time; one that is not ready serves nobody, and holds up no node that is emptied.
