@@ -20,6 +20,7 @@ from conveyor_grpc.event_loop import run_process
 from conveyor_grpc.health_port import health_port
 from conveyor_grpc.process import configure_logging, stop_signals
 from conveyor_grpc.standard_error import take_standard_error
+from conveyor_kubernetes.api_client import api_client
 from conveyor_kubernetes.mirror import Mirror
 from conveyor_kubernetes.pipeline_objects import ALL, PipelineObjects
 from conveyor_kubernetes.pod_identity import PodIdentity
@@ -104,7 +105,7 @@ def main(
     try:
         endpoints = tuple(split_endpoints(endpoint))
         probes_at = split_endpoint(health_addr) if health_addr else None
-        client = AsyncClient()
+        client = api_client()
     except (ValueError, ConfigError) as error:
         click.echo(f"conveyor-kubernetes: {error}", err=True)
         sys.exit(2)
