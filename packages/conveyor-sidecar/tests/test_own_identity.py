@@ -299,7 +299,7 @@ async def test_a_token_is_shown_again_to_a_router_that_begins(
         issued = authority.issue(who, key_in(request.request), "conveyor", time.time())
         return JoinResponse(certificate=issued, authorities=authority.pem)
 
-    monkeypatch.setattr(own_identity_module, "_ask", ask)
+    monkeypatch.setattr(own_identity_module, "request_certificate", ask)
     settings = SidecarSettings(join="a token")
     found = await own_identity(settings, tmp_path / "one", "a")
     assert found is not None

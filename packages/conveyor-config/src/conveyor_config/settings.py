@@ -183,6 +183,11 @@ class BackupSection(Section):
     from the next copy on."""
     keep: Annotated[Count, Field(ge=2, le=10_000), Live()] = 50
     """How many copies stay."""
+    passphrase: SecretStr | None = None
+    """With this, the copies of a secured cluster include its certificate authority, encrypted. At
+    least 12 characters."""
+    passphrase_file: SettingPath | None = None
+    """A file with the passphrase; it takes precedence."""
 
 
 class SecuritySection(Section):

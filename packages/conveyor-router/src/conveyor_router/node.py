@@ -36,7 +36,7 @@ from conveyor_router.duties.checkpointer import Checkpointer
 from conveyor_router.duties.document_saves import DocumentSaves
 from conveyor_router.duties.planner import Planner
 from conveyor_router.duties.reaper import reap
-from conveyor_router.duties.state_backups import StateBackups
+from conveyor_router.duties.state_backups import StateBackups, backup_attachments
 from conveyor_router.identity.joining import end_joining
 from conveyor_router.identity.known_certificates import KnownCertificates
 from conveyor_router.identity.live_tokens import LiveTokens
@@ -81,6 +81,7 @@ class RouterProcess:
         self._identity: OwnIdentity | None = None
         self._certificates: KnownCertificates | None = None
         self._outside = _outside(settings.backup.url)
+        self._attachments: dict[str, str] = {}
 
     async def run(self, stopping: asyncio.Event) -> None:
         """Start, serve until `stopping` is set, stop.
@@ -95,6 +96,9 @@ class RouterProcess:
         async with contextlib.AsyncExitStack() as stack:
             if is_secured(self._settings):
                 self._secure(await own_identity(self._settings, self._tokens))
+                self._attachments = await asyncio.to_thread(
+                    backup_attachments, self._settings.backup, self._identity
+                )
             address = await self._server.bind()
             stack.push_async_callback(self._server.stop, STOP_GRACE_S)
             node = self._node(address)
@@ -199,7 +203,9 @@ class RouterProcess:
             backups = ClusterBackups(self._outside)
             tls = self._raft_tls
             duties += [
-                StateBackups(plane, backups, pace=self._backup_pace, tls=tls).run,
+                StateBackups(
+                    plane, backups, pace=self._backup_pace, tls=tls, attachments=self._attachments
+                ).run,
                 DocumentSaves(plane, DocumentCatalog(self._outside)).run,
             ]
         leadership = Leadership(plane, duties)

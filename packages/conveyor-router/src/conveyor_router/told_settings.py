@@ -22,4 +22,6 @@ def told_settings(settings: RouterSettings) -> dict[str, str]:
     ]
     told = setting_texts(settings, [*keys, *_KEYS])
     told["backup.url"] = _CREDENTIALS.sub("", told["backup.url"])
+    for key in ("backup.passphrase", "backup.passphrase_file"):
+        del told[key]
     return told

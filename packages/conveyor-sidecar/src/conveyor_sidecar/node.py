@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from importlib.metadata import version
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from conveyor_config import LiveSettings, SidecarSettings
@@ -194,6 +195,10 @@ class SidecarNode:
                 anew = self._find_identity if self._identity.worker.number == 1 else None
                 renewing = security.keep_new(channel, anew)
                 tasks.append(asyncio.create_task(renewing, name="certificate"))
+                if self._identity.worker.number == 1 and not self._settings.security.certificate:
+                    tasks.append(
+                        asyncio.create_task(self._rejoin(security, channel), name="rejoin")
+                    )
             stack.push_async_callback(_end, tasks)
             stack.callback(self._stop_pump)
             await self._wait(stopping, tasks)
@@ -220,14 +225,21 @@ class SidecarNode:
         self._addresses.secured = security is not None
         return security
 
+    async def _rejoin(self, security: PeerSecurity, channel: LeaderChannel) -> None:
+        """Replace the certificates whenever the routers reject them and a new token allows it."""
+        from conveyor_sidecar.rejoin import Rejoin  # noqa: PLC0415 - cryptography
+
+        await Rejoin(self._settings, security.credentials, channel, self._worker_identities()).run()
+
+    def _worker_identities(self) -> dict[int, Path]:
+        others = self._identity.worker.others
+        return {number: self._directory.worker(number).identity for number in others}
+
     async def _find_identity(self) -> PeerSecurity | None:
         """See that this process and the further ones have certificates that are valid."""
         from conveyor_sidecar.own_identity import own_identity  # noqa: PLC0415 - cryptography
 
-        others = {
-            number: self._directory.worker(number).identity
-            for number in self._identity.worker.others
-        }
+        others = self._worker_identities()
         return await own_identity(
             self._settings, self._directory.identity, self._identity.sidecar_id, others
         )

@@ -14,6 +14,7 @@ first process of a sidecar gets those of the others, which the routers give it b
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import random
 import time
@@ -51,6 +52,8 @@ RETRY_S, RETRY_MAX_S = 2.0, 8.0
 """A thousand pods that wait for their names cost routers a TLS handshake each time."""
 BEGINNING_S = 30.0
 """A router that begins knows no tokens yet, and cannot say so: that is waited for."""
+USED_TOKEN = "used-token"  # noqa: S105
+"""Beside the certificate: the ID of the join token that cannot replace it (see `rejoin`)."""
 NOBODY: Mapping[int, Path] = MappingProxyType({})
 
 Answer = TypeVar("Answer", JoinResponse, RenewResponse)
@@ -155,7 +158,11 @@ async def _join(settings: SidecarSettings, files: IdentityFiles, sidecar_id: str
     request = JoinRequest(
         request=request_for(own_key(files)), name=sidecar_id, namespace=settings.namespace
     )
-    _keep(files, await _answered(partial(_ask, settings, request)))
+    _keep(files, await _answered(partial(request_certificate, settings, request)))
+    if settings.join is not None:
+        with contextlib.suppress(OSError, ValueError):  # its file may be gone by now
+            used = read_token(settings.join.get_secret_value()).token_id
+            write_whole(files.certificate.with_name(USED_TOKEN), used.encode())
     _log.info("this sidecar has a certificate from the routers")
 
 
@@ -188,7 +195,7 @@ async def _answered(ask: Callable[[], Awaitable[Answer]]) -> Answer:
         pause_s = min(pause_s * 1.5, RETRY_MAX_S)
 
 
-async def _ask(settings: SidecarSettings, request: JoinRequest) -> JoinResponse:
+async def request_certificate(settings: SidecarSettings, request: JoinRequest) -> JoinResponse:
     """Ask the routers once, with what this sidecar was given."""
     routers: Sequence[str] = settings.cluster_endpoint
     if settings.join is not None:

@@ -3,15 +3,19 @@
 import asyncio
 import tempfile
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
+from conveyor_cli import backup_authority
+from conveyor_cli.backup_authority import passphrase_file_option
 from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.errors import CommandFailed, ExitCode
+from conveyor_cli.offline_restore import NewRouter, Restored
 from conveyor_cli.output import print_data
 from conveyor_control.backups.archive import ArchivedFile
 from conveyor_control.backups.cluster_backups import ClusterBackups
@@ -25,14 +29,15 @@ from conveyor_control.errors import (
 )
 from conveyor_control.store.urls import open_store
 from conveyor_grpc.clients import RouterAdminClient
+from conveyor_grpc.identity.authority_backup import ATTACHMENT
 from conveyor_grpc.identity.files import Cluster, IdentityFiles
 from conveyor_grpc.overview.figures import age
-from conveyor_raft.backup.format import BackupFile, BackupHeader, read_header
+from conveyor_raft.backup.format import BackupFile, BackupHeader, read_header, with_attachments
 from conveyor_raft.cli.commands.backup import BackupRequest, take_backup
 from conveyor_raft.cli.commands.restore import restore_running
 from conveyor_raft.cli.failures import failure_of
 from conveyor_raft.cli.lazy_group import examples
-from conveyor_raft.cli.options import PathParam, Reach
+from conveyor_raft.cli.options import PathParam, Reach, parsed_members, run
 from conveyor_raft.cli.output import print_table, size_of, time_of
 from conveyor_raft.config import TlsConfig
 from conveyor_raft.errors import RaftError
@@ -57,6 +62,7 @@ class _Parts(NamedTuple):
     path: Path
     state_ms: int
     documents_ms: int
+    header: BackupHeader
 
     def told(self) -> str:
         """Say how old they are."""
@@ -84,13 +90,15 @@ identity_option = click.option(
         "conveyor backup tonight.backup",
         "conveyor backup s3://backups/prod        # one more version there",
         "conveyor backup --list s3://backups/prod",
-        "conveyor backup tonight.backup --identity data/identity",
+        "conveyor backup tonight.backup --identity data/identity --passphrase-file passphrase",
     ),
 )
 @click.argument("target")
 @click.option("--description", default="", help="A word on what the backup is for.")
 @click.option("--list", "listing", is_flag=True, help="List the backups that are in TARGET.")
 @identity_option
+@passphrase_file_option
+@click.option("--ask-passphrase", is_flag=True, help="Prompt for the passphrase.")
 @connected_command
 def backup(
     context: CommandContext,
@@ -99,12 +107,17 @@ def backup(
     description: str,
     listing: bool,
     identity: Path | None,
+    passphrase_file: Path | None,
+    ask_passphrase: bool,
 ) -> None:
     """Save the state of the cluster: documents, assignments and the positions of all sources.
 
     TARGET is a new file, or a place that keeps many backups: a folder, of which a new one ends with
     a slash, or s3://BUCKET/PREFIX. Routers save there by themselves if their setting `backup.url`
     names it. The cluster goes on meanwhile; dead letters are on the sidecars' disks and not in it.
+
+    In a secured cluster, give a passphrase to include the certificate authority, encrypted. Without
+    the authority, all sidecars and users need new tokens after the routers' disks are lost.
     """
     place = _place(target)
     if listing:
@@ -116,21 +129,26 @@ def backup(
     async def work(client: RouterAdminClient) -> ArchivedFile | BackupFile:
         reach = await _leader(client, context, identity)
         if place is None:
-            return await take_backup(reach, BackupRequest(Path(target), description))
+            return await _take_file(reach, BackupRequest(Path(target), description), attachments)
         async with RemoteNode(*reach.endpoints, tls=reach.tls, timeout=reach.timeout) as node:
-            return await place.backups.take(node, description)
+            return await place.backups.take(node, description, attachments)
 
     if place is None:
         _check_new_file(target)
+    attachments = _attachments(identity, passphrase_file, ask=ask_passphrase)
     taken = context.run(lambda client: _told(work(client)))
     data = _data(taken) if isinstance(taken, ArchivedFile) else _file_data(taken)
     if context.output == "table":
         number = f"number {data['number']} in " if "number" in data else ""
-        click.echo(f"saved {number}{target} ({size_of(data['size'])})")
+        included = ", with the encrypted certificate authority" if data["authority"] else ""
+        click.echo(f"saved {number}{target} ({size_of(data['size'])}){included}")
         if description and data.get("description", description) != description:
             click.echo("nothing has changed since it was taken: its description stays", err=True)
     else:
         print_data({"kind": "Backup", "target": target, **data}, context.output)
+    if identity is not None and not data["authority"]:
+        move = "Include it with --passphrase-file or --ask-passphrase"
+        click.echo(f"warning: this backup {backup_authority.MISSING}. {move}", err=True)
 
 
 @click.command(
@@ -138,6 +156,7 @@ def backup(
         "conveyor restore tonight.backup",
         "conveyor restore s3://backups/prod",
         "conveyor restore s3://backups/prod --number 12 --check",
+        "conveyor restore s3://backups/prod --data-dir data --node-id 1 --passphrase-file secret",
     ),
 )
 @click.argument("source")
@@ -145,6 +164,21 @@ def backup(
 @click.option("--check", is_flag=True, help="Say what would happen, and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @identity_option
+@click.option(
+    "--data-dir",
+    type=PathParam(file_okay=False),
+    help="Create this data directory for a router that is not running yet.",
+)
+@click.option("--node-id", type=click.IntRange(min=1), help="With --data-dir: that router's ID.")
+@click.option(
+    "--member",
+    "members",
+    multiple=True,
+    metavar="ID=HOST:PORT[/CLIENT]",
+    help="With --data-dir: a router of the new cluster and its Raft address; repeat it for each."
+    " [default: the routers of the saved cluster]",
+)
+@passphrase_file_option
 @connected_command
 def restore(
     context: CommandContext,
@@ -154,6 +188,10 @@ def restore(
     check: bool,
     yes: bool,
     identity: Path | None,
+    data_dir: Path | None,
+    node_id: int | None,
+    members: tuple[str, ...],
+    passphrase_file: Path | None,
 ) -> None:
     """Make a backup the state of the running cluster, of a new and empty one or of the same.
 
@@ -165,20 +203,32 @@ def restore(
     Routers that save to SOURCE by themselves save pipelines and services' documents there with each
     change. Another cluster than the one that was saved gets these, too, unless --number says that
     all is to be as in one backup.
+
+    To recover a secured cluster whose routers are all lost, run this with --data-dir and --node-id
+    for each router, then start them. That also restores the certificate authority, so existing
+    sidecars and logins stay valid. Running routers always keep the authority that they have.
     """
-    place = _place(source)
-    if place is None and number is not None:
-        raise click.UsageError("--number chooses among the backups of a folder or URL")
-    if place is None and not Path(source).exists():
-        raise CommandFailed(f"there is no {source}", ExitCode.NOT_FOUND, "check the name")
+    passphrase = backup_authority.given_passphrase(passphrase_file)
+    if data_dir is not None and node_id is not None:
+        router = NewRouter(data_dir, node_id, parsed_members(members, "--member"))
+        with offline_backup(source, number) as parts:
+            restored = router.restore(parts.path, passphrase, check=check)
+        _show_offline(context, source, parts, restored)
+        return
+    if data_dir is not None or node_id is not None or members:
+        raise click.UsageError("--data-dir and --node-id need each other, and --member needs both")
+    place = _source(source, number)
+    warnings: list[str] = []
 
     async def work(client: RouterAdminClient) -> tuple[Any, _Parts]:
         reach = await _leader(client, context, identity)
         with tempfile.TemporaryDirectory(prefix="conveyor-restore-") as folder:
-            if place is None:
-                parts = _all_of(Path(source), read_header(Path(source)))
-            else:
-                parts = await _fetched(place, source, Path(folder), number, reach)
+            parts = await _fetched(place, source, Path(folder), number, reach)
+            if passphrase is not None:  # not needed here, but a recovery drill should test it
+                backup_authority.decrypted(parts.header, passphrase)
+            if warning := backup_authority.running_restore_warning(parts.header, identity):
+                warnings.append(warning)
+                click.echo(f"warning: {warning}", err=True)
             confirm = None if yes else partial(_ask, parts)
             done = await restore_running(reach, parts.path, validate_only=check, confirm=confirm)
             return done, parts
@@ -193,12 +243,66 @@ def restore(
     else:
         data = {
             "generation": done.generation,
-            "warnings": list(done.warnings),
+            "warnings": [*done.warnings, *warnings],
             "checked": check,
             "state_ms": parts.state_ms,
             "documents_ms": parts.documents_ms,
         }
         print_data({"kind": "Restored", "source": source, **data}, context.output)
+
+
+@contextmanager
+def offline_backup(source: str, number: int | None) -> Iterator[_Parts]:
+    """Provide a backup as a file, without contacting a router."""
+    place = _source(source, number)
+    with tempfile.TemporaryDirectory(prefix="conveyor-restore-") as folder:
+        yield run(_told(_fetched(place, source, Path(folder), number, None)))
+
+
+def _source(source: str, number: int | None) -> _Place | None:
+    """Return where the backups to restore are kept, or None for a file that exists."""
+    place = _place(source)
+    if place is None and number is not None:
+        raise click.UsageError("--number chooses among the backups of a folder or URL")
+    if place is None and not Path(source).exists():
+        raise CommandFailed(f"there is no {source}", ExitCode.NOT_FOUND, "check the name")
+    return place
+
+
+def _show_offline(context: CommandContext, source: str, parts: _Parts, done: Restored) -> None:
+    if context.output == "table":
+        click.echo(f"{source} {done.summary()}")
+        click.echo(parts.told())
+    else:
+        ages = {"state_ms": parts.state_ms, "documents_ms": parts.documents_ms}
+        print_data({"kind": "Restored", "source": source, **done.data(), **ages}, context.output)
+    for warning in done.warnings:
+        click.echo(f"warning: {warning}", err=True)
+
+
+def _attachments(identity: Path | None, file: Path | None, *, ask: bool) -> dict[str, str]:
+    """Return the encrypted authority if there is a passphrase."""
+    if identity is None:
+        if file is not None or ask:
+            raise click.UsageError("a passphrase needs --identity, which has the authority")
+        return {}
+    passphrase = (
+        backup_authority.prompt_passphrase(new=True)
+        if ask
+        else backup_authority.given_passphrase(file)
+    )
+    return {} if passphrase is None else backup_authority.encrypted(identity, passphrase)
+
+
+async def _take_file(
+    reach: Reach, request: BackupRequest, attachments: Mapping[str, str]
+) -> BackupFile:
+    if not attachments:
+        return await take_backup(reach, request)
+    with tempfile.TemporaryDirectory(prefix="conveyor-backup-") as folder:
+        plain = BackupRequest(Path(folder, "state.backup"), request.description)
+        taken = await take_backup(reach, plain)
+        return await asyncio.to_thread(with_attachments, taken, attachments, request.file)
 
 
 def _place(text: str) -> _Place | None:
@@ -235,23 +339,27 @@ def _check_new_file(name: str) -> None:
 
 
 async def _fetched(
-    place: _Place, name: str, folder: Path, number: int | None, reach: Reach
+    place: _Place | None, name: str, folder: Path, number: int | None, reach: Reach | None
 ) -> _Parts:
     """Write a backup of the place into a file; the last one with the documents of after it.
 
     The cluster that was saved has these itself: whoever restores there wants to go back.
+    Without a place, `name` is the file.
     """
+    if place is None:
+        return _all_of(Path(name), read_header(Path(name)))
     try:
         backup = await place.backups.fetch(folder / "state.backup", number)
     except LookupError as error:
         move = "`conveyor backup --list` shows what is there"
         raise CommandFailed(f"{error} in {name}", ExitCode.NOT_FOUND, move) from error
     if number is None:
-        async with RemoteNode(*reach.endpoints, tls=reach.tls, timeout=reach.timeout) as node:
-            here = await node.state_metadata()
-        state = backup.header.state
+        state, same_cluster = backup.header.state, False
+        if reach is not None:
+            async with RemoteNode(*reach.endpoints, tls=reach.tls, timeout=reach.timeout) as node:
+                same_cluster = (await node.state_metadata()).cluster_id == state.cluster_id
         documents = await _newer(place, state.visible_index)
-        if documents is not None and here.cluster_id != state.cluster_id:
+        if documents is not None and not same_cluster:
             from conveyor_control.backups.document_catalog import with_documents  # noqa: PLC0415
 
             path = folder / "newest.backup"
@@ -263,7 +371,7 @@ async def _fetched(
 
 def _all_of(path: Path, header: BackupHeader) -> _Parts:
     """Return a backup of which everything is of the same moment."""
-    return _Parts(path, header.created_at_ms, header.created_at_ms)
+    return _Parts(path, header.created_at_ms, header.created_at_ms, header)
 
 
 async def _newer(place: _Place, index: int) -> CatalogManifest | None:
@@ -364,7 +472,7 @@ def _show(
         click.echo(f"there is no backup in {place}", err=True)
         return
     print_table(
-        ["NUMBER", "STATE OF", "SIZE", "GENERATION", "CLUSTER", "DESCRIPTION"],
+        ["NUMBER", "STATE OF", "SIZE", "GENERATION", "CLUSTER", "AUTHORITY", "DESCRIPTION"],
         [
             (
                 one.number,
@@ -372,6 +480,7 @@ def _show(
                 size_of(one.size),
                 one.facts["generation"],
                 one.facts["cluster_id"][:12],
+                "yes" if _data(one)["authority"] else "no",
                 one.facts["description"],
             )
             for one in versions
@@ -388,8 +497,10 @@ def _data(version: ArchivedFile) -> dict[str, Any]:
         "size": version.size,
         "sha256": version.sha256,
         **version.facts,
+        "authority": ATTACHMENT in version.facts.get("attachments", ()),
     }
 
 
 def _file_data(taken: BackupFile) -> dict[str, Any]:
-    return {"size": taken.size, **taken.header.model_dump()}
+    authority = ATTACHMENT in taken.header.attachments
+    return {"size": taken.size, **taken.header.model_dump(), "authority": authority}

@@ -15,12 +15,13 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
+from collections.abc import Mapping
 from pathlib import Path
 
 from conveyor_control.backups.archive import Archive, ArchivedFile
 from conveyor_control.clock import SYSTEM_CLOCK, Clock
 from conveyor_control.store.base import ControlStore
-from conveyor_raft.backup.format import BackupFile, read_backup
+from conveyor_raft.backup.format import BackupFile, read_backup, with_attachments
 from conveyor_raft.remote import RemoteNode
 
 PREFIX = "cluster-backups"
@@ -32,10 +33,13 @@ class ClusterBackups:
     def __init__(self, store: ControlStore, *, clock: Clock = SYSTEM_CLOCK) -> None:
         self.archive = Archive(store, PREFIX, clock=clock)
 
-    async def take(self, node: RemoteNode, description: str = "") -> ArchivedFile:
+    async def take(
+        self, node: RemoteNode, description: str = "", attachments: Mapping[str, str] | None = None
+    ) -> ArchivedFile:
         """Add a backup of everything that was acknowledged before this call.
 
-        Returns the newest one as it is if nothing has happened since.
+        Returns the newest one as it is if nothing has happened since, unless there are
+        `attachments`, which the header of the backup keeps by name.
 
         Raises:
             Fenced: what is kept is newer than this cluster's state: another cluster goes on from
@@ -46,11 +50,13 @@ class ClusterBackups:
         info = await node.create_backup(description)
         try:
             newest = await self.archive.newest()
-            if newest is not None and newest.token == info.state.visible_index:
+            if not attachments and newest is not None and newest.token == info.state.visible_index:
                 return newest
             with tempfile.TemporaryDirectory(prefix="conveyor-backup-") as folder:
                 path = Path(folder, "state.backup")
                 backup = await node.fetch_backup(info.snapshot_id, path)
+                if attachments:
+                    backup = await asyncio.to_thread(with_attachments, backup, attachments, path)
                 return await self.add(backup)
         finally:
             await node.delete_backup(info.snapshot_id)
@@ -58,7 +64,7 @@ class ClusterBackups:
     async def add(self, backup: BackupFile) -> ArchivedFile:
         """Add a backup that is in a file; raises as `take`."""
         state = backup.header.state
-        facts = {
+        facts: dict[str, object] = {
             "backup_id": backup.header.backup_id,
             "cluster_id": state.cluster_id,
             "generation": state.generation,
@@ -67,6 +73,8 @@ class ClusterBackups:
             "description": backup.header.description,
             "state_ms": state.timestamp_ms,
         }
+        if backup.header.attachments:
+            facts["attachments"] = sorted(backup.header.attachments)
         return await self.archive.save(backup.path, facts, token=state.visible_index)
 
     async def fetch(self, path: Path, number: int | None = None) -> BackupFile:

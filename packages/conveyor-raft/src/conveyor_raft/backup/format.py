@@ -15,9 +15,10 @@ a newer format is refused, not guessed at. Blocking: call it from a thread.
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -78,6 +79,8 @@ class BackupHeader(BaseModel):
     state_size: int = Field(ge=0)
     state_sha256: str = Field(pattern="^[0-9a-f]{64}$")
     description: str = ""
+    attachments: dict[str, str] = Field(default_factory=dict, exclude=True, repr=False)
+    """What the application keeps beside the state, by name. Earlier releases ignore it."""
 
     @property
     def backup_id(self) -> str:
@@ -127,6 +130,8 @@ def write_backup(path: Path, header: BackupHeader, source: BinaryIO) -> BackupFi
         BackupDamaged: the source is not what the header says.
     """
     encoded = header.model_dump_json().encode()
+    if header.attachments:
+        encoded = json.dumps({**json.loads(encoded), "attachments": header.attachments}).encode()
     temporary = path.with_suffix(".tmp")
     try:
         with open_anew(temporary) as file:
@@ -147,6 +152,13 @@ def write_backup(path: Path, header: BackupHeader, source: BinaryIO) -> BackupFi
         with suppress(OSError):
             temporary.unlink(missing_ok=True)
         raise BackupFailed(f"cannot write the backup {path}: {error}; nothing was kept") from error
+
+
+def with_attachments(backup: BackupFile, attachments: Mapping[str, str], path: Path) -> BackupFile:
+    """Write a copy of a backup that has these attachments; raises as `write_backup`."""
+    header = backup.header.model_copy(update={"attachments": dict(attachments)})
+    with backup.open_state() as source:
+        return write_backup(path, header, source)
 
 
 def open_anew(path: Path) -> BinaryIO:

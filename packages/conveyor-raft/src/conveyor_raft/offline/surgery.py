@@ -141,7 +141,7 @@ async def seed(
         Failed: the directory is in use, or the disk refused it; what was begun is removed.
         BackupDamaged: the backup has changed.
     """
-    await asyncio.to_thread(_check_free, path)
+    await asyncio.to_thread(check_free, path)
     ids = [member.node_id for member in members]
     if node_id not in ids:
         raise Failed(f"node {node_id} is not among the members {ids}")
@@ -197,7 +197,7 @@ async def _fill(
     await storage.write(Write(1, None, meta, None, (frame,)))
 
 
-def _check_free(path: Path) -> None:
+def check_free(path: Path) -> None:
     """Refuse a directory with something in it."""
     try:
         if any(found.name != _OF_THE_DISK for found in path.iterdir()):

@@ -8,17 +8,51 @@ that fails costs nothing but the copies: `conveyor_router_backup_age_seconds` gr
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
+from conveyor_config import ConfigError
+from conveyor_config.settings import BackupSection
 from conveyor_control.backups.cluster_backups import ClusterBackups
+from conveyor_grpc.identity.authority_backup import ATTACHMENT, AuthorityBackup, read_passphrase
 from conveyor_raft.config import TlsConfig
 from conveyor_raft.errors import NotLeader
 from conveyor_raft.remote import RemoteNode
 from conveyor_router.control_plane import ControlPlane
 from conveyor_router.duties.outside_saves import OutsideSaves
+from conveyor_router.identity.own_identity import OwnIdentity
 
 _DESCRIPTION = "by the leader"
+
+_log = logging.getLogger(__name__)
+
+
+def backup_attachments(settings: BackupSection, own: OwnIdentity | None) -> dict[str, str]:
+    """Return the encrypted authority for this router's backups, or warn that they lack it. Blocks.
+
+    Raises:
+        ConfigError: the passphrase cannot be read, or is too short.
+    """
+    if settings.url is None or own is None or own.authority is None:
+        return {}
+    try:
+        if settings.passphrase_file is not None:
+            passphrase = read_passphrase(settings.passphrase_file)
+        elif settings.passphrase is not None:
+            passphrase = settings.passphrase.get_secret_value()
+        else:
+            _log.warning(
+                "backups do not include the certificate authority, without which all sidecars and"
+                " users need new tokens after a restore; set backup.passphrase_file"
+                " (CONVEYOR_BACKUP__PASSPHRASE_FILE), or keep a copy of the authority"
+            )
+            return {}
+        trusted = own.credentials.newest().authorities_pem
+        authority = AuthorityBackup(own.credentials.trust_domain, trusted, own.authority.key_pem)
+        return {ATTACHMENT: authority.encrypt(passphrase)}
+    except ValueError as error:
+        raise ConfigError(f"backup.passphrase: {error}") from None
 
 
 class StateBackups:
@@ -29,6 +63,7 @@ class StateBackups:
         backups: Where the copies go.
         pace: Returns the seconds between two copies, and how many stay; asked at each copy.
         tls: As whom this router speaks with Raft nodes, where they want to know.
+        attachments: What each copy has beside the state, from `backup_attachments`.
     """
 
     def __init__(
@@ -38,11 +73,13 @@ class StateBackups:
         *,
         pace: Callable[[], tuple[float, int]],
         tls: TlsConfig | None = None,
+        attachments: Mapping[str, str] | None = None,
     ) -> None:
         self._plane = plane
         self._backups = backups
         self._pace = pace
         self._tls = tls
+        self._attachments = attachments
         self._saves = OutsideSaves(plane, "backups of the state", pause_max_s=pace()[0])
 
     async def run(self) -> None:
@@ -65,5 +102,5 @@ class StateBackups:
         if member is None:
             raise NotLeader(term=self._plane.node.term)
         async with RemoteNode(member.raft_address, tls=self._tls) as node:
-            await self._backups.take(node, _DESCRIPTION)
+            await self._backups.take(node, _DESCRIPTION, self._attachments)
         await self._backups.archive.prune(self._pace()[1])

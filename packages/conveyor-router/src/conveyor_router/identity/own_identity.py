@@ -6,7 +6,7 @@ is:
 
 1. files of another authority (`security.certificate`, `key` and `ca`);
 2. an authority in files (`security.ca` and `ca_key`), with which it issues its own;
-3. its data directory, from its last life;
+3. its data directory, from its last run or restored from a backup;
 4. the router that a join token leads to (`join`): it also hands over the cluster's authority;
 5. nobody: then this is the first router of a cluster, and it makes an authority.
 
@@ -52,10 +52,12 @@ def is_secured(settings: RouterSettings) -> bool:
     security = settings.security
     given = settings.join or security.certificate or security.ca_key
     addresses = (settings.listen_addr, settings.raft_addr)
+    files = IdentityFiles.within(settings.data_dir / FOLDER)
     return (
         bool(given)
         or not all(map(is_loopback, addresses))
-        or IdentityFiles.within(settings.data_dir / FOLDER).complete
+        or files.complete
+        or _path(files.authority_key).is_file()  # restored from a backup
     )
 
 

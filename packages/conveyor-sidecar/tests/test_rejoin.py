@@ -1,0 +1,115 @@
+"""A sidecar replaces a rejected certificate with a new token, and only then."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from harness.issuing_router import ANN, IssuingRouter, issuing_router
+
+from conveyor_cli.processes import wait_until
+from conveyor_config import SidecarSettings
+from conveyor_grpc.channel import LeaderChannel
+from conveyor_grpc.clients import SidecarClient
+from conveyor_grpc.clients.identity import IdentityClient
+from conveyor_grpc.errors import ControlError, RefusedError, UnauthenticatedError
+from conveyor_grpc.identity.authority import Authority
+from conveyor_grpc.identity.join_tokens import JoinToken
+from conveyor_sidecar.own_identity import own_identity
+from conveyor_sidecar.rejoin import Rejoin
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
+
+
+class Sidecar:
+    """The identity files of a sidecar with two processes, and its token file."""
+
+    def __init__(self, directory: Path) -> None:
+        self.token = directory / "token"
+        self.own, self.workers = directory / "etl", {2: directory / "etl-2"}
+
+    async def give_token(self, router: IssuingRouter) -> None:
+        authority = x509.load_pem_x509_certificate(router.issuer.pem)
+        token = JoinToken.create(authority, "conveyor", ())
+        async with router.channel(ANN) as channel:
+            await IdentityClient(channel).create_token(
+                token, "sidecar", namespace="", uses=9, lifetime_s=600
+            )
+        await asyncio.to_thread(self.token.write_text, str(token))
+
+    def files(self) -> list[bytes]:
+        names = ("certificate.pem", "key.pem")
+        return [(one / name).read_bytes() for one in (self.own, self.workers[2]) for name in names]
+
+    async def start(self, router: IssuingRouter) -> bool:
+        """Do what a sidecar does when it starts; return whether the router then accepts it."""
+        settings = SidecarSettings(cluster_endpoint=router.address, join=f"@{self.token}")
+        security = await own_identity(settings, self.own, "etl", self.workers)
+        assert security is not None
+        async with LeaderChannel([router.address], security=security.routers) as channel:
+            await Rejoin(settings, security.credentials, channel, self.workers).check()
+            try:
+                await SidecarClient(channel).links_are_open()
+            except UnauthenticatedError:
+                return False
+            return True
+
+
+async def test_a_revoked_sidecar_asks_to_join_only_with_a_new_token(tmp_path: Path) -> None:
+    sidecar = Sidecar(tmp_path)
+    async with issuing_router(tmp_path / "router") as router:
+        await sidecar.give_token(router)
+        assert await sidecar.start(router)
+        original = sidecar.files()
+
+        stale = JoinToken.create(Authority.create(time.time()).certificate, "conveyor", ())
+        own_token = sidecar.token.read_text()
+        sidecar.token.write_text(str(stale))
+        assert await sidecar.start(router)
+        sidecar.token.unlink()
+        assert await sidecar.start(router)
+        sidecar.token.write_text(own_token)
+
+        async with router.channel(ANN) as channel:
+            await IdentityClient(channel).revoke("sidecar", "etl", namespace="default", reason="")
+
+        async def rejected() -> bool:
+            return not await sidecar.start(router)
+
+        await wait_until(rejected, "the revocation to take effect", timeout_seconds=60)
+        await sidecar.give_token(router)
+
+        async def told_to_wait() -> bool:
+            with suppress(UnauthenticatedError):  # the router has not loaded the token yet
+                with pytest.raises(RefusedError, match="may join again in"):
+                    await sidecar.start(router)
+                return True
+            return False
+
+        await wait_until(told_to_wait, "the sidecar to ask", timeout_seconds=60)
+        assert sidecar.files() == original
+
+
+async def test_a_token_of_a_new_authority_replaces_all_certificates_and_keys(
+    tmp_path: Path,
+) -> None:
+    sidecar = Sidecar(tmp_path)
+    async with issuing_router(tmp_path / "lost") as router:
+        await sidecar.give_token(router)
+        assert await sidecar.start(router)
+    original = sidecar.files()
+    async with issuing_router(tmp_path / "new") as router:
+        await sidecar.give_token(router)
+
+        async def accepted() -> bool:
+            with suppress(ControlError):
+                return await sidecar.start(router)
+            return False
+
+        await wait_until(accepted, "the sidecar to join", timeout_seconds=60)
+    assert not set(sidecar.files()) & set(original)
+    assert (sidecar.workers[2] / "authorities.pem").read_bytes() == router.issuer.pem
