@@ -219,9 +219,12 @@ def test_automatic_backups_include_the_authority(site: Site) -> None:
     )
     site.lose_routers()
 
-    site.conveyor("restore kept/ --data-dir data1 --node-id 1 --passphrase-file passphrase")
+    site.rafts.reverse()  # the router gets another Raft address
+    member = f"--node-id 1 --member 1={site.rafts[0]}"
+    site.conveyor(f"restore kept/ --data-dir data1 {member} --passphrase-file passphrase")
     site.router(1, **saving)
     assert "late" in site.conveyor("get pipelines")
+    site.conveyor(f"login {site.conveyor('token create --reader')}", "newcomer")
     site.until(lambda: backups()[0]["generation"] == 2)
     assert all(one["authority"] for one in backups())
     assert (

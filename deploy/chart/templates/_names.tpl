@@ -24,12 +24,17 @@ app.kubernetes.io/managed-by: {{ .all.Release.Service }}
 {{- $unnamed := "image.registry is empty, and Docker Hub's images of these names are not ours; say where yours are: --set image.registry=registry.example/team" -}}
 {{- $tag := include "conveyor.string" .all.Values.image.tag | default .all.Chart.AppVersion -}}
 {{ required $unnamed .all.Values.image.registry | trimSuffix "/" }}/{{ .name }}:{{ $tag }}
-{{- with get .all.Values.image.digests (trimPrefix "conveyor-" .name) }}@{{ . }}{{ end }}
+{{- with get (.all.Values.image.digests | default dict) (trimPrefix "conveyor-" .name) }}@{{ . }}{{ end }}
 {{- end }}
 
 {{/* A scalar as text. Helm reads every number of a values file as a float, and would print 33554432 as 3.3554432e+07. */}}
 {{- define "conveyor.string" -}}
-{{- if kindIs "float64" . }}{{ toJson . }}{{ else if not (kindIs "invalid" .) }}{{ . }}{{ end }}
+{{- if kindIs "float64" . }}
+{{- if or (ge . 9007199254740992.0) (le . -9007199254740992.0) }}
+{{- fail (printf "Helm has rounded a number in the values to %s; put it in quotes" (toJson .)) }}
+{{- end }}
+{{- toJson . }}
+{{- else if not (kindIs "invalid" .) }}{{ . }}{{ end }}
 {{- end }}
 
 {{/* A map of labels or annotations as YAML; Kubernetes accepts only strings as their values. */}}

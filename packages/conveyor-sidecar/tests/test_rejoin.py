@@ -6,19 +6,24 @@ import asyncio
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 from cryptography import x509
 from harness.issuing_router import ANN, IssuingRouter, issuing_router
 
 from conveyor_cli.processes import wait_until
-from conveyor_config import SidecarSettings
+from conveyor_config import RouterSettings, SidecarSettings
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import SidecarClient
 from conveyor_grpc.clients.identity import IdentityClient
 from conveyor_grpc.errors import ControlError, RefusedError, UnauthenticatedError
+from conveyor_grpc.identity import authority as authority_module
 from conveyor_grpc.identity.authority import Authority
 from conveyor_grpc.identity.join_tokens import JoinToken
+from conveyor_grpc.identity.principals import sidecar_of_pod
+from conveyor_router.identity import identity_service
+from conveyor_router.identity.token_review import ServiceAccount
 from conveyor_sidecar.own_identity import own_identity
 from conveyor_sidecar.rejoin import Rejoin
 
@@ -58,8 +63,18 @@ class Sidecar:
                 return False
             return True
 
+    async def start_until_accepted(self, router: IssuingRouter) -> None:
+        async def accepted() -> bool:
+            with suppress(ControlError):
+                return await self.start(router)
+            return False
 
-async def test_a_revoked_sidecar_asks_to_join_only_with_a_new_token(tmp_path: Path) -> None:
+        await wait_until(accepted, "the sidecar to join", timeout_seconds=60)
+
+
+async def test_a_revoked_sidecar_joins_only_with_a_new_token(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     sidecar = Sidecar(tmp_path)
     async with issuing_router(tmp_path / "router") as router:
         await sidecar.give_token(router)
@@ -93,6 +108,11 @@ async def test_a_revoked_sidecar_asks_to_join_only_with_a_new_token(tmp_path: Pa
         await wait_until(told_to_wait, "the sidecar to ask", timeout_seconds=60)
         assert sidecar.files() == original
 
+        for module in (authority_module, identity_service):  # instead of five minutes
+            monkeypatch.setattr(module, "SKEW_S", 0.0)
+        await sidecar.start_until_accepted(router)
+        assert not set(sidecar.files()) & set(original)
+
 
 async def test_a_token_of_a_new_authority_replaces_all_certificates_and_keys(
     tmp_path: Path,
@@ -105,11 +125,30 @@ async def test_a_token_of_a_new_authority_replaces_all_certificates_and_keys(
     async with issuing_router(tmp_path / "new") as router:
         await sidecar.give_token(router)
 
-        async def accepted() -> bool:
-            with suppress(ControlError):
-                return await sidecar.start(router)
-            return False
-
-        await wait_until(accepted, "the sidecar to join", timeout_seconds=60)
+        await sidecar.start_until_accepted(router)
     assert not set(sidecar.files()) & set(original)
     assert (sidecar.workers[2] / "authorities.pem").read_bytes() == router.issuer.pem
+
+
+async def test_a_pod_joins_again_when_its_config_map_has_the_new_authority(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def review(_: str) -> ServiceAccount:
+        return ServiceAccount("default", "account", "pod", "uid")
+
+    def for_pods(**values: Any) -> RouterSettings:
+        return RouterSettings(**values | {"security": values["security"] | {"kubernetes": True}})
+
+    monkeypatch.setattr(identity_service, "review", review)
+    monkeypatch.setattr("harness.issuing_router.RouterSettings", for_pods)
+    (tmp_path / "token").write_text("of the pod")
+    pod = {"service_account_token": tmp_path / "token", "ca": tmp_path / "ca.crt"}
+    for name in ("lost", "new"):
+        async with issuing_router(tmp_path / name) as router:
+            (tmp_path / "ca.crt").write_bytes(router.issuer.pem)
+            settings = SidecarSettings(cluster_endpoint=router.address, security=pod)
+            own = await own_identity(settings, tmp_path / "pod", sidecar_of_pod("default", "pod"))
+            assert own is not None
+            async with LeaderChannel([router.address], security=own.routers) as channel:
+                await Rejoin(settings, own.credentials, channel, {}).check()
+            assert own.credentials.newest().authorities_pem == router.issuer.pem
