@@ -4,6 +4,8 @@ import asyncio
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from datetime import UTC, datetime
+from decimal import Decimal
 from signal import SIGKILL
 from threading import Barrier
 
@@ -18,6 +20,7 @@ from conveyor_sdk import sink
 from conveyor_sdk.databases import DeltaDatabase
 from conveyor_sdk.databases.delta_table import OpenTable
 from conveyor_sdk.record_requests import SinkRequest
+from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.wire import record_pb2, sink_pb2
 
 BUSY = {record_pb2.FAILURE_KIND_BUSY}
@@ -150,6 +153,32 @@ def test_a_constraint_that_is_added_during_a_call_is_kept_and_enforced(place):
     assert send(2) == BUSY
     assert send(2) == {record_pb2.FAILURE_KIND_RETRY}
     assert place.column("new") == []
+
+
+def test_a_typed_partitioned_table_gains_a_column_and_keeps_its_definition(place):
+    schema = pa.schema(
+        [
+            pa.field("amount", pa.decimal128(12, 2), nullable=False),
+            ("at", pa.timestamp("us", "UTC")),
+            ("day", pa.date32()),
+        ]
+    )
+    table = DeltaTable.create(
+        place.location, schema, partition_by=["day"], storage_options=place.options
+    )
+
+    @sink(database=DeltaDatabase(place.location, options=place.options))
+    def save(row: dict, db) -> None:
+        db.write(row)
+
+    at = datetime(2026, 1, 2, tzinfo=UTC)
+    row = {"amount": Decimal("1.25"), "at": at, "day": at.date(), "new": 1}
+    run = run_pipeline(source_of([row, {**row, "amount": None}]), save, attempts=1)
+    assert len(run.dead_letters) == 1
+    table.update_incremental()
+    assert pa.schema(table.schema().to_arrow()) == schema.append(pa.field("new", pa.int64()))
+    assert table.metadata().partition_columns == ["day"]
+    assert table.to_pyarrow_table(engine="datafusion").to_pylist() == [row]
 
 
 def test_a_failed_compaction_does_not_fail_committed_records(tmp_path, monkeypatch):

@@ -97,6 +97,8 @@ class OpenTable:
         """Return the columns of the snapshot, and the declared ones that it lacks."""
         if self.snapshot is None:
             return arrow_fields(self._declared)
+        if not self._declared.fields:
+            return list(self.columns())
         return arrow_fields(extended(struct_of(self.columns()), self._declared))
 
     def transaction_version(self, application: str) -> int:
@@ -112,13 +114,14 @@ class OpenTable:
             Busy: Another process has created or replaced the table, or written for this stage.
             CommitFailedError: The same, as detected by deltalake.
         """
-        wanted = struct_of(rows.schema)
         if self.snapshot is None:
-            self._create(wanted, partition_by)
+            self._create(struct_of(rows.schema), partition_by)
             self._expect_version(transaction.app_id, 0)
         else:
             self._expect_same_table()
-            if (new := additions(struct_of(self.columns()), wanted)).fields:
+            stored = self.columns()
+            new = stored != rows.schema and additions(struct_of(stored), struct_of(rows.schema))
+            if new and new.fields:
                 before = self.transaction_version(transaction.app_id)
                 self._add_columns(new)
                 self._expect_version(transaction.app_id, before)

@@ -36,6 +36,8 @@ def fit_row(columns: Struct, row: object) -> tuple[dict[str, Any], Struct]:
     Raises:
         ValueError: It is not a row, or a value does not fit its column.
     """
+    if type(row) is dict and row:
+        return _struct(columns, row, dict, ())
     fields = _plain(row, "")
     if isinstance(fields, tuple) and hasattr(fields, "_asdict"):
         fields = fields._asdict()
@@ -65,6 +67,10 @@ def _field(field: Field, given: object, path: tuple[str, ...]) -> tuple[Any, Fie
 
 
 def _value(kind: Type, given: object, path: tuple[str, ...]) -> tuple[Any, Type]:
+    if type(given) is dict and type(kind) is Struct:
+        return _struct(kind, given, dict, path)
+    if type(given) is list and type(kind) is List:
+        return _list(kind, given, path)
     value: Any = given if type(given) in SCALARS else _plain(given, _shown(path))
     if value is None or _is_missing(kind, value):
         return None, kind
@@ -104,6 +110,12 @@ def _scalar(kind: Scalar | None, value: Any, path: tuple[str, ...]) -> tuple[Any
 
 
 def _list(kind: List, values: Sequence[object], path: tuple[str, ...]) -> tuple[list[Any], List]:
+    plain = kind.item.type
+    if type(plain) is Scalar and not plain.may_widen and SCALARS.issuperset(map(type, values)):
+        try:  # the fast path, as in `_struct`
+            return list(map(plain.convert, values)), kind
+        except ValueError:
+            pass
     item, items, path = kind.item, [], (*path, "[]")
     for one in values:
         value, item = _field(item, one, path)
@@ -152,7 +164,7 @@ def _struct(
                 continue
             except ValueError:
                 pass
-        name = _name(kind, key, path)
+        name = key if key in kind.fields and type(key) is str else _name(kind, key, path)
         if name in values:
             raise ValueError(
                 f"the row has column {_shown((*path, name))!r} twice; column names ignore case"
@@ -161,7 +173,7 @@ def _struct(
             values[name], field = _field(known, one, (*path, name))
         else:
             values[name], field = _new_field(hinted_fields(origin).get(name), one, (*path, name))
-        if field is not known:
+        if field is not known and field != known:
             kind = Struct({**kind.fields, name: field})
             converters = {}  # they are stale, and rebuilding them for each field is quadratic
     for name in kind.required:
@@ -171,9 +183,9 @@ def _struct(
 
 
 def _name(kind: Struct, key: object, path: tuple[str, ...]) -> str:
-    if type(key) is str and key in kind.fields:
-        return key
     name = str(_plain(key, _shown(path)))
+    if name in kind.fields:
+        return name
     if _INVALID_IN_NAME.search(name):
         raise ValueError(f"{depicted(key)} is not a valid column name. Rename or remove it")
     return kind.spellings.get(name.lower(), name)
