@@ -68,8 +68,7 @@ class Rows:
             if not self._columns.fields[one.name].is_generated
             or any(row.get(one.name) is not None for row in self._rows)
         ]
-        rows = self._arrow.array(self._rows, self._arrow.struct(fields))
-        return self._arrow.Table.from_struct_array(rows)
+        return self._arrow.Table.from_pylist(self._rows, self._arrow.schema(fields))
 
     def untyped_columns(self) -> list[str]:
         """Return the new lists, maps and structs that `whole` leaves out for lack of a type."""
