@@ -16,7 +16,6 @@ import contextlib
 import json
 import shutil
 import signal
-import sqlite3
 import subprocess
 import sys
 import tempfile
@@ -25,6 +24,7 @@ from collections.abc import AsyncIterator
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
+import aiosqlite
 import click
 from dataset import ARCHIVE_NAME, download, extract
 from rich.console import Console
@@ -170,7 +170,7 @@ class Demo:
         """Keep the scene up to date until cancelled; stop the run when nothing moves."""
         moved, last = time.monotonic(), -1
         while True:
-            self.scene.written = self.count_written()
+            self.scene.written = await self.count_written()
             if self.scene.written != last:
                 moved, last = time.monotonic(), self.scene.written
             if time.monotonic() - moved > STALLED_SECONDS:
@@ -196,17 +196,18 @@ class Demo:
                 self.scene.leader = (await self.find_leader(admin)).name
             await asyncio.sleep(POLL_SECONDS)
 
-    def count_written(self) -> int:
+    async def count_written(self) -> int:
         """Return how many records have been written, as the sink's table says."""
         if not self.database.exists():
             return 0
-        with contextlib.closing(
-            sqlite3.connect(f"file:{self.database}?mode=ro", uri=True)
-        ) as connection:
+        async with aiosqlite.connect(f"file:{self.database}?mode=ro", uri=True) as connection:
             try:
-                return connection.execute("SELECT max(rowid) FROM deliveries").fetchone()[0] or 0
-            except sqlite3.OperationalError:
+                [(written,)] = await connection.execute_fetchall(
+                    "SELECT max(rowid) FROM deliveries"
+                )
+            except aiosqlite.OperationalError:
                 return 0
+        return written or 0
 
     async def find_leader(self, admin: RouterAdminClient) -> LocalProcess:
         """Return the process of the router that leads."""
@@ -237,7 +238,7 @@ class Demo:
             self.report.records_read = stages["flights"].records_out
             self.report.filtered = stages["drop-cancelled"].filtered
             settled = (
-                self.report.records_read - self.report.filtered == self.count_written()
+                self.report.records_read - self.report.filtered == await self.count_written()
                 and not any(total.open_records for total in stages.values())
             )
             if settled or time.monotonic() > deadline:
@@ -251,23 +252,23 @@ class Demo:
         async with asyncio.TaskGroup() as restarts:
             await self.reached(0.25)
             leader = await self.find_leader(admin)
-            self.kill(leader)
+            self.kill(leader, await self.count_written())
             restarts.create_task(self.restart([leader]))
             restarts.create_task(self.measure_failover(leader))
             await self.reached(0.5)
             victims = [self.cluster.processes[name] for name in ("enrich-1", "enrich-1-sidecar")]
+            written = await self.count_written()
             for victim in victims:
-                self.kill(victim)
+                self.kill(victim, written)
             restarts.create_task(self.restart(victims))
 
     async def reached(self, share: float) -> None:
         """Wait until a share of the records is written."""
-        while self.count_written() < share * self.scene.expected:
+        while await self.count_written() < share * self.scene.expected:
             await asyncio.sleep(PROBE_SECONDS)
 
-    def kill(self, process: LocalProcess) -> None:
-        """SIGKILL, noted."""
-        written = self.count_written()
+    def kill(self, process: LocalProcess, written: int) -> None:
+        """Send SIGKILL, and record how many records had been written."""
         at = round(time.monotonic() - self.flow_started, 3)
         pid = process.kill()
         self.report.killed.append(Kill(process.name, pid, at, written))
