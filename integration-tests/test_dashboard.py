@@ -5,9 +5,12 @@ All tests look at one shop, in one browser. Those marked `long` are left out of 
 
 from __future__ import annotations
 
+import asyncio
 import json
+import os
 import re
 import shutil
+import subprocess
 from collections import Counter
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -15,7 +18,15 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from harness.shop import Shop, many, shop
+from harness.dashboard_proxy import PASSWORD, USER, DashboardProxy
+from harness.secured_router import secured_router
+from harness.shop import PIPELINES, Shop, many, shop
+
+from conveyor_cli.processes import program
+from conveyor_config.manifest import load_manifests
+from conveyor_grpc.clients import RouterAdminClient
+from conveyor_grpc.identity.files import Cluster
+from conveyor_grpc.identity.principals import Principal, Role
 
 playwright = pytest.importorskip(
     "playwright.async_api", reason="there is no Playwright (nox -s browser installs it)"
@@ -139,7 +150,7 @@ async def longest_task_ms(browser: Any, page: Any) -> float:
 async def test_what_is_wrong_stands_first_and_is_reached_by_keyboard(page: Any) -> None:
     """From the list to the sentence of `conveyor why`, a stage, and back."""
     worst = page.locator("tbody tr:first-child")
-    await worst.and_(page.locator(":has(.warn)")).wait_for()
+    await worst.and_(page.locator(":has(.warn, .bad)")).wait_for()
     await page.keyboard.press("/")
     await page.keyboard.type("click")
     assert await page.locator("tbody tr").count() == 1
@@ -189,6 +200,53 @@ async def test_a_pipeline_is_paused_and_goes_on(watched: Shop, page: Any) -> Non
     assert await watched.running.phase("parcels") == "Stopped"
     await page.get_by_role("button", name="Resume").click()
     await page.locator(".page-head", has_text="Running").wait_for()
+
+
+async def test_a_stage_that_keeps_up_shows_its_rate(page: Any) -> None:
+    """It holds no record at most moments, and is not idle."""
+    await go(page, "/pipelines/default/refunds")
+    await page.locator(".stage.sink .figures", has_text="/s").wait_for()
+    await go(page, "/pipelines/default/newsletter")
+    await page.locator(".stage.sink .figures", has_text="stuck for").wait_for()
+
+
+async def test_login_actions_and_updates_work_behind_nginx(tmp_path: Path, browser: Any) -> None:
+    """With TLS, a host name, a path prefix, the proxy's own login and the pass of the cluster."""
+    proxy, ann = DashboardProxy(tmp_path), Principal(Role.OPERATOR, "ann")
+    (tmp_path / "shop.yaml").write_text(PIPELINES)
+    documents = [one.canonical() for one in load_manifests([tmp_path / "shop.yaml"]).documents]
+    async with secured_router(tmp_path, proxy.settings) as router, router.channel(ann) as channel:
+        admin, files = RouterAdminClient(channel), router.credentials(ann).files
+        Cluster("conveyor", (router.address,)).write(files.certificate.parent)
+        printed = await asyncio.to_thread(
+            subprocess.check_output,
+            [program("conveyor"), "dashboard"],
+            env={**os.environ, "CONVEYOR_IDENTITY": str(files.certificate.parent)},
+            text=True,
+        )
+        assert printed.startswith(f"{proxy.url}#pass=")
+        with proxy.running():
+            page = await browser.new_page(
+                ignore_https_errors=True, http_credentials={"username": USER, "password": PASSWORD}
+            )
+            page.set_default_timeout(PATIENCE_MS)
+            await page.goto(proxy.url)
+            await page.get_by_text("Who are you?").wait_for()
+            await page.goto(printed.strip())  # in the same tab, as the page suggests
+            await page.get_by_text("There are no pipelines yet").wait_for()
+            assert "pass=" not in page.url
+            await admin.apply(documents)
+            await page.get_by_role("link", name="parcels").click()
+            await page.get_by_role("button", name="Pause").click()
+            await page.get_by_role("dialog").get_by_role("button", name="Pause").click()
+            await page.locator(".page-head", has_text="Stopped").wait_for()
+            assert not (await admin.pipeline_status("parcels")).summary.enabled
+            await page.goto(
+                proxy.url.removesuffix("/") + "#/pipelines/default/parcels/priced/letters"
+            )
+            await page.get_by_text("The dead letters of this stage are unknown").wait_for()
+            await page.screenshot(path=tmp_path / "proxy.png")
+            await page.close()
 
 
 async def test_records_are_seen_as_they_pass(page: Any) -> None:

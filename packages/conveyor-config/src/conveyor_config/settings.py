@@ -23,6 +23,7 @@ from pydantic import (
 from pydantic_core import CoreSchema, PydanticCustomError
 
 from conveyor_config.binds import check_bind, is_loopback, is_wildcard
+from conveyor_config.public_url import PublicUrl
 from conveyor_config.values import (
     Endpoints,
     Identifier,
@@ -168,6 +169,12 @@ class DashboardSection(Section):
     listen_addr: ListenAddress | None = None
     """`host:port` of the dashboard over HTTP. On loopback, unless `insecure` is true. Without it
     there is none."""
+    public_url: PublicUrl | None = None
+    """The address of the dashboard behind a reverse proxy, such as
+    `https://ops.example.com/conveyor/`. Its host name and origin are accepted."""
+    proxy_authenticates: Flag = False
+    """The proxy at `public_url` requires a login, and its users may see records and act. Otherwise
+    the dashboard of an unsecured cluster is read-only while `public_url` is set."""
 
 
 class BackupSection(Section):
@@ -357,6 +364,20 @@ class RouterSettings(ProcessSettings):
     def _check_dashboard(self) -> Self:
         """Browsers have no certificate of the cluster, and would speak in the clear."""
         address = self.dashboard.listen_addr
+        for needs, needed, wrong in (
+            ("public_url", "listen_addr", self.dashboard.public_url and address is None),
+            (
+                "proxy_authenticates",
+                "public_url",
+                self.dashboard.proxy_authenticates and self.dashboard.public_url is None,
+            ),
+        ):
+            if wrong:
+                raise PydanticCustomError(
+                    "dashboard",
+                    "dashboard.{needs} has no effect without dashboard.{needed}; set both",
+                    {"needs": needs, "needed": needed},
+                )
         if address is not None and not self.insecure and not is_loopback(address):
             raise PydanticCustomError(
                 "dashboard",

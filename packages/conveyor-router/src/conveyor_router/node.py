@@ -107,8 +107,9 @@ class RouterProcess:
             dashboard = self._dashboard(address)
             if dashboard is not None:
                 shown_at = _reached_at(self._settings, dashboard.port)
-                options = replace(options, dashboard_address=shown_at)
-                _log.info("the dashboard is on http://%s", shown_at)
+                public_url = self._settings.dashboard.public_url or ""
+                options = replace(options, dashboard_address=shown_at, dashboard_url=public_url)
+                _log.info("the dashboard is on %s", public_url or f"http://{shown_at}")
             plane = ControlPlane(node, committer, options)
             self._live.on_change(partial(_tell_settings, plane))
             add_services(self._server, plane)
@@ -176,7 +177,13 @@ class RouterProcess:
         from conveyor_router.dashboard.server import Dashboard  # noqa: PLC0415
 
         credentials = None if self._identity is None else self._identity.credentials
-        return Dashboard(listen_address, _from_here(address), credentials)
+        return Dashboard(
+            listen_address,
+            _from_here(address),
+            credentials,
+            public_url=self._settings.dashboard.public_url or "",
+            proxy_authenticates=self._settings.dashboard.proxy_authenticates,
+        )
 
     def _node(self, address: str) -> RouterNode:
         config = self._settings.raft_config().model_copy(update={"tls": self._raft_tls})

@@ -166,12 +166,15 @@ async def test_only_a_page_of_the_dashboard_can_pause_a_pipeline(
     assert (await ask("drop", own, stages=[]))[0] == 400
 
 
+@pytest.mark.parametrize(
+    "exposure", [Exposure(False), Exposure(True, "https://ops.example.com/")], ids=["open", "proxy"]
+)
 async def test_from_other_machines_one_only_looks_where_nobody_proves_who_he_is(
-    cluster: Any,
+    cluster: Any, exposure: Exposure
 ) -> None:
     """The pages say so, and offer nothing."""
     dashboard = Dashboard("127.0.0.1:0", cluster.leader.address, None)
-    dashboard._exposure = Exposure(loopback_only=False)
+    dashboard._exposure = exposure
     serving = asyncio.create_task(dashboard.run(lambda *_: []))
     origin = f"http://127.0.0.1:{dashboard.port}"
     async with aiohttp.ClientSession(origin) as session:

@@ -8,7 +8,7 @@ import { Empty, State, Table, Title } from "./parts.js";
 import { pathOf } from "./pipelines.js";
 import { Question } from "./question.js";
 import { Records } from "./records.js";
-import { ago, atLeast, count, duration, rate, span } from "./words.js";
+import { ago, count, duration, lowerBound, rate, span } from "./words.js";
 
 export function Pipeline({ seen, id, stage, view }) {
   const { pipeline, why, missing } = seen.items;
@@ -92,13 +92,13 @@ const inFlight = (stage) => (stage.known ? count(stage.open_records) : "unknown"
 function Overview({ pipeline, path }) {
   const columns = [
     { name: "Stage", main: true, cell: (one) => html`<a class="row-link" href=${path(one.stage)}><strong>${one.stage}</strong></a>` },
-    { name: "In", number: true, cell: (one) => atLeast(one.records_in, one.known) },
-    { name: "Out", number: true, cell: (one) => atLeast(one.records_out, one.known) },
-    { name: "Filtered", number: true, cell: (one) => atLeast(one.filtered, one.known) },
+    { name: "In", number: true, cell: (one) => lowerBound(one.records_in, one.known) },
+    { name: "Out", number: true, cell: (one) => lowerBound(one.records_out, one.known) },
+    { name: "Filtered", number: true, cell: (one) => lowerBound(one.filtered, one.known) },
     { name: "In flight", number: true, cell: inFlight },
     { name: "Oldest", number: true, cell: (one) => (one.known && one.oldest_open_ms >= 1000 ? duration(one.oldest_open_ms / 1000) : "–") },
-    { name: "Dead-lettered", number: true, cell: (one) => atLeast(one.dead_lettered, one.known) },
-    { name: "Dropped", number: true, seldom: true, cell: (one) => (one.dropped ? atLeast(one.dropped, one.known) : "") },
+    { name: "Dead-lettered", number: true, cell: (one) => lowerBound(one.dead_lettered, one.known) },
+    { name: "Dropped", number: true, seldom: true, cell: (one) => (one.dropped ? lowerBound(one.dropped, one.known) : "") },
     { name: "Last error", wide: true, seldom: true, cell: (one) => one.last_error },
   ];
   return html`<h2>Stages</h2>
@@ -147,14 +147,14 @@ function Stage({ seen, pipeline, id, name, view = "", may, path }) {
   const facts = [
     ["Service", stage.service],
     ["Rate", rate(stage.records_per_second)],
-    [source ? "Read" : "In", atLeast(stage.records_in, stage.known)],
-    [stage.kind === "Sink" ? "Written" : "Out", atLeast(stage.records_out, stage.known)],
+    [source ? "Read" : "In", lowerBound(stage.records_in, stage.known)],
+    [stage.kind === "Sink" ? "Written" : "Out", lowerBound(stage.records_out, stage.known)],
     ["In flight", inFlight(stage)],
     ["Stuck for", stage.stuck && duration(stage.stalled_ms / 1000)],
     ["To the end", stage.to_the_end_s != null && span(stage.to_the_end_s)],
-    ["Retried", atLeast(stage.retried, stage.known)],
-    ["Dead-lettered", atLeast(stage.dead_lettered, stage.known)],
-    ["Dropped", stage.dropped > 0 && atLeast(stage.dropped, stage.known)],
+    ["Retried", lowerBound(stage.retried, stage.known)],
+    ["Dead-lettered", lowerBound(stage.dead_lettered, stage.known)],
+    ["Dropped", stage.dropped > 0 && lowerBound(stage.dropped, stage.known)],
     ["Watermark", stage.watermark?.event_time && `${ago(stage.watermark.event_time)} ago`],
   ].filter(([, value]) => value);
   const views = VIEWS.filter((one) => !one.right || may.includes(one.right));

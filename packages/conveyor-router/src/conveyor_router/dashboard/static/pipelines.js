@@ -3,7 +3,7 @@
 import { html, useState } from "./vendor/preact.js";
 import { Empty, Search, State, Table, Title, useSearch } from "./parts.js";
 import { isCurrent, itemsOf } from "./stream.js";
-import { ago, atLeast, count, rate, severity } from "./words.js";
+import { ago, count, lowerBound, rate, severity } from "./words.js";
 
 export const pathOf = (id) => `#/pipelines/${id.split("/").map(encodeURIComponent).join("/")}`;
 
@@ -61,7 +61,7 @@ const COLUMNS = [
   {
     name: "Dead letters",
     number: true,
-    cell: (row) => (row.dead ? html`<span class="bad-text">${atLeast(row.dead, row.dead_known)}</span>` : atLeast(0, row.dead_known)),
+    cell: (row) => (row.dead ? html`<span class="bad-text">${lowerBound(row.dead, row.dead_known)}</span>` : lowerBound(0, row.dead_known)),
   },
   { name: "In phase", number: true, cell: (row) => ago(row.since) },
   { name: "Reason", wide: true, cell: (row) => row.says },

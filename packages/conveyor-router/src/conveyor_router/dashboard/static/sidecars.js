@@ -3,7 +3,7 @@
 import { html } from "./vendor/preact.js";
 import { Empty, Search, State, Table, Title, useSearch } from "./parts.js";
 import { isCurrent, itemsOf } from "./stream.js";
-import { ago, atLeast, count, severity } from "./words.js";
+import { ago, count, lowerBound, severity } from "./words.js";
 
 export function Sidecars({ seen }) {
   const search = useSearch("sidecars");
@@ -50,7 +50,7 @@ const SIDECARS = [
   {
     name: "Dead letters",
     number: true,
-    cell: (one) => atLeast(one.dead_letters.reduce((sum, held) => sum + held.records, 0), reports(one)),
+    cell: (one) => lowerBound(one.dead_letters.reduce((sum, held) => sum + held.records, 0), reports(one)),
   },
   { name: "Release", cell: (one) => one.version },
   { name: "Reason", wide: true, seldom: true, cell: reason },

@@ -7,7 +7,7 @@ const short = new Intl.NumberFormat("en", { notation: "compact", maximumFraction
 export const count = (number) => (number == null ? "–" : whole.format(number));
 
 // A lower bound, where a sidecar does not report.
-export const atLeast = (number, known) => (known ? count(number) : number ? `${count(number)}+` : "unknown");
+export const lowerBound = (number, known) => (known ? count(number) : number ? `${count(number)}+` : "unknown");
 
 // A trickle never reads as zero.
 const isTrickle = (number) => number > 0 && number < 0.1;
