@@ -14,7 +14,8 @@ from typing import Any
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
-from psycopg.pq import TransactionStatus
+from psycopg.pq import ConnStatus, ExecStatus, TransactionStatus
+from psycopg.pq.abc import PGresult
 
 from conveyor_sdk.databases.server_trouble import (
     IgnoredStatementError,
@@ -59,6 +60,7 @@ _BEGIN = (
     " WHEN '0' THEN set_config('idle_in_transaction_session_timeout', '{idle_s}s', true) END"
 )
 _COMMIT = f"CLOSE ALL; SELECT {_DURABLE}; COMMIT"
+_IDLE, _OPEN = TransactionStatus.IDLE, TransactionStatus.INTRANS
 
 
 def _rejected(what: str) -> psycopg.ProgrammingError:
@@ -138,16 +140,37 @@ class PostgresConnection(psycopg.Connection[Any]):
 
     def wait(self, *arguments: Any, **options: Any) -> Any:
         """Run one exchange with the server, as psycopg does for every operation."""
-        if self._in_transaction and self.pgconn.transaction_status == TransactionStatus.IDLE:
-            raise ServerTrouble("A handler has ended its PostgreSQL transaction. Fix the handler.")
+        self._check_not_ended()
         try:
             with self._waits:
                 return super().wait(*arguments, **options)
         except psycopg.Error as error:
-            self.trouble = self.trouble or postgresql_trouble(error)
-            if error.sqlstate and not isinstance(error, psycopg.errors.InFailedSqlTransaction):
-                self._latest_error = error
+            self._remember(error)
             raise
+
+    def _command(self, text: str) -> PGresult:
+        """Run Conveyor's transaction control, at a fraction of a cursor's cost."""
+        self._check_not_ended()
+        try:
+            with self.lock, self._waits:
+                result = self.pgconn.exec_(text.encode())
+            if self.pgconn.status != ConnStatus.OK:
+                raise psycopg.OperationalError(result.error_message.decode(errors="replace"))
+            if result.status == ExecStatus.FATAL_ERROR:
+                raise psycopg.errors.error_from_result(result, encoding=self.info.encoding)
+        except psycopg.Error as error:
+            self._remember(error)
+            raise
+        return result
+
+    def _check_not_ended(self) -> None:
+        if self._in_transaction and self.pgconn.transaction_status == _IDLE:
+            raise ServerTrouble("A handler has ended its PostgreSQL transaction. Fix the handler.")
+
+    def _remember(self, error: psycopg.Error) -> None:
+        self.trouble = self.trouble or postgresql_trouble(error)
+        if error.sqlstate and not isinstance(error, psycopg.errors.InFailedSqlTransaction):
+            self._latest_error = error
 
     @contextmanager
     def whole_transaction(self, idle_s: int) -> Iterator[None]:
@@ -157,19 +180,16 @@ class PostgresConnection(psycopg.Connection[Any]):
             idle_s: The default for `idle_in_transaction_session_timeout`.
         """
         try:
-            begun = psycopg.Cursor(self).execute(_BEGIN.format(idle_s=idle_s), prepare=False)
-            while begun.nextset():
-                pass
-            if begun.fetchall()[0][0] == "on":
+            if self._command(_BEGIN.format(idle_s=idle_s)).get_value(0, 0) == b"on":
                 self.is_reusable = False  # the next connection may reach the new primary
                 raise ServerTrouble("PostgreSQL: the server is a standby or is set to read-only.")
             self._in_transaction = True
             yield
-            psycopg.Cursor(self).execute(_COMMIT, prepare=False)
+            self._command(_COMMIT)
         finally:
             self._in_transaction = False
             self.trouble = self._latest_error = None
-            if self.pgconn.transaction_status != TransactionStatus.IDLE:
+            if self.pgconn.transaction_status != _IDLE:
                 try:
                     super().rollback()
                 except psycopg.Error:
@@ -179,17 +199,36 @@ class PostgresConnection(psycopg.Connection[Any]):
     def savepoint(self) -> Iterator[None]:
         """Enclose a handler: roll back to here if it raises or leaves the transaction aborted."""
         self.trouble = None
-        with self.transaction():
-            try:
-                yield
-            except psycopg.Rollback as error:  # psycopg would swallow it, and the record be lost
+        self._savepoint_command("SAVEPOINT conveyor_handler")
+        try:
+            yield
+            if self.pgconn.transaction_status != _OPEN:
+                self._raise_ignored()
+        except BaseException as error:
+            with suppress(psycopg.Error, ServerTrouble):
+                self._savepoint_command("ROLLBACK TO conveyor_handler; RELEASE conveyor_handler")
+                with self.transaction(force_rollback=True):
+                    pass  # makes psycopg forget its prepared statements, which may be stale
+            if self.pgconn.transaction_status != _OPEN:
+                self.disconnect()
+            if isinstance(error, psycopg.Rollback):
                 raise _rejected("psycopg.Rollback") from error
-            if self.pgconn.transaction_status != TransactionStatus.INTRANS:
-                cause = self._latest_error
-                raise IgnoredStatementError(
-                    "The handler caught an error that aborted its transaction. To recover from an"
-                    f" error, run the statement in `with db.transaction():`. The error: {cause}"
-                ) from cause
+            raise
+        self._savepoint_command("RELEASE conveyor_handler")
+
+    def _savepoint_command(self, text: str) -> None:
+        """If it fails, disconnect: the other records then wait, and none is blamed."""
+        try:
+            self._command(text)
+        except psycopg.Error:
+            self.disconnect()
+            raise
+
+    def _raise_ignored(self) -> None:
+        raise IgnoredStatementError(
+            "The handler caught an error that aborted its transaction. To recover from an error,"
+            f" run the statement in `with db.transaction():`. The error: {self._latest_error}"
+        ) from self._latest_error
 
     def commit(self) -> None:
         """Reject it: the rows are committed together with their deduplication records."""

@@ -36,6 +36,7 @@ from typing import Any, NamedTuple, Protocol
 from conveyor_sdk.databases.database import Database, SqlTransaction, Transaction
 from conveyor_sdk.databases.postgresql import PostgresDatabase
 from conveyor_sdk.databases.server_trouble import ServerTrouble, causes, trouble_in
+from conveyor_sdk.databases.server_waits import ServerWaits
 from conveyor_sdk.databases.sqlite import SqliteDatabase
 from conveyor_sdk.databases.written_runs import Changes, Run, spans, unwritten
 from conveyor_sdk.errors import Busy, DefinitionError, text_of
@@ -157,6 +158,7 @@ class TwoPhaseDatabase(Database):
         self._name = name
         self._target = target
         self._decisions = decisions
+        self._target_waits = ServerWaits()
         self._has_row = False
 
     @contextmanager
@@ -211,6 +213,8 @@ class TwoPhaseDatabase(Database):
 
     def blocked(self, at_least_s: float) -> str | None:
         """See `Database`."""
+        if (waited_s := self._target_waits.longest_s) > at_least_s:
+            return f"target {self._name} has not responded for {waited_s:.0f}s"
         return self._decisions.blocked(at_least_s)
 
     def close(self) -> None:
@@ -229,7 +233,7 @@ class TwoPhaseDatabase(Database):
                 notes.execute(_LOCK, (self._name,))
                 ((prefix, _),) = notes.execute(_READ, (self._name,))
             self._has_row = True
-            with self._waiting("what was prepared cannot be ended"):
+            with self._waiting("what was prepared cannot be ended"), self._target_waits:
                 self._end_prepared(notes, prefix)
             yield notes, prefix
 
@@ -287,7 +291,8 @@ class TwoPhaseDatabase(Database):
 
     def _prepare(self, token: str, rows: Sequence[Any]) -> None:
         try:
-            self._target.prepare(token, rows)
+            with self._target_waits:
+                self._target.prepare(token, rows)
         except Exception as error:
             with suppress(Exception):  # or the next call does it
                 self._target.abort(token)

@@ -2,15 +2,17 @@
 
 import asyncio
 import sqlite3
+import threading
 from contextlib import closing
 
 import grpc
 import pytest
+from harness.staged_files import StagedFiles
 
 from conveyor_sdk import Server, sink
 from conveyor_sdk.blocked_calls import unless_blocked
 from conveyor_sdk.call_time import CallTime
-from conveyor_sdk.databases import SqliteDatabase
+from conveyor_sdk.databases import SqliteDatabase, TwoPhaseDatabase
 from conveyor_sdk.wire import record_pb2, sink_pb2, sink_pb2_grpc
 
 pytestmark = pytest.mark.asyncio
@@ -71,6 +73,25 @@ async def test_a_locked_sqlite_file(tmp_path, concurrency):
     with closing(sqlite3.connect(path)) as locker, closing(SqliteDatabase(path)) as database:
         locker.executescript("CREATE TABLE numbers (n); BEGIN IMMEDIATE")
         await check_blocked_call(database, locker, concurrency, "has been locked")
+
+
+@pytest.mark.parametrize("step", ["begun", "decided"])
+async def test_a_two_phase_target_that_hangs(tmp_path, call, step):
+    reached, release = threading.Event(), threading.Event()
+    files = StagedFiles(tmp_path, lambda at: at == step and (reached.set(), release.wait(60)))
+    database = TwoPhaseDatabase("files", files, SqliteDatabase(tmp_path / "decisions.sqlite"))
+
+    @sink(database=database)
+    def export(n: int, db):
+        db.write(str(n))
+
+    exporting = asyncio.ensure_future(asyncio.to_thread(call, export, [1]))
+    await asyncio.to_thread(reached.wait, 60)
+    assert "target files has not responded" in database.blocked(0)
+    release.set()
+    assert not await exporting
+    assert database.blocked(0) is None
+    database.close()
 
 
 async def test_a_slow_handler_is_not_blamed_on_its_database(tmp_path):

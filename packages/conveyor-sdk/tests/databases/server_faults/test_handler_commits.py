@@ -93,6 +93,7 @@ def test_the_server_rejects_a_commit_that_bypasses_the_cursors(site, call):
         lambda db: db.pgconn.exec_(b"COMMIT"),
         lambda db: psycopg.ClientCursor(db).execute("COMMIT"),
         lambda db: psycopg.RawCursor(db).execute("ROLLBACK"),
+        lambda db: psycopg.RawCursor(db).execute("ROLLBACK AND CHAIN"),
     ]:
         failures = call(ending(sink, database, way), [1, 2, 3])
         assert (failures[1], failures[3], site.numbers) == ("BUSY", "BUSY", [])
