@@ -92,6 +92,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
         "schema",
         "Print the JSON Schema of manifests (the default), of one kind, or of settings.",
     ),
+    "ddl": ("ddl", "Print the SQL that creates Conveyor's tables in PostgreSQL."),
     "completion": ("schema", "Print the completion script of a shell."),
 }
 """Name of each command: the module in ``commands`` that has it, and its help in one line."""
