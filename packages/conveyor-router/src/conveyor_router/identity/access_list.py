@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
-from conveyor_grpc.convert.services import timestamp
 from conveyor_grpc.identity.principals import Principal, Role
 from conveyor_grpc.wire import identity_pb2 as wire
 from conveyor_raft.router import RevokedIdentity, RouterState
@@ -29,9 +28,9 @@ class Access:
         who = self.principal
         message = wire.Access(role=who.role.value, name=who.name, namespace=who.namespace)
         if self.expires_ms:
-            message.expires.CopyFrom(timestamp(self.expires_ms))
+            message.expires.FromMilliseconds(self.expires_ms)
         if self.revocation is not None:
-            message.revoked.CopyFrom(timestamp(self.revocation.issued_before_ms))
+            message.revoked.FromMilliseconds(self.revocation.issued_before_ms)
             message.reason = self.revocation.reason
         return message
 
