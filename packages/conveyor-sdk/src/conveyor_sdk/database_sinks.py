@@ -65,10 +65,9 @@ class DatabaseSink(DatabaseService, Sink):
     ) -> None:
         """See `Sink`; records of a batch that exceed the statement timeout are tried in halves."""
         await super().handle(values, write, turns, time)
-        errors = values.errors
-        if not (errors and self.input.batched and len(values.indexes) > 1):
+        if not (values.errors and self.input.batched and len(values.indexes) > 1):
             return
-        slow = errors.get(values.indexes[0])
+        errors, slow = values.errors, values.errors.get(values.indexes[0])
         if not (isinstance(slow, ServerTrouble) and slow.is_statement_timeout) or any(
             errors.get(place) is not slow for place in values.indexes
         ):
