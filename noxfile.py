@@ -3,6 +3,7 @@
     nox -s tests       everything a change must pass: static checks, unit tests of the built wheels,
                        a short simulation, the comparison with releases, the integration cluster
                        with a browser, and the one-month demo
+    nox -s servers     every test against real Kafka, PostgreSQL, PgBouncer, MinIO and nginx
     nox -s demo        the main job on real records, with processes killed on the way
     nox --list         the rest
 
@@ -409,6 +410,7 @@ def minimums(session: nox.Session) -> None:
         "jsonschema",
         "aiohttp",
         "boto3",
+        "pandas",
     )
     run_unit(session, *session.posargs)
 
@@ -585,11 +587,12 @@ def integration(session: nox.Session) -> None:
 
 @nox.session
 def servers(session: nox.Session) -> None:
-    """Every test that uses real Kafka, PostgreSQL, PgBouncer or MinIO; `-- -k name` picks some."""
+    """Every test that uses a real server such as Kafka, and crash cases with broker kills."""
     install_wheels(session)
     fetch_servers(session)
-    run_unit(session, "-m", "servers", *session.posargs)
-    run_integration(session, "-m", "servers", *session.posargs)
+    run_unit(session, "-m", "servers")
+    run_integration(session, "-m", "servers")
+    run_crash_matrix(session, "--kafka", "--quick")
 
 
 @nox.session
