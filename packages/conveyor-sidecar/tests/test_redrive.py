@@ -291,3 +291,24 @@ async def test_a_full_shelf_blocks_its_stage_and_says_so(world: World) -> None:
     assert sorted(letter.reason for letter in seen) == [f"{n} is not welcome" for n in range(3, 8)]
     assert sorted(world.written) == [n for n in range(20) if n not in world.refused]
     await world.router.until(lambda: not blocked())
+
+
+@pytest.mark.asyncio
+async def test_a_redelivery_is_retried_when_its_channel_closes(world: World, monkeypatch) -> None:
+    """A new table closes channels, and gRPC then cancels their calls."""
+    await world.run()
+    await world.finished()
+    world.refused = set()
+    closing = []
+
+    def first_channel_closes(channel):
+        if not closing:
+            channel = grpc.aio.insecure_channel(world.router.sidecars["b"].endpoint)
+            closing.append(asyncio.create_task(channel.close()))
+        return DeadLettersStub(channel)
+
+    monkeypatch.setattr(redriving, "DeadLettersStub", first_channel_closes)
+    progress = await redrive(world.letters(), "again", selection=some(numbers=[0]))
+    await closing[0]
+    assert (progress.sent, progress.ended, progress.failed) == (1, 1, 0)
+    assert world.written.count(3) == 1

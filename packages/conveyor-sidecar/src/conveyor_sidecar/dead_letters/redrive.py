@@ -196,6 +196,12 @@ class Redrive:
                 stub = DeadLettersStub(self._peers.channel(endpoint))
                 try:
                     await stub.Redeliver(request, timeout=ANSWER_TIMEOUT_S)
+                except asyncio.CancelledError:
+                    # gRPC raises this, too, when a new table closes the channel during the call.
+                    task = asyncio.current_task()
+                    if task is not None and task.cancelling():
+                        raise
+                    reason = f"the connection to {endpoint} was closed"
                 except grpc.aio.AioRpcError as error:
                     reason = error.details() or str(error.code())
                     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
