@@ -15,7 +15,6 @@ from harness.servers.kafka_clients import coordinator, partition_state
 VICTIMS = ("only", "leader", "coordinator", "deduplication")
 """The last is the leader of the deduplication topic."""
 RECOVERY_SECONDS_MAX = 60.0
-CASE_SECONDS_MAX = 180.0
 
 
 class BrokerVictim(NamedTuple):

@@ -82,6 +82,8 @@ SILENCE_SECONDS = LEASE_SECONDS + 1.5
 """How long a paused process stands still."""
 RECOVERY_SECONDS_MAX = 15.0
 CASE_SECONDS_MAX = 60.0
+KAFKA_SLOWNESS = 3
+"""Multiplies both limits where a cold JVM shares the cores with the case."""
 CALL_TIMEOUT = "3s"
 """Of stages whose answers are lost: nothing else tells that one is."""
 LOOK_SECONDS = 0.15
@@ -158,6 +160,7 @@ class CaseRun:
         self._failpoint = Failpoint(
             case.step.name, case.moment, case.harm, case.step.hit, folder / "harmed"
         )
+        self._slowness = KAFKA_SLOWNESS if case.target == "topic" else 1
         self._course = Course()
         self._reader = ConcurrentReader(COUNT)
         self._looking = asyncio.Lock()
@@ -211,7 +214,7 @@ class CaseRun:
             self._account = Account(self._folder, COUNT, disk.path)
 
     async def _live(self, outcome: Outcome) -> None:
-        seconds = brokers.CASE_SECONDS_MAX if self._case.broker else CASE_SECONDS_MAX
+        seconds = CASE_SECONDS_MAX * self._slowness
         try:
             self._start()
             async with asyncio.timeout(seconds), asyncio.TaskGroup() as group:
@@ -443,7 +446,7 @@ spec:
         outcome.open_records = sum(course.read_to.values()) - sum(course.committed.values())
         outcome.recovery_seconds = round(course.recovery_seconds, 1)
         is_known_at_once = self._case.harm in ("cut", "twice")
-        late = RECOVERY_SECONDS_MAX + (0.0 if is_known_at_once else LEASE_SECONDS)
+        late = RECOVERY_SECONDS_MAX * self._slowness + (0.0 if is_known_at_once else LEASE_SECONDS)
         if self._case.broker:
             late = brokers.RECOVERY_SECONDS_MAX + course.outage_seconds
         strange = [

@@ -223,9 +223,10 @@ def produce_header_name(servers, topic, name):
 @pytest.mark.asyncio
 async def test_a_header_name_that_is_not_utf_8_does_not_block_its_partition(broker, caplog):
     name = make_topic(broker, unique("headers"))
+    produce(broker, name, range(200))  # CPython specializes the calls of a hot loop
     produce_header_name(broker, name, b"\xff")
     produce(broker, name, range(1, 2))
-    first, second = await read_all(broker, name)
+    *_, first, second = await read_all(broker, name)
     assert (first.value, first.headers) == (b"0", {"conveyor-kafka-headers": "unreadable"})
     assert second.value == b"1"
     assert "is not UTF-8" in caplog.text

@@ -295,7 +295,7 @@ class PartitionStream:
             )
         self._run.last = offset
         if type(position) is LogOffset:
-            self._tracker().follow(position)
+            (self._logs or self._tracker()).follow(position)
         return offset
 
     def _too_large(self, value: object, position: object, size: int) -> source_pb2.Oversize:
