@@ -15,6 +15,7 @@ import pytest
 
 from conveyor_control.errors import Fenced, LeaseError
 from conveyor_control.leadership.fenced_register import FencedRegister
+from conveyor_control.leadership.issued_tokens import IssuedTokens
 from conveyor_control.leadership.leader_lease import LeaderLeaseStore, lease_grants_leadership
 from conveyor_control.leadership.lease_manager import LeaderLeaseConfig, LeaderLeaseManager
 from conveyor_control.members import NodeId
@@ -419,6 +420,17 @@ async def test_a_newcomer_to_an_emptied_store_stands_down_within_two_renewals() 
     second = Process(shared, 6)
     await asyncio.sleep(2 * CONFIG.renew_interval + 0.1)
     assert await leaders_during(60, [first, second]) == {first}
+
+
+@simulated
+async def test_a_leader_whose_token_was_superseded_acquires_a_new_one() -> None:
+    """Otherwise it would keep renewing a token that every register rejects."""
+    shared, (first,) = await start(1)
+    await IssuedTokens(shared).claim(2, "a process that led briefly")
+    await asyncio.sleep(CONFIG.renew_interval + 0.1)
+    assert not first.leads
+    await next_leader([first], within=2 * GAP)
+    assert first.manager.token() == 3
 
 
 @simulated

@@ -26,9 +26,13 @@ class IssuedTokens:
     async def highest(self, known: int) -> int:
         """Return the highest recorded token, or `known` if that is higher."""
         highest = max([known, *await self._tokens()])
-        while await self._store.read(_key(highest + 1)) is not None:  # The list may be stale.
-            highest += 1
-        return highest
+        return await self.following(highest)  # The list may be stale.
+
+    async def following(self, token: int) -> int:
+        """Return the last of the recorded tokens that directly follow `token`, else `token`."""
+        while await self._store.read(_key(token + 1)) is not None:
+            token += 1
+        return token
 
     async def claim(self, token: int, incarnation: str) -> bool:
         """Record a token as a process's own; return False if another process has it."""

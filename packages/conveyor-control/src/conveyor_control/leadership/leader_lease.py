@@ -124,6 +124,17 @@ class LeaderLeaseStore:
         self._highest_token = max(self._highest_token, recorded)
         return self._highest_token
 
+    async def is_superseded(self, lease: LeaderLease) -> bool:
+        """Return whether the token after that of `lease` was issued; it costs one read.
+
+        Raises:
+            LeaseError: `Io`.
+        """
+        with _told():
+            recorded = await self._issued.following(lease.token)
+        self._highest_token = max(self._highest_token, recorded)
+        return self.is_outdated(lease)
+
     @property
     def highest_token(self) -> int:
         """The highest token that this process knows to have been issued."""

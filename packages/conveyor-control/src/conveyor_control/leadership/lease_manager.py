@@ -181,7 +181,7 @@ class LeaderLeaseManager:
         return max(_PAUSE_MIN, min(pause, waits)) if waits > 0 else pause
 
     async def _check_for_newer_lease(self) -> float:
-        """Stand down if another process wrote a later lease; return the seconds that this took.
+        """Stand down if another process has a later lease or token; return the seconds this took.
 
         A renewal only proves that the next number was free. After leases were deleted, two
         processes can renew at different numbers without ever colliding.
@@ -192,8 +192,10 @@ class LeaderLeaseManager:
         with suppress(LeaseError, TimeoutError):
             async with asyncio.timeout(min(self._config.renew_interval, self._held_until - began)):
                 lease = await self._store.load()
-            if lease is not None and not self._store.is_mine(lease) and lease.seq >= self._mine.seq:
-                self._follow(lease)
+                if lease and not self._store.is_mine(lease) and lease.seq >= self._mine.seq:
+                    self._follow(lease)
+                elif await self._store.is_superseded(self._mine):
+                    self._stand_down("a higher fencing token was issued")
         return min(self._clock.elapsed() - began, self._config.renew_interval)
 
     async def _look(self, fit: bool) -> None:
