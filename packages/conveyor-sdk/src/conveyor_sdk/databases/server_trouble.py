@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 DDL_HINT = "Have an administrator run the output of `conveyor ddl --role ROLE`."
 
 _STATEMENT_TIMEOUT = "57014"
+_ABORTED_COPY = "error from Python:"
+"""psycopg cancels a COPY with this text when the handler raises inside it."""
 _INSUFFICIENT_PRIVILEGE = "42501"
 _CONCURRENT_UPDATE = ("40001", "40P01")
 _POSTGRESQL = (
@@ -46,6 +48,9 @@ _POSTGRESQL = (
 """SQLSTATE classes and codes."""
 _POSTGRESQL_BY_ROUTINE = {
     (_INSUFFICIENT_PRIVILEGE, "ExecWithCheckOptions"): False,  # row-level security rejects a row
+    ("08P01", "pq_copymsgbytes"): False,  # a binary value is too short for its type
+    ("08P01", "pq_getmsgbyte"): False,
+    ("08P01", "pq_getmsgbytes"): False,
     ("0A000", "RevalidateCachedQuery"): True,  # a migration has changed a prepared result type
 }
 """Errors that share a code with others. The routine's name, unlike the text, is not translated."""
@@ -117,6 +122,8 @@ def postgresql_trouble(error: psycopg.Error) -> ServerTrouble | None:
             and "number of parameters" not in text
         )
         return ServerTrouble(f"PostgreSQL: {text}") if is_connection else None
+    if code == _STATEMENT_TIMEOUT and _ABORTED_COPY in str(error):
+        return None
     routine = error.diag.source_function or ""
     if not _POSTGRESQL_BY_ROUTINE.get((code, routine), code.startswith(_POSTGRESQL)):
         return None

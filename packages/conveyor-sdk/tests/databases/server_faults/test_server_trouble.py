@@ -52,6 +52,36 @@ def wait_for(connection, query):
         sleep(0.01)
 
 
+@pytest.mark.parametrize(
+    ("error", "kind"), [(KeyError("total"), "RETRY"), (Reject("no total"), "REJECT")]
+)
+def test_an_exception_inside_copy_is_the_fault_of_its_record(direct, call, error, kind):
+    """The server reports the cancelled COPY with the code of a statement timeout."""
+
+    @sink(database=direct.database())
+    def save(n: int, db):
+        with db.cursor().copy("COPY numbers FROM STDIN") as copy:
+            copy.write_row([n])
+            if n == 2:
+                raise error
+
+    failures = call(save, [1, 2, 3])
+    assert (failures, direct.numbers) == ({2: kind}, [1, 3])
+    assert "total" in failures.reasons
+
+
+def test_a_binary_value_of_the_wrong_width_is_the_fault_of_its_record(direct, call):
+    """The server reports it as a protocol violation, in the class of connection failures."""
+
+    @sink(database=direct.database())
+    def save(n: int, db):
+        with db.cursor().copy("COPY numbers FROM STDIN (FORMAT binary)") as copy:
+            copy.set_types(["int2" if n == 2 else "int4"])
+            copy.write_row([n])
+
+    assert (call(save, [1, 2, 3]), direct.numbers) == ({2: "RETRY"}, [1, 3])
+
+
 def test_each_kind_of_trouble_waits_with_its_cause(site, saver, call):
     database = site.database()
     for condition in TROUBLE:
