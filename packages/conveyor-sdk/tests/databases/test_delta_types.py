@@ -24,7 +24,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from conveyor_sdk import DefinitionError, Reject, json_text, sink
-from conveyor_sdk.databases import DeltaDatabase, Rows
+from conveyor_sdk.databases import DeltaDatabase, Rows, delta_scalars
 from conveyor_sdk.testing import run_pipeline, source_of
 
 AT = datetime(2026, 1, 2, 3, 4, 5, 678901, tzinfo=timezone(timedelta(hours=2)))
@@ -238,6 +238,7 @@ def test_nested_nulls_are_written_and_typed_later(tmp_path, batch, caplog):
         (pa.float64(), Decimal("0.1"), 0.1),
         (pa.float64(), math.inf, math.inf),
         (pa.float32(), 0.1, float(np.float32(0.1))),
+        (pa.float32(), 1 / 3, float(np.float32(1 / 3))),
         (pa.float32(), np.float32(1 / 3), float(np.float32(1 / 3))),
         (ZONED, "2026-01-02T01:04:05.678901000Z", AT),
         (ZONED, pd.NaT, None),
@@ -273,11 +274,11 @@ def test_a_value_that_loses_nothing_is_converted(kind, value, expected):
         (pa.bool_(), 1, "is an int"),
         (pa.float64(), 2**53 + 1, "would be rounded"),
         (pa.float64(), 10**400, "would be rounded"),
-        (pa.float32(), 1234567.89, "would be rounded"),
+        (pa.float32(), Decimal("1234567.89"), "would be rounded"),
         (pa.float32(), 2**24 + 1, "would be rounded"),
         (pa.float32(), 1e-60, "would be rounded"),
         (pa.float32(), 1e60, "outside the range"),
-        (ZONED, NAIVE, "has no time zone"),
+        (ZONED, NAIVE.isoformat(), "has no time zone"),
         (ZONED, "2026-01-02", "has no time zone"),
         (ZONED, "2026-01-02T03:04:05.678901234Z", "nanoseconds"),
         (ZONED, pd.Timestamp("2026-01-02T03:04:05.678901234Z"), "nanoseconds"),
@@ -328,7 +329,27 @@ def test_every_column_stores_an_equal_value_or_rejects_it(value):
         except ValueError as error:
             assert str(error).startswith("column 'c' holds")
         else:  # A float and a decimal are also equal if they print alike.
+            if kind == ZONED and value.tzinfo is None:
+                found = found.replace(tzinfo=None)
             assert found == value or Decimal(str(found)) == Decimal(str(value))
+
+
+def test_a_naive_datetime_in_a_zoned_column_is_utc_with_one_warning(caplog):
+    delta_scalars._warn_of_naive_datetimes.cache_clear()
+    assert fitted(ZONED, NAIVE) == fitted(ZONED, NAIVE) == NAIVE.replace(tzinfo=UTC)
+    assert caplog.text.count("is taken as UTC") == 1
+
+
+def test_nan_gives_a_new_column_no_type(tmp_path):
+    assert write(tmp_path, [{"id": 1, "name": math.nan}, {"id": 2, "name": "x"}]) == []
+    assert types(tmp_path) == {"id": "long", "name": "string"}
+
+
+def test_a_first_row_with_only_partition_values_is_rejected(tmp_path):
+    rows = [{"day": "1", "n": None}, {"day": "2", "n": 5}]
+    (reason,) = write(tmp_path, rows, partition_by=["day"])
+    assert "outside its partition columns" in reason
+    assert DeltaTable(tmp_path).count() == 1
 
 
 def test_integers_widen_until_their_column_is_committed(tmp_path):

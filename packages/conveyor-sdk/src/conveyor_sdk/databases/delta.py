@@ -36,7 +36,9 @@ and so does what reading the table costs.
 COMPACT_BYTES = 16 * 1024 * 1024
 """Objects of that size are left as they are; smaller ones are written anew each time."""
 
-_STORE_FAULT = re.compile(r"(?i)Generic \w+ error|object ?store|Error performing|\(os error")
+_STORE_FAULT = re.compile(
+    r"(?i)Generic (?!DeltaTable)\w+ error|object ?store|Error performing|\(os error"
+)
 """deltalake reports many storage failures as a plain `DeltaError`, like a violated constraint."""
 _RECORD_FAULT = re.compile(r"Invalid data found|name too long|KeyTooLong|InvalidObjectName")
 _WARNINGS_MAX = 100

@@ -34,8 +34,13 @@ class Rows:
             ValueError: A value does not fit its column. The row is not added.
         """
         values, columns = self._fit(self._columns, row)
-        if not self._has_columns and not self._rows and not self._types.arrow_fields(columns):
-            raise ValueError("the first row of a table needs a value that is not null or empty")
+        if not self._has_columns and not self._rows:
+            typed = {one.name.lower() for one in self._types.arrow_fields(columns)}
+            if not typed - {name.lower() for name in self._partition_by}:
+                raise ValueError(
+                    "the first row of a table needs a value that is not null or empty, outside its"
+                    " partition columns. Declare the columns with schema="
+                )
         for name in self._partition_by:
             known = columns.spellings.get(name.lower(), name)
             if known not in columns.fields or columns.fields[known].type is None:

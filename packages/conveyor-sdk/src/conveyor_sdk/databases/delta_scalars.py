@@ -1,11 +1,12 @@
 """Converts a value to the scalar type of a Delta column, or rejects it.
 
 A column accepts its own Python type and the JSON form in which that type travels between stages
-(`json_forms.py`). A conversion never rounds, truncates or assumes a time zone.
+(`json_forms.py`). A conversion changes no value, except that a float is rounded to a 32-bit column.
 """
 
 from __future__ import annotations
 
+import logging
 import math
 import re
 import struct
@@ -20,6 +21,8 @@ import pyarrow as pa
 from conveyor_sdk.json_forms import form_of, kind_name
 from conveyor_sdk.typed_scalars import EXACT_FLOATS_BELOW, conversion_for
 
+_log = logging.getLogger(__name__)
+
 Converter = Callable[[Any], object]
 """Takes a value of one of `SCALARS`. Raises `ValueError` with the reason if it does not fit."""
 
@@ -27,6 +30,7 @@ SCALARS = frozenset({bool, int, float, str, bytes, Decimal, date, datetime, time
 
 _DOUBLE_DIGITS = 15
 _FLOAT_DIGITS_MAX = 9
+_FLOAT_ERROR = 1e-6
 _FLOAT = struct.Struct("<f")
 _BELOW_MICROSECONDS = re.compile(r"[.,][0-9]{6}0*[1-9]")
 
@@ -94,7 +98,7 @@ def _double(value: Any) -> float:
 
 
 def _float(value: Any) -> float:
-    """Accept a 32-bit float, and the short decimal form of one, such as 0.1."""
+    """Round a float as the column's type implies; an exact number must keep its digits."""
     number = _double(value)
     try:
         stored: float = _FLOAT.unpack(_FLOAT.pack(number))[0]
@@ -102,7 +106,9 @@ def _float(value: Any) -> float:
         raise ValueError("is outside the range of a 32-bit float") from None
     if stored == number or math.isnan(number):
         return stored
-    if type(value) is not int:
+    if type(value) is float and math.isclose(stored, number, rel_tol=_FLOAT_ERROR):
+        return stored
+    if type(value) is Decimal:
         for digits in range(1, _FLOAT_DIGITS_MAX + 1):
             if float(f"{stored:.{digits}g}") == number:
                 return stored
@@ -132,15 +138,27 @@ def _timestamp(has_zone: bool, value: Any) -> datetime:
     if type(value) is str and _BELOW_MICROSECONDS.search(value):
         raise ValueError("has nanoseconds. Round it to microseconds")
     if moment.utcoffset() is None:
-        if has_zone:
+        if not has_zone:
+            return moment
+        if type(value) is str:
             raise ValueError("has no time zone. Set one, as in value.replace(tzinfo=UTC)")
-        return moment
+        _warn_of_naive_datetimes()
+        return moment.replace(tzinfo=UTC)
     if not has_zone:
         raise ValueError("has a time zone, which the column cannot store. Remove it in the handler")
     try:
         return moment.astimezone(UTC)
     except OverflowError:
         raise ValueError("is outside the years 1 to 9999 in UTC") from None
+
+
+@cache
+def _warn_of_naive_datetimes() -> None:
+    """Release 0.2.0 accepted them, and those of `utcnow()` are stored correctly."""
+    _log.warning(
+        "A datetime without a time zone is written to a Delta `timestamp` column, and is taken as"
+        " UTC. If it is a local time, set its time zone in the handler."
+    )
 
 
 def _string(value: Any) -> str:

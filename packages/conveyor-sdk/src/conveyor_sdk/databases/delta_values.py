@@ -93,8 +93,8 @@ def _value(kind: Type, given: object, path: tuple[str, ...]) -> tuple[Any, Type]
 
 
 def _is_missing(kind: Type, value: object) -> bool:
-    """Whether the value is pandas' NaN for a missing value, in a column that has no NaN."""
-    if type(value) is not float or not math.isnan(value) or kind is None:
+    """Whether the value is pandas' NaN for a missing value, unless the column holds floats."""
+    if type(value) is not float or not math.isnan(value):
         return False
     return not (isinstance(kind, Scalar) and pa.types.is_floating(kind.arrow))
 
