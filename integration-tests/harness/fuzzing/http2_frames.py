@@ -56,7 +56,7 @@ class _Client:
             self._receive(script.chunk())
         elif step == LARGE_MESSAGE:
             size = 1024 * script.number()
-            self._receive(frames.frame(Kind.DATA, 0, stream, _message(bytes(size))))
+            self._receive(frames.frame(Kind.DATA, 0, stream, _message(b"m" * size)))
         elif step == OPEN and connection.takes_stream:
             self._open.add(connection.open("/service/Method"))
         elif step == SEND and connection.is_open(stream) and stream not in self._finished:

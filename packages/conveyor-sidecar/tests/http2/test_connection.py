@@ -228,6 +228,17 @@ def test_a_slow_reader_stops_its_own_stream() -> None:
     assert struct.unpack(">I", payload)[0] >= machine.WINDOW_BYTES // 4
 
 
+def test_empty_messages_fill_the_window_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a service could make the sidecar queue any number of them."""
+    monkeypatch.setattr(machine, "WINDOW_BYTES", 1_000)
+    connection, server = opened()
+    feed(connection, server.begin(1))
+    flood = frames.frame(Kind.DATA, 0, 1, prefixed(b"") * 100)
+    assert len(feed(connection, flood * 2)) == 200
+    assert server.hear(connection) == []
+    assert [connection.taken(1, 0) for _ in range(50)] == [False] * 49 + [True]
+
+
 def test_more_than_the_window_breaks_the_connection() -> None:
     connection, server = opened()
     feed(connection, server.begin(1))

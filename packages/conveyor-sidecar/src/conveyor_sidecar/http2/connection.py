@@ -261,7 +261,7 @@ class Connection:
         stream = self._streams.get(number)
         if stream is None:
             return False
-        stream.unread -= size
+        stream.unread -= _PREFIX_BYTES + size
         return self._open_window(stream)
 
     def ping(self) -> None:
@@ -583,7 +583,7 @@ class Connection:
             self._message(stream, data)
 
     def _message(self, stream: _Stream, data: bytes) -> None:
-        stream.unread += len(data)
+        stream.unread += _PREFIX_BYTES + len(data)  # so that empty messages fill the window too
         self._events.append(MessageReceived(stream.id, data))
 
     def _open_window(self, stream: _Stream) -> bool:
