@@ -310,13 +310,17 @@ def test_a_stuck_stage_has_its_whole_duration_and_its_backlog(moment: Counts) ->
     assert (found.blocks, found.others) == (True, ())
 
 
-def test_one_long_call_is_slow_and_one_stuck_instance_does_not_block() -> None:
+def test_one_long_call_is_slow_and_one_stuck_instance_blocks_only_if_nothing_moves() -> None:
     first_call = {**STUCK, "calls_open": 1, "oldest_call_ms": 840_000}
     assert "is slow" in explain(status_of({"store": first_call})).sentence
     status = status_of({"store": STUCK})
     status.stages[2].instances.add().counters.stalled_ms = 840_000
     found = explain(status)
     assert ("stuck on 1 of 2 instances" in found.sentence, found.blocks) == (True, False)
+    status.stages[2].recent.CopyFrom(wire.RecentCounts(window_ms=30_000, records_out=5))
+    assert not explain(status).blocks
+    status.stages[2].recent.records_out = 0
+    assert explain(status).blocks
 
 
 @pytest.mark.parametrize(

@@ -450,8 +450,15 @@ def _stuck(stage: StageStatus, graph: _Graph) -> Finding | None:
             f"calls in flight: {total.calls_open}; records to retry: {count(total.put_off)}",
             *_held(stage),
         ),
-        blocks=not some,
+        blocks=not some or _completes_nothing(stage),
     )
+
+
+def _completes_nothing(stage: StageStatus) -> bool:
+    """Whether no instance has made progress lately, as when the others wait for a stuck one."""
+    recent = stage.recent
+    completed = recent.records_out + recent.filtered + recent.dead_lettered
+    return recent.window_ms >= STUCK_MS and not completed
 
 
 def _retries(stage: StageStatus) -> Finding | None:
