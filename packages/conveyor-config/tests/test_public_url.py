@@ -6,8 +6,16 @@ from pydantic import ValidationError
 from conveyor_config import RouterSettings
 
 
-def dashboard(**settings):
-    return RouterSettings(node_id=1, dashboard={"listen_addr": "127.0.0.1:8080", **settings})
+def dashboard(insecure=True, **settings):
+    settings = {"listen_addr": "127.0.0.1:8080", **settings}
+    return RouterSettings(node_id=1, insecure=insecure, dashboard=settings)
+
+
+def test_plaintext_is_for_loopback_and_trusted_networks():
+    for url in ("http://localhost/x", "http://[::1]:81", "http://[::1]", "https://ops.example.com"):
+        dashboard(insecure=False, public_url=url)
+    with pytest.raises(ValidationError, match="plaintext"):
+        dashboard(insecure=False, public_url="http://ops.example.com")
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ field's extras says so.
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Literal, Self
+from urllib.parse import urlsplit
 
 from pydantic import (
     BaseModel,
@@ -385,6 +386,14 @@ class RouterSettings(ProcessSettings):
                 "shown; listen on 127.0.0.1 and reach it by `ssh -L` or `kubectl port-forward`, or "
                 "say that the network is trusted (CONVEYOR_INSECURE=true)",
                 {"address": address},
+            )
+        public = urlsplit(self.dashboard.public_url or "")
+        site = public.netloc if public.port else f"{public.netloc}:80"
+        if public.scheme == "http" and not self.insecure and not is_loopback(site):
+            raise PydanticCustomError(
+                "dashboard",
+                "dashboard.public_url would make browsers send their login in plaintext; use"
+                " https://, or set CONVEYOR_INSECURE=true if the network is trusted",
             )
         return self
 

@@ -50,3 +50,9 @@ def test_a_proxy_does_not_pass_on_the_rights_of_local_users_unless_it_authentica
     assert not DIRECT.anonymous_refusal
     assert "dashboard.proxy_authenticates" in PROXIED.anonymous_refusal
     assert not Exposure(True, PROXIED.public_url, proxy_authenticates=True).anonymous_refusal
+
+
+def test_a_public_url_restricts_the_host_beyond_loopback_too():
+    exposure = Exposure(False, PROXIED.public_url, proxy_authenticates=True)
+    assert exposure.accepts_host("ops.example.com")
+    assert not exposure.accepts_host("other.test:8080")

@@ -47,8 +47,9 @@ class Exposure:
         return "without certificates this is for browsers on the router's machine alone"
 
     def accepts_host(self, host: str) -> bool:
-        """Whether to serve a request; on loopback, a foreign name indicates DNS rebinding."""
-        return not self.loopback_only or _is_loopback(_name_of(host)) or self._is_public(host)
+        """Whether to serve a request; a foreign name indicates DNS rebinding."""
+        is_open = not (self.loopback_only or self.public_url)
+        return is_open or _is_loopback(_name_of(host)) or self._is_public(host)
 
     def accepts_origin(self, origin: str, host: str) -> bool:
         """Whether a request comes from one of the dashboard's own pages."""
