@@ -131,6 +131,9 @@ async def test_renamed_stages_give_the_same_result(tmp_path: Path) -> None:
         await shop.advances()
         await shop.conveyor("apply", "-f", shop.manifest(third, second))
         await shop.advances()
+        # Outputs that are still retained may be routed to "store", which only `renamedFrom` names.
+        await shop.conveyor("pause", "shop")
+        await shop.running.wait_for_phase("shop", "Stopped")
         await shop.conveyor("apply", "-f", shop.manifest(third))
         await shop.advances()
 

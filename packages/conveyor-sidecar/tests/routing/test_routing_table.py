@@ -216,3 +216,14 @@ def test_the_planner_knows_when_what_is_under_way_goes_on() -> None:
         assert keeps_ways(before, after) is goes_on, name
         kept |= {name} if goes_on else set()
     assert kept == {"retry", "condition", "lookup"}
+
+
+def test_a_route_may_name_a_renamed_stage_by_its_first_or_previous_id() -> None:
+    """Outputs that were retained before a rename are redelivered with their old routes."""
+    stages = [
+        {"id": "in", "source": "numbers"},
+        {"id": "third", "sink": "store", "renamedFrom": "second"},
+    ]
+    found = entry(pipeline(stages=stages), storage_ids={"third": "first+7"})
+    routes = translate(table_pb2.SidecarTable(pipelines=[found]))
+    assert routes.stages["default/p", "in"].renamed == {"first": "third", "second": "third"}

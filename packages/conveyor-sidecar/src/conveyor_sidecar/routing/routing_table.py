@@ -204,7 +204,7 @@ def _part(
     spills, seeks = graph.ancestors(spilling), _seeks(entry, pipeline, graph)
     stages: dict[str, routes.Stage] = {}
     facts: dict[tuple[str, str], StageFacts] = {}
-    renamed = _renamed(pipeline)
+    renamed = _renamed(entry, pipeline)
     for stage in pipeline.stages:
         document = documents.get((stage.kind.value, stage.service))
         stages[stage.id] = built = replace(
@@ -262,14 +262,12 @@ def _local_services(
     return services
 
 
-def _renamed(pipeline: model.Pipeline) -> dict[str, str]:
-    """Current stage IDs by previous ones that no stage uses now."""
+def _renamed(entry: table_pb2.TablePipeline, pipeline: model.Pipeline) -> dict[str, str]:
+    """Current stage IDs by first and previous ones that no stage uses now."""
     ids = {stage.id for stage in pipeline.stages}
-    return {
-        stage.renamed_from: stage.id
-        for stage in pipeline.stages
-        if stage.renamed_from and stage.renamed_from not in ids
-    }
+    first = {identity(entry.storage_ids, stage): stage for stage in ids}
+    previous = {stage.renamed_from: stage.id for stage in pipeline.stages if stage.renamed_from}
+    return {old: new for old, new in (first | previous).items() if old not in ids}
 
 
 def _seeks(
