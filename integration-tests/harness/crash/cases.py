@@ -336,7 +336,9 @@ spec:
             async with self._looking:
                 try:
                     rows = await asyncio.to_thread(self._account.rows, wait=waits)
-                except Exception:
+                except Exception as error:
+                    if self._case.broker and isinstance(error, TimeoutError):
+                        continue  # the broker is still down; the case has its own timeout
                     if self._has_power():
                         raise
                 if self._has_power():

@@ -171,7 +171,8 @@ def committed(servers: str, topic: str, *, wait: bool = True) -> Sequence[Messag
         consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
         while True:
             message = consumer.poll(TIMEOUT_S)
-            assert message is not None, f"Cannot read {topic} at {servers}."
+            if message is None:
+                raise TimeoutError(f"Cannot read {topic} at {servers}.")
             error = message.error()
             if error is None:
                 found.append(message)

@@ -93,3 +93,17 @@ async def test_the_position_moves_over_markers_and_aborted_messages(kafka):
     delete_records(kafka.servers, name, 4)
     produce(kafka.servers, name, [b"next"])
     assert await read(kafka, name, Log(end.identity).offset(end.offset)) == [4]
+
+
+@pytest.mark.asyncio
+async def test_an_idle_partition_identifies_the_topic_of_a_plain_position(kafka):
+    name = make_topic(kafka.servers, unique("idle"))
+    produce(kafka.servers, name, range(3))
+    log, gaps = Log(b""), asyncio.Queue()
+    log.on_gap = lambda start, end: gaps.put_nowait((start, end))
+    async with aclosing(KafkaTopic(kafka.servers, name).records("0", log.offset(3))) as records:
+        reading = asyncio.create_task(anext(records))
+        start, end = await asyncio.wait_for(gaps.get(), 60)
+        produce(kafka.servers, name, [3])
+        await reading
+    assert (start, end.offset, len(LogIdentity.decode(end.identity).topic_id)) == (3, 3, 22)

@@ -9,6 +9,7 @@ from harness.servers.kafka_security import login
 
 from conveyor_sdk import Busy, Record, sink
 from conveyor_sdk.databases import KafkaDatabase
+from conveyor_sdk.databases.written_runs import Changes, Run
 from conveyor_sdk.kafka_topics import KafkaTopic
 from conveyor_sdk.testing import run_pipeline, source_of
 
@@ -49,6 +50,19 @@ async def test_a_source_without_the_read_acl_says_so(kafka, operations):
     topic = KafkaTopic(kafka.sasl_servers, name, config=login("stranger"))
     with pytest.raises(Busy, match="Topic authorization failed"):
         await asyncio.wait_for(anext(topic.records("0")), 30)
+
+
+@pytest.mark.parametrize("operations", [[], ["DESCRIBE"]])
+def test_records_wait_while_the_sink_may_not_write_their_topic(kafka, operations):
+    topic, notes = make_topic(kafka.servers, unique("sales")), unique("notes")
+    allow(kafka.servers, "sink", "TRANSACTIONAL_ID", "conveyor*", ["WRITE"])
+    allow(kafka.servers, "sink", "TOPIC", notes, ["ALL"])
+    if operations:
+        allow(kafka.servers, "sink", "TOPIC", topic, operations)
+    database = KafkaDatabase(kafka.sasl_servers, notes=notes, config=login("sink"))
+    database.written(topic)
+    with pytest.raises(Busy, match="Topic authorization failed"):
+        database.add([{"topic": topic, "value": b"x"}], topic, Changes([], [], [Run(0, 1)]))
 
 
 def test_a_sink_without_the_transactional_id_acl_says_so(kafka):

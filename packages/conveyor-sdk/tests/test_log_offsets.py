@@ -70,12 +70,13 @@ async def test_a_gap_does_not_pass_records_that_the_generator_still_holds():
 
 
 @pytest.mark.asyncio
-async def test_resume_has_the_stored_identity_and_reports_a_gap():
+@pytest.mark.parametrize("end", [7, 8])
+async def test_resume_has_the_stored_identity_and_reports_a_gap(end):
     async def records(resume):
         assert (resume, resume.log.identity) == (7, b"a")
         assert type(copy.deepcopy(resume)) is int
-        resume.log.report_gap(7, Progress(8, b"a"))
+        resume.log.report_gap(7, Progress(end, b"b"))
         return
         yield
 
-    assert await sent(records, (7).to_bytes(8, "big") + b"#log:a") == [(b"a", 8)]
+    assert await sent(records, (7).to_bytes(8, "big") + b"#log:a") == [(b"b", end)]

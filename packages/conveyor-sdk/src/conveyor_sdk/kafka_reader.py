@@ -251,6 +251,7 @@ class KafkaReader:
     ) -> None:
         """Queue messages for a partition's reader. `position` is the consumer's, after them."""
         whole, size, before = [], 0, partition.following
+        is_at_end = False
         for message in messages:
             if partition.error is not None:
                 break
@@ -261,10 +262,10 @@ class KafkaReader:
                     size += len(message.value() or b"")
                     partition.following = offset + 1
             elif error.code() in self._client.codes("_PARTITION_EOF"):
-                partition.following = max(offset, partition.following)
+                partition.following, is_at_end = max(offset, partition.following), True
             else:
                 self._fail(partition, error)
-        if partition.following > before:
+        if partition.following > before or (is_at_end and not partition.found):
             epoch = position.leader_epoch if position.offset == partition.following else None
             partition.found.append(Found(whole, partition.following, size, epoch))
         partition.changed.set()

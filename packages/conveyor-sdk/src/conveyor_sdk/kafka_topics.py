@@ -106,10 +106,10 @@ class KafkaTopic:
                         offset = message.offset() or 0
                         following = offset + 1
                         yield make_record(message), log.offset(offset)
-                    if following is not None and following < found.following:
+                    if following is not None and (following < found.following or not log.identity):
                         after_gap = LogIdentity(identity.topic_id, found.epoch).encode()
                         log.report_gap(following, Progress(found.following, after_gap))
-                        following = found.following
+                        following, log.identity = found.following, log.identity or after_gap
                     if end is not None and found.following >= end:
                         return
         except InvalidPositionError as error:

@@ -45,7 +45,10 @@ class Log:
         return offset
 
     def report_gap(self, start: int, end: Progress) -> None:
-        """Report that the offsets from `start` up to `end` hold no record."""
+        """Report that the offsets from `start` up to `end` hold no record.
+
+        An empty gap identifies the log of a position that was stored without an identity.
+        """
         if self.on_gap is not None:
             self.on_gap(start, end)
 

@@ -263,7 +263,10 @@ class PartitionStream:
     def _skip(self, start: int, end: Progress) -> None:
         """Move the position over a gap, unless the generator may still hold earlier records."""
         run = self._run
-        if start == (run.last + 1 if run.last >= 0 else self._resumed_at) and end.offset > start:
+        if (
+            start == (run.last + 1 if run.last >= 0 else self._resumed_at)
+            and end.offset >= start > 0
+        ):
             run.last = end.offset - 1
             self._tracker().skip(end)
             self._ready.set()

@@ -17,6 +17,7 @@ from typing import Any
 from conveyor_sdk.cancellation import cancellations
 from conveyor_sdk.context import Context
 from conveyor_sdk.failures import handler_errors, kind_of
+from conveyor_sdk.log_offsets import LOG_MARKER
 from conveyor_sdk.partition_stream import Credit, PartitionStream, Write, failure_of
 from conveyor_sdk.sources import Source
 from conveyor_sdk.stream_writer import StreamWriter
@@ -143,6 +144,8 @@ class SourceStream:
             await self._say(failure_of(name, record_pb2.FAILURE_KIND_REJECT, reason, None))
             return
         resume = b"" if request.from_start else request.resume
+        if resume and request.log_identity:
+            resume += LOG_MARKER + request.log_identity
         partition = PartitionStream(self._source, name, resume, self._credit, self._write)
         task = group.create_task(partition.run(self._context))
         self._open[name] = (partition, task)

@@ -3,8 +3,15 @@
 from dataclasses import replace
 
 from conveyor_sdk.carrier.columns import write_u64
-from conveyor_sidecar.core.effects import CommitPositions
-from conveyor_sidecar.core.events import SourceBatchRead, SourceSkipped, TableChanged, Tick
+from conveyor_sidecar.core.effects import CommitPositions, OpenPartition
+from conveyor_sidecar.core.events import (
+    FailureKind,
+    SourceBatchRead,
+    SourcePartitionFailed,
+    SourceSkipped,
+    TableChanged,
+    Tick,
+)
 from conveyor_sidecar.core.messages import Done, LaneMessage
 from conveyor_sidecar.core.table import SourcePartition
 from conveyor_sidecar.testing.harness import PIPELINE, Harness, records_of
@@ -49,6 +56,15 @@ def test_a_gap_waits_for_the_records_before_it():
 
 def test_a_gap_that_is_stale_or_of_an_earlier_stream_is_ignored():
     bench, _, opened = reading()
-    for stream, offset in ((opened.stream, 4), (opened.stream, 5), (opened.stream - 1, 9)):
+    for stream, offset in ((opened.stream, 4), (opened.stream - 1, 9)):
         bench.do(SourceSkipped(opened.source, stream, "0", offset, b"wrong"))
         assert commits(bench) == []
+
+
+def test_an_empty_gap_changes_the_position_at_which_a_rejected_partition_reopens():
+    bench, _, opened = reading()
+    place = opened.source, opened.stream, "0"
+    bench.do(SourceSkipped(*place, 5, b"at 5 of a log"))
+    bench.do(SourcePartitionFailed(*place, FailureKind.REJECT, "recreated"))
+    bench.do(Tick(), after_ms=60_000)
+    assert bench.one(OpenPartition).resume == b"at 5 of a log"

@@ -53,7 +53,7 @@ _FENCED = ("_FENCED", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH")
 _OF_MESSAGE = (
     *("MSG_SIZE_TOO_LARGE", "INVALID_MSG", "INVALID_RECORD", "INVALID_TIMESTAMP"),
     *("RECORD_LIST_TOO_LARGE", "_INVALID_DIFFERENT_RECORD"),
-    *("POLICY_VIOLATION", "TOPIC_EXCEPTION", "TOPIC_AUTHORIZATION_FAILED"),
+    *("POLICY_VIOLATION", "TOPIC_EXCEPTION"),
     *("UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC", "_UNKNOWN_PARTITION"),
 )
 """Errors that a message brings whenever it is sent, until somebody mends it or its topic."""
@@ -297,6 +297,12 @@ class Writer:
             if refused and isinstance(error, library.KafkaException):
                 refused.append((error.args[0], refused[0][1]))
             for reason, topic in self._causes(refused)[:1]:
+                if reason.code() in self._client.codes("TOPIC_AUTHORIZATION_FAILED"):
+                    raise Busy(
+                        f"Kafka: cannot write to {topic}: {reason.str()}. Allow Write on every"
+                        " topic that the sink writes to.",
+                        after=1,
+                    ) from error
                 if topic != self._notes.topic and reason.code() in self._client.codes(*_OF_MESSAGE):
                     raise Refused(f"Kafka rejected a message to {topic}: {reason.str()}") from error
             raise

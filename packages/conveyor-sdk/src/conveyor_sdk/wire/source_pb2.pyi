@@ -68,10 +68,13 @@ class OpenPartition(_message.Message):
     RESUME_FIELD_NUMBER: _builtins.int
     ASSIGNMENT_TERM_FIELD_NUMBER: _builtins.int
     FROM_START_FIELD_NUMBER: _builtins.int
+    LOG_IDENTITY_FIELD_NUMBER: _builtins.int
     partition: _builtins.str
     resume: _builtins.bytes
     assignment_term: _builtins.int
     from_start: _builtins.bool
+    log_identity: _builtins.bytes
+    """what LogProgress said of the log at `resume`"""
     def __init__(
         self,
         *,
@@ -79,10 +82,11 @@ class OpenPartition(_message.Message):
         resume: _builtins.bytes = ...,
         assignment_term: _builtins.int = ...,
         from_start: _builtins.bool = ...,
+        log_identity: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "from_start", b"from_start", "partition", b"partition", "resume", b"resume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_term", b"assignment_term", "from_start", b"from_start", "log_identity", b"log_identity", "partition", b"partition", "resume", b"resume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -269,8 +273,8 @@ class LogProgress(_message.Message):
     log_identity: _builtins.bytes
     """of the log in which the offsets from here on are valid, such as a Kafka topic ID; opaque, at"""
     next_offset: _builtins.int
-    """most 256 bytes. Unless it is empty, later positions and resumes are the 8 bytes of the offset,
-    then "#log:", then these bytes. Send it again whenever the partition is opened
+    """most 256 bytes. It is stored after the offset and "#log:", and comes back in OpenPartition; a
+    sidecar before 0.3.0 leaves it in `resume`. Send it again whenever the partition is opened
     unless 0: every record below it has been sent, so the position moves here once they are
     """
     def __init__(

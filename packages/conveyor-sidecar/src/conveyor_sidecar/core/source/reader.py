@@ -274,9 +274,13 @@ class Reader:
         )
 
     def skipped(self, event: SourceSkipped) -> None:
-        """Take a gap as a batch without records, so that it is committed after earlier batches."""
+        """Take a gap as a batch without records, so that it is committed after earlier batches.
+
+        An empty gap only changes the position at which this sidecar reopens the partition: the
+        routers ignore a commit that does not advance.
+        """
         partition = self._current(event.stream, event.partition)
-        if partition is not None and event.next_offset > partition.next_ordinal:
+        if partition is not None and event.next_offset >= partition.next_ordinal:
             reading = partition.read(0, 0, event.next_offset, event.position)
             reading.since_ms = self._context.now_ms
             reading.release()

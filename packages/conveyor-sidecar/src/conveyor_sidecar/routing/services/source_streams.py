@@ -32,6 +32,7 @@ from conveyor_sdk.carrier import (
 from conveyor_sdk.carrier.exchange import READ_METHOD, SHORT_BYTES, source_answer_of
 from conveyor_sdk.carrier.requests import plain_batch
 from conveyor_sdk.log_offsets import IDENTITY_BYTES_MAX, LOG_MARKER
+from conveyor_sdk.position import log_identity
 from conveyor_sdk.wire import record_pb2, source_pb2
 from conveyor_sdk.wire.carrier_pb2 import Exchange
 from conveyor_sidecar.core.effects import OpenSource
@@ -170,6 +171,15 @@ class SourceStreams:
             self._post(SourceFailed(effect.source, effect.stream, reason))
 
 
+def _separate_log_identity(request: source_pb2.ReadRequest) -> None:
+    """Leave only the offset in a position, which is all that earlier sources accept."""
+    if request.open.resume.startswith(LOG_MARKER, 8):
+        request.open.log_identity = log_identity(request.open.resume)
+        request.open.resume = request.open.resume[:8]
+    elif request.ended.position.startswith(LOG_MARKER, 8):
+        request.ended.position = request.ended.position[:8]
+
+
 class _Stream:
     """One life of the connection between a source stage's instance and its service."""
 
@@ -189,6 +199,8 @@ class _Stream:
         """By partition: what follows the offset in its positions."""
 
     def put(self, request: source_pb2.ReadRequest) -> None:
+        if self._stable:
+            _separate_log_identity(request)
         if request.HasField("ended"):
             self._ended[request.ended.partition] = request
             self._wake.set()
