@@ -163,6 +163,8 @@ def committed(servers: str, topic: str, *, wait: bool = True) -> Sequence[Messag
             "enable.partition.eof": True,
             "isolation.level": "read_committed",
             "fetch.wait.max.ms": 10,
+            "reconnect.backoff.max.ms": 1_000,
+            "topic.metadata.refresh.interval.ms": 2_000,  # finds a restarted broker sooner
             "log_level": 0,
         }
     )
