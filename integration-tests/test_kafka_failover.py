@@ -1,14 +1,18 @@
 """A Kafka source and the deduplication topic on three real brokers, which are killed."""
 
 import asyncio
+import signal
 from contextlib import aclosing
 
 import pytest
+from confluent_kafka import KafkaException
 from harness.servers import kafka_clients as clients
 from harness.servers.kafka import kafka
 
 from conveyor_sdk import Busy, Reject
 from conveyor_sdk.databases import KafkaDatabase
+from conveyor_sdk.databases.kafka_notes import NOTES, KafkaNotes
+from conveyor_sdk.databases.written_runs import Changes, Run
 from conveyor_sdk.kafka_topics import KafkaTopic
 
 pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(400)]
@@ -41,6 +45,20 @@ def wait_for_leader(cluster, name, node):
         return clients.partition_state(cluster.servers, name).leader == node
 
     clients.wait_for(leads, f"broker {node} to lead {name}")
+
+
+def test_an_unresponsive_leader_does_not_look_like_an_empty_deduplication_topic():
+    """A sink that found no deduplication records would write its last batch again."""
+    with kafka() as single:
+        database = KafkaDatabase(single.servers)
+        database.written("stage")
+        database.add([], "stage", Changes([], [], [Run(0, 1)]))
+        records = KafkaNotes(database.client, NOTES, "stage")
+        assert records.read() == [Run(0, 1)]
+        single.brokers[1].send_signal(signal.SIGSTOP)
+        with pytest.raises(KafkaException):
+            records.read()
+        database.close()
 
 
 def test_the_deduplication_topic_has_three_replicas(cluster, caplog):

@@ -89,6 +89,8 @@ def offsets(servers: str, topic: str, partition: int = 0) -> tuple[int, int]:
         client.list_offsets({place: which}, request_timeout=5)[place].result().offset
         for which in (admin.OffsetSpec.earliest(), admin.OffsetSpec.latest())
     )
+    if min(start, end) < 0:  # librdkafka reports success when the leader does not respond
+        raise KafkaException(KafkaError(KafkaError._TIMED_OUT))
     return start, end
 
 

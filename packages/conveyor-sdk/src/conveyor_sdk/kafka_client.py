@@ -200,7 +200,12 @@ class Client:
     def _offset(self, topic: str, partition: int, which: object) -> int:
         asked = {self.library.TopicPartition(topic, partition): which}
         level = self.library.IsolationLevel.READ_UNCOMMITTED
-        return int(self._result(self._admin.list_offsets, asked, isolation_level=level).offset)
+        offset = int(self._result(self._admin.list_offsets, asked, isolation_level=level).offset)
+        if offset < 0:  # librdkafka reports success when the leader does not respond
+            errors = self.library.KafkaError
+            reason = f"the leader of {topic}, partition {partition}, did not respond"
+            raise self.library.KafkaException(errors(errors._TIMED_OUT, reason))
+        return offset
 
     def _result(self, request: Callable[..., Any], about: object, **options: object) -> Any:
         """Send a request about one resource, and wait for its result."""
