@@ -1,6 +1,7 @@
 """A Kafka source and the deduplication topic on three real brokers, which are killed."""
 
 import asyncio
+import os
 import signal
 from contextlib import aclosing
 
@@ -56,7 +57,8 @@ def test_an_unresponsive_leader_does_not_look_like_an_empty_deduplication_topic(
         records = KafkaNotes(database.client, NOTES, "stage")
         assert records.read() == [Run(0, 1)]
         single.brokers[1].send_signal(signal.SIGSTOP)
-        with pytest.raises(KafkaException):
+        os.waitid(os.P_PID, single.brokers[1].pid, os.WSTOPPED)
+        with pytest.raises(KafkaException, match="did not respond"):
             records.read()
         database.close()
 
