@@ -19,12 +19,13 @@ from conveyor_grpc.clients import SidecarClient
 from conveyor_grpc.clients.identity import IdentityClient
 from conveyor_grpc.errors import ControlError, RefusedError, UnauthenticatedError
 from conveyor_grpc.identity import authority as authority_module
-from conveyor_grpc.identity.authority import Authority
+from conveyor_grpc.identity.authority import Authority, new_key, request_for
 from conveyor_grpc.identity.join_tokens import JoinToken
 from conveyor_grpc.identity.principals import sidecar_of_pod
+from conveyor_grpc.wire.identity_pb2 import JoinRequest
 from conveyor_router.identity import identity_service
 from conveyor_router.identity.token_review import ServiceAccount
-from conveyor_sidecar.own_identity import own_identity
+from conveyor_sidecar.own_identity import USED_TOKEN, own_identity, request_certificate
 from conveyor_sidecar.rejoin import Rejoin
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
@@ -112,6 +113,34 @@ async def test_a_revoked_sidecar_joins_only_with_a_new_token(
             monkeypatch.setattr(module, "SKEW_S", 0.0)
         await sidecar.start_until_accepted(router)
         assert not set(sidecar.files()) & set(original)
+
+
+async def test_the_routers_reject_a_token_that_predates_the_revocation(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sidecar = Sidecar(tmp_path)
+    async with issuing_router(tmp_path / "router") as router:
+        await sidecar.give_token(router)
+        assert await sidecar.start(router)
+        async with router.channel(ANN) as channel:
+            await IdentityClient(channel).revoke("sidecar", "etl", namespace="default", reason="")
+        monkeypatch.setattr(identity_service, "SKEW_S", -60.0)  # the five minutes have passed
+
+        async def rejected() -> bool:
+            return not await sidecar.start(router)
+
+        await wait_until(rejected, "the revocation to take effect", timeout_seconds=60)
+        (sidecar.own / USED_TOKEN).unlink()  # earlier releases did not write it
+        with pytest.raises(RefusedError, match="revoked after this join token was created"):
+            await sidecar.start(router)
+
+        # What a sidecar of any release sends once its certificate has expired.
+        settings = SidecarSettings(cluster_endpoint=router.address, join=f"@{sidecar.token}")
+        request = JoinRequest(request=request_for(new_key()), name="etl")
+        with pytest.raises(RefusedError, match="revoked after this join token was created"):
+            await request_certificate(settings, request)
+        request.name = "another"
+        assert (await request_certificate(settings, request)).certificate
 
 
 async def test_a_token_of_a_new_authority_replaces_all_certificates_and_keys(

@@ -37,8 +37,8 @@ from conveyor_router.duties.document_saves import DocumentSaves
 from conveyor_router.duties.planner import Planner
 from conveyor_router.duties.reaper import reap
 from conveyor_router.duties.state_backups import StateBackups, backup_attachments
+from conveyor_router.identity.identity_service import IdentityServicer
 from conveyor_router.identity.joining import end_joining
-from conveyor_router.identity.known_certificates import KnownCertificates
 from conveyor_router.identity.live_tokens import LiveTokens
 from conveyor_router.identity.own_identity import OwnIdentity, is_secured, own_identity
 from conveyor_router.identity.removed_routers import refuse_removed, revoke_removed
@@ -79,7 +79,7 @@ class RouterProcess:
         self._server = Server(settings.listen_addr, _server_options(settings))
         self._tokens = LiveTokens(pods=settings.security.kubernetes)
         self._identity: OwnIdentity | None = None
-        self._certificates: KnownCertificates | None = None
+        self._issuer: IdentityServicer | None = None
         self._outside = _outside(settings.backup.url)
         self._attachments: dict[str, str] = {}
 
@@ -116,8 +116,7 @@ class RouterProcess:
             add_settings_service(self._server, self._live)
             if self._identity is not None:
                 security = self._settings.security
-                servicer = add_identity_service(self._server, plane, self._identity, security)
-                self._certificates = servicer.certificates
+                self._issuer = add_identity_service(self._server, plane, self._identity, security)
             await self._server.start()
             if self._settings.metrics.listen_addr is not None:
                 pages, where = await serve_status_pages(
@@ -239,8 +238,8 @@ class RouterProcess:
                         group.create_task(revoke_removed(plane), name="removed routers"),
                         group.create_task(refuse_removed(plane, own.tls), name="refused routers"),
                     ]
-                if (known := self._certificates) is not None:
-                    followers.append(group.create_task(known.run(), name="known certificates"))
+                if (issuer := self._issuer) is not None:
+                    followers.append(group.create_task(issuer.run(), name="identity service"))
                 await stopping.wait()
                 await self._server.set_ready(False)
                 for follower in followers:

@@ -16,7 +16,7 @@ from conveyor_grpc.errors import NotFoundError, UnauthenticatedError
 from conveyor_grpc.identity.authority import Authority, new_key, request_for
 from conveyor_grpc.identity.principals import Principal, Role
 from conveyor_grpc.wire import identity_pb2 as wire
-from conveyor_raft.router import RouterState, levels
+from conveyor_raft.router import RouterCommand, RouterState, levels
 from conveyor_router.identity import identity_service, known_certificates, live_tokens
 from conveyor_router.identity.access_list import access_list
 from conveyor_router.identity.known_certificates import KnownCertificates, Validity
@@ -124,6 +124,26 @@ async def test_a_revocation_lasts_as_long_as_a_known_certificate(
     await service.revoke("operator", "bob")
     revocation = (await cluster.leader.state()).revoked["/operator/bob"]
     assert revocation.until_ms > (time.time() + 89 * DAY_S) * 1000
+
+
+async def test_the_revocation_of_a_sidecar_outlasts_the_tokens_that_it_could_use(
+    cluster: Any, service: Service
+) -> None:
+    tokens = {("sidecar", "shop"): 30, ("sidecar", "bank"): 60, ("reader", "shop"): 90}
+    now_ms = cluster.leader.plane.wall_ms()
+    for (role, namespace), days in tokens.items():
+        await cluster.leader.plane.propose(
+            RouterCommand.CreateJoinToken(
+                token_id=f"t{days}",
+                public_key=b"key",
+                role=role,
+                namespace=namespace,
+                expires_ms=now_ms + days * DAY_S * 1000,
+            )
+        )
+    await service.revoke("sidecar", "etl", namespace="shop", force=True)
+    revocation = (await cluster.leader.state()).revoked["/ns/shop/sidecar/etl"]
+    assert revocation.until_ms == now_ms + 30 * DAY_S * 1000
 
 
 async def test_an_operator_of_a_namespace_learns_nothing_about_others(service: Service) -> None:

@@ -5,8 +5,8 @@ a restore without the original one.
 
 * The certificate is replaced only once the routers have issued another. A stale token or an outage
   never costs a sidecar its identity.
-* A revocation is overcome only by a token that the sidecar did not have while its certificate was
-  accepted. Otherwise a revoked sidecar with a reusable token would return after five minutes.
+* A revoked sidecar asks only with a token that it did not have while its certificate was accepted.
+  The leader has the last word: it rejects every token that was created before the revocation.
 * The new certificate has a new key, because the old one may be why it was revoked.
 """
 

@@ -45,7 +45,8 @@ def revoke(
 
     Routers reject all its certificates and end its calls; sidecars do so after their next
     heartbeat. A revoked sidecar is removed and its work is reassigned. After five minutes the
-    identity can join again with a token. Tokens that it created stay valid, and are listed.
+    identity can join again with a token; a sidecar needs one created after the revocation. Tokens
+    that the identity created stay valid, and are listed.
 
     NAME, or NAMESPACE/NAME, must be an identity that `conveyor access` lists; otherwise nothing is
     revoked and the exit code is 3. Use --force for a certificate that no router has seen yet.

@@ -7,6 +7,8 @@ makes tokens for sidecars and people there.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import hashlib
 import time
 import uuid
@@ -35,7 +37,7 @@ from conveyor_grpc.identity.principals import WORKERS_MAX, Principal, Role, side
 from conveyor_grpc.interceptors import Context
 from conveyor_grpc.wire import identity_pb2 as wire
 from conveyor_grpc.wire.identity_pb2_grpc import IdentityServiceServicer as _Servicer
-from conveyor_raft.errors import CommandRejected
+from conveyor_raft.errors import CommandRejected, RaftError
 from conveyor_raft.router import JoinTokenRecord, RouterCommand, RouterState, ServiceHealth
 from conveyor_raft.router.commands import (
     CreateJoinToken,
@@ -59,6 +61,8 @@ from conveyor_router.identity.token_review import ReviewUnavailable, TokenRefuse
 TOKEN_LIFETIME_S, TOKEN_LIFETIME_MAX_S = 3_600.0, 365 * 86_400.0
 FOREIGN_LIFETIME_S = 10 * 365 * 86_400.0
 """Certificates that come from elsewhere are taken to last for so long."""
+CATCH_UP_S = 1.0
+"""The timeout of an attempt to catch up with the leader, and the pause before the next."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +80,14 @@ class IdentityServicer(_Servicer):
         self._plane = plane
         self._own = own
         self._security = security
+        self._caught_up = False
         self.certificates = KnownCertificates(plane)
+
+    async def run(self) -> None:
+        """Catch up, so that renewals work in a later leader outage; then record certificates."""
+        while not await self._catch_up():  # noqa: ASYNC110 - each call is another attempt
+            await asyncio.sleep(CATCH_UP_S)
+        await self.certificates.run()
 
     async def Join(self, request: wire.JoinRequest, context: Context) -> wire.JoinResponse:  # noqa: N802
         """Give the holder of a join token a certificate."""
@@ -91,6 +102,7 @@ class IdentityServicer(_Servicer):
             if record is None:
                 raise UnauthenticatedError("the join token has expired; ask for another one")
             principal = _joining(record, request)
+            _check_token_age(principal, record, state)
             self._check_name(principal, state)
             await self._use(record, key)
             if principal.role is Role.ROUTER and int(principal.name) in revoked_routers(state):
@@ -108,6 +120,11 @@ class IdentityServicer(_Servicer):
 
     async def Renew(self, request: wire.RenewRequest, context: Context) -> wire.RenewResponse:  # noqa: N802
         """Give the caller his next certificate, or one to a further process of a sidecar."""
+        if not await self._catch_up():
+            raise NotReadyError(
+                "this router has not caught up with a leader since it started, so it cannot check"
+                " revocations and renews no certificate yet; retry, or call another router"
+            )
         principal, state = _required_caller(), await self._plane.node.state()
         self._check_not_revoked(state, context)
         if request.worker:
@@ -214,6 +231,14 @@ class IdentityServicer(_Servicer):
         self.certificates.note_reported(request.certificates)
         return wire.ReportCertificatesResponse()
 
+    async def _catch_up(self) -> bool:
+        """Return whether this router has applied everything committed before it started."""
+        if not self._caught_up:
+            with contextlib.suppress(RaftError):
+                await self._plane.node.state(consistency="linearizable", timeout=CATCH_UP_S)
+                self._caught_up = True
+        return self._caught_up
+
     def _access(self, state: RouterState, namespace: str) -> dict[Principal, Access]:
         """Return the identities of one namespace, or all if it is empty."""
         members = [one.node_id for one in self._plane.node.members]
@@ -223,9 +248,18 @@ class IdentityServicer(_Servicer):
     def _revocation(
         self, principal: Principal, affected: Sequence[Access], state: RouterState, reason: str
     ) -> RouterCommand:
-        """Return the command that revokes a person or a sidecar until its certificates expire."""
+        """Return the command that revokes a person or a sidecar until its certificates expire.
+
+        A sidecar's revocation also outlasts the tokens that it could return with.
+        """
         usual_ms = self._plane.wall_ms() + round(self._lifetime_s * 1000)
-        until_ms = max([usual_ms, *(one.expires_ms for one in affected)])
+        tokens_ms = [
+            one.expires_ms
+            for one in state.join_tokens.values()
+            if one.role == principal.role.value == Role.SIDECAR.value
+            and one.namespace in {"", principal.namespace}
+        ]
+        until_ms = max([usual_ms, *tokens_ms, *(one.expires_ms for one in affected)])
         removals = [
             DeregisterSidecar(sidecar_id=who.name)
             for who in (one.principal for one in affected)
@@ -395,6 +429,18 @@ def _worker(sidecar: Principal, number: int) -> Principal:
             f"a sidecar has further processes, from 2 to {WORKERS_MAX}; {sidecar} has no {number}"
         )
     return _principal(Role.SIDECAR, f"{sidecar.name}-{number}", sidecar.namespace)
+
+
+def _check_token_age(principal: Principal, token: JoinTokenRecord, state: RouterState) -> None:
+    """Reject a token that predates a sidecar's revocation: sidecars retry theirs automatically."""
+    if principal.role is Role.SIDECAR and any(
+        path in state.revoked and token.created_ms <= state.revoked[path].issued_before_ms
+        for path in principal.revoked_with
+    ):
+        raise RefusedError(
+            f"{principal} was revoked after this join token was created; to let it join again,"
+            " give it a new token (conveyor token create --sidecar)"
+        )
 
 
 def _check_return(principal: Principal, state: RouterState) -> None:
