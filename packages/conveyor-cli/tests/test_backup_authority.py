@@ -18,6 +18,7 @@ from conveyor_cli.login import login
 from conveyor_cli.main import cli
 from conveyor_config import RouterSettings
 from conveyor_raft.backup.format import read_header
+from conveyor_raft.storage.sqlite import SQLiteLogStorage
 from conveyor_router.identity.own_identity import is_secured
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
@@ -102,6 +103,43 @@ async def test_only_the_right_passphrase_restores_the_authority(
     await conveyor("authority other")
     (tmp_path / "other/ca.pem").rename(tmp_path / "other/authorities.pem")
     assert "--data-dir" in running_restore_warning(read_header(Path("b")), Path("other"))
+
+
+@pytest.mark.parametrize(
+    ("variable", "value"), [(VARIABLE, "the next passphrase"), (f"{VARIABLE}_FILE", "wrong")]
+)
+async def test_the_state_is_restored_without_the_passphrase_of_the_backup(
+    router: IssuingRouter, monkeypatch: pytest.MonkeyPatch, variable: str, value: str
+) -> None:
+    await conveyor(f"backup b {IDENTITY} --passphrase-file right")
+    monkeypatch.setenv(variable, value)
+    assert "generation 2 began" in (await conveyor(f"restore b {IDENTITY} --yes")).stdout
+
+    await conveyor(f"restore b {IDENTITY} --yes --without-authority", 2)
+    restored = await conveyor(f"restore b {NEW} --without-authority")
+    assert "security.ca_key" in restored.stderr
+    assert "raft.db" in files("new")
+    assert "identity" not in files("new")
+
+
+async def test_the_cluster_word_tells_restores_of_one_backup_apart(tmp_path: Path) -> None:
+    (tmp_path / "b").write_bytes((RELEASED / "973841ae/stored/secured/cluster.backup").read_bytes())
+
+    async def cluster_id(node_id: int, word: str) -> bytes:
+        directory = tmp_path / f"{word}{node_id}"
+        await conveyor(
+            f"restore b --data-dir {directory.name} --node-id {node_id} --cluster-word {word}"
+            " --member 1=127.0.0.1:1 --member 2=127.0.0.1:2"
+        )
+        storage = SQLiteLogStorage(directory)
+        stored = await storage.open(node_id)
+        await storage.close()
+        return stored.cluster_id
+
+    first = await cluster_id(1, "real")
+    assert first == await cluster_id(2, "real")
+    assert first != await cluster_id(1, "drill")
+    await conveyor("restore b --cluster-word drill", 2)
 
 
 async def test_a_backup_without_the_authority_says_so(router: IssuingRouter) -> None:

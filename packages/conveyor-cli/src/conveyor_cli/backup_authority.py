@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_grpc.identity.authority_backup import (
@@ -42,6 +43,15 @@ def given_passphrase(file: Path | None) -> str | None:
     """Return the passphrase from a file or the environment; None if neither has one."""
     with _reported():
         return (os.environ.get(VARIABLE) or None) if file is None else read_passphrase(file)
+
+
+def explicit_passphrase(file: Path | None) -> str | None:
+    """Return the passphrase only if the command line names its file.
+
+    A router's environment has the current passphrase, which older backups may not have.
+    """
+    source = click.get_current_context().get_parameter_source("passphrase_file")
+    return given_passphrase(file) if source is ParameterSource.COMMANDLINE else None
 
 
 def prompt_passphrase(*, new: bool) -> str:

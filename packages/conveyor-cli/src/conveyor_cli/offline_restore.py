@@ -30,6 +30,9 @@ class NewRouter:
     data_dir: Path
     node_id: int
     members: Sequence[Member]
+    cluster_word: str = ""
+    """Gives the cluster another ID than other restores of the same backup and members."""
+    with_authority: bool = True
 
     def restore(self, file: Path, passphrase: str | None, *, check: bool) -> "Restored":
         """Fill the empty data directory, once everything is verified; with `check`, only verify."""
@@ -39,9 +42,9 @@ class NewRouter:
             backup = read_backup(file)
             router = replace(self, members=self._members(backup.header.state))
             check_free(self.data_dir)
-            authority = decrypted(backup.header, passphrase)
+            authority = decrypted(backup.header, passphrase) if self.with_authority else None
             if not check:
-                run(seed(self.data_dir, backup, self.node_id, router.members))
+                run(seed(self.data_dir, backup, self.node_id, router.members, self.cluster_word))
                 if authority is not None:
                     _write_authority(self.data_dir, authority)
         except RaftError as error:
@@ -82,6 +85,11 @@ class Restored:
     @property
     def warnings(self) -> list[str]:
         """What the operator must know before starting the router."""
+        if not self.router.with_authority:
+            return [
+                "the certificate authority is not restored. Start secured routers with your copy of"
+                " it as security.ca and security.ca_key"
+            ]
         if self.authority is None:
             return [
                 f"the backup {MISSING}. Start secured routers with security.ca and security.ca_key:"

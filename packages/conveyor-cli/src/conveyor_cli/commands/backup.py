@@ -178,6 +178,18 @@ def backup(
     help="With --data-dir: a router of the new cluster and its Raft address; repeat it for each."
     " [default: the routers of the saved cluster]",
 )
+@click.option(
+    "--cluster-word",
+    default="",
+    help="With --data-dir: any word, the same for all routers, that gives this cluster another ID"
+    " than other restores of the same backup.",
+)
+@click.option(
+    "--without-authority",
+    is_flag=True,
+    help="With --data-dir: restore only the state, which needs no passphrase. Start the routers"
+    " with a copy of the certificate authority.",
+)
 @passphrase_file_option
 @connected_command
 def restore(
@@ -191,6 +203,8 @@ def restore(
     data_dir: Path | None,
     node_id: int | None,
     members: tuple[str, ...],
+    cluster_word: str,
+    without_authority: bool,
     passphrase_file: Path | None,
 ) -> None:
     """Make a backup the state of the running cluster, of a new and empty one or of the same.
@@ -208,15 +222,22 @@ def restore(
     for each router, then start them. That also restores the certificate authority, so existing
     sidecars and logins stay valid. Running routers always keep the authority that they have.
     """
-    passphrase = backup_authority.given_passphrase(passphrase_file)
     if data_dir is not None and node_id is not None:
-        router = NewRouter(data_dir, node_id, parsed_members(members, "--member"))
+        passphrase = (
+            None if without_authority else backup_authority.given_passphrase(passphrase_file)
+        )
+        voters = parsed_members(members, "--member")
+        router = NewRouter(data_dir, node_id, voters, cluster_word, not without_authority)
         with offline_backup(source, number) as parts:
             restored = router.restore(parts.path, passphrase, check=check)
         _show_offline(context, source, parts, restored)
         return
-    if data_dir is not None or node_id is not None or members:
-        raise click.UsageError("--data-dir and --node-id need each other, and --member needs both")
+    if data_dir is not None or node_id is not None or members or cluster_word or without_authority:
+        raise click.UsageError(
+            "--data-dir and --node-id need each other; --member, --cluster-word and"
+            " --without-authority need both"
+        )
+    passphrase = backup_authority.explicit_passphrase(passphrase_file)
     place = _source(source, number)
     warnings: list[str] = []
 
