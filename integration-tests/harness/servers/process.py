@@ -29,10 +29,13 @@ def unprivileged() -> dict[str, Any]:
 @contextmanager
 def server_directory(name: str) -> Iterator[Path]:
     """Yield a temporary directory that an unprivileged server can write, unlike pytest's."""
-    with tempfile.TemporaryDirectory(prefix=f"{name}-", ignore_cleanup_errors=True) as directory:
-        if account := unprivileged():
-            os.chown(directory, account["user"], account["group"])
-        yield Path(directory)
+    account = unprivileged()
+    # nox points TMPDIR into the checkout, which another user may be unable to reach.
+    parent = "/tmp" if account else None
+    with tempfile.TemporaryDirectory("", f"{name}-", parent, ignore_cleanup_errors=True) as made:
+        if account:
+            os.chown(made, account["user"], account["group"])
+        yield Path(made)
 
 
 def accepts_connections(port: int) -> bool:
