@@ -153,11 +153,10 @@ except StoreUnavailable:
 
 
 async def test_racing_creators_survive_connections_that_the_server_closes(s3_endpoint: str) -> None:
-    """MinIO closes a connection after it rejects a conditional put, and the loser then reads."""
+    """MinIO closes a connection after it rejects a conditional put."""
     store = s3_store(f"s3://control/race?endpoint={s3_endpoint}")
     for number in range(40):
         creations = [store.create(f"{number}", b"%d" % one * 100) for one in range(8)]
-        outcomes = await asyncio.gather(*creations, return_exceptions=True)
-        assert outcomes.count(True) <= 1
-        assert all(isinstance(one, bool | UnknownOutcome) for one in outcomes), outcomes
-        assert await store.read(f"{number}") is not None
+        outcomes = await asyncio.gather(*creations)
+        assert outcomes.count(True) == 1
+        assert await store.read(f"{number}") == b"%d" % outcomes.index(True) * 100

@@ -55,18 +55,23 @@ atexit.register(time.sleep, _LAST_MOMENT_S)
 class BucketStore:
     """A `ControlStore` in whatever obstore can reach that has *create if absent*."""
 
-    def __init__(self, store: ObjectStore, *, timeout: float = 10.0) -> None:
+    def __init__(
+        self, store: ObjectStore, *, timeout: float = 10.0, writer: ObjectStore | None = None
+    ) -> None:
         """Keep objects in `store`; no call waits longer than `timeout` seconds.
+
+        `writer` is a second client of the same objects, for puts.
 
         Raises:
             ValueError: the store repeats calls by itself.
         """
-        if hasattr(store, "retry_config") and (store.retry_config or {}).get("max_retries") != 0:
+        writer = store if writer is None else writer
+        if hasattr(writer, "retry_config") and (writer.retry_config or {}).get("max_retries") != 0:
             raise ValueError(
                 'make the store with retry_config={"max_retries": 0}: a put that is repeated unseen'
                 " cannot say who has written an object"
             )
-        self._store = store
+        self._store, self._writer = store, writer
         self._timeout = timeout
         self._knows_conditions = False
 
@@ -141,7 +146,7 @@ class BucketStore:
         try:
             async with asyncio.timeout(self._timeout):
                 await obstore.put_async(
-                    self._store, key, bytes(body), mode="create", use_multipart=False
+                    self._writer, key, bytes(body), mode="create", use_multipart=False
                 )
         except exceptions.AlreadyExistsError:
             self._knows_conditions = True
