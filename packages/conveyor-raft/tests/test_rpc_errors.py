@@ -24,7 +24,7 @@ from conveyor_raft.wire import admin_pb2, admin_pb2_grpc
 # What no call ends with: these concern a node that does not run, or runs no longer.
 LOCAL = {
     *("RaftError", "FormationError", "InvariantViolation", "ListenError", "NodeStopped"),
-    *("TlsError", "Unreachable"),
+    *("ForkedProcess", "TlsError", "Unreachable"),
 }
 KINDS = [
     kind

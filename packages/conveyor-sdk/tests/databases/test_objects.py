@@ -379,7 +379,10 @@ def test_what_cannot_work_is_refused_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing is connected for it, and no secret is repeated."""
-    monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+    for name in CREDENTIALS:
+        monkeypatch.delenv(name)
+    for name in ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"):
+        monkeypatch.setenv(name, str(tmp_path / "missing"))
     for location, said in {
         "gs://shop": "not at gs://",
         "s3://me:secret@shop": "credentials are no part",
