@@ -37,7 +37,7 @@ async def test_what_the_page_shows(tmp_path: Path) -> None:
         (tmp_path / name).write_text(f'#!/bin/sh\nexec {sys.executable} {doubles} {name} "$@"\n')
         (tmp_path / name).chmod(0o755)
     (tmp_path / "deploy").symlink_to(ROOT / "deploy")
-    (manifest,) = re.findall(r"```yaml\n(.*?)```", PAGE, re.DOTALL)
+    (manifest,) = re.findall(r"```yaml\n(apiVersion.*?)```", PAGE, re.DOTALL)
     (tmp_path / "flights.yaml").write_text(manifest)
     service = (ROOT / "deploy" / "manifests" / "service.yaml").read_text()
     (tmp_path / "orders.yaml").write_text(service.replace("my-transform", "orders"))
