@@ -258,7 +258,7 @@ def _client(bucket: str) -> Any:
         "s3",
         endpoint_url=bucket.partition("endpoint=")[2],
         region_name="us-east-1",
-        aws_access_key_id="app",
+        aws_access_key_id=STORE["AWS_ACCESS_KEY_ID"],
         aws_secret_access_key=STORE["AWS_SECRET_ACCESS_KEY"],
     )
 

@@ -14,17 +14,15 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import parse_qsl, urlsplit
 
-import botocore.session  # type: ignore[import-untyped]
-from botocore import config, credentials, exceptions
+from botocore import exceptions  # type: ignore[import-untyped]
 from obstore.store import S3Store
 
 if TYPE_CHECKING:
+    import botocore.session  # type: ignore[import-untyped]
     from obstore.store import ClientConfig, RetryConfig, S3Config, S3Credential
 
 _AWS_DOMAINS = (".amazonaws.com", ".amazonaws.com.cn", ".api.aws")
-_PROVIDER_CLIENTS = config.Config(
-    connect_timeout=5, read_timeout=10, retries={"total_max_attempts": 2}
-)
+_PROVIDER_CLIENTS = {"connect_timeout": 5, "read_timeout": 10, "retries": {"total_max_attempts": 2}}
 """For STS and SSO. With botocore's defaults an unreachable one would block a call for minutes."""
 _REMEDY = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or select a profile with AWS_PROFILE"
 
@@ -73,7 +71,7 @@ class S3Access:
         self, endpoint: str | None = None, region: str | None = None, profile: str | None = None
     ) -> None:
         self._profile = profile
-        session = botocore.session.Session(profile=profile)
+        session = _new_session(profile)
         try:
             session.get_scoped_config()
             # botocore itself reads only AWS_DEFAULT_REGION.
@@ -124,11 +122,7 @@ class S3Access:
             "secret_access_key": current.secret_key,
             "token": current.token,
             # Only botocore knows the real expiry, so obstore must not cache temporary credentials.
-            "expires_at": (
-                datetime.now(UTC)
-                if isinstance(provided, credentials.RefreshableCredentials)
-                else None
-            ),
+            "expires_at": (datetime.now(UTC) if hasattr(provided, "refresh_needed") else None),
         }
 
     def config(self) -> S3Config:
@@ -148,8 +142,7 @@ class S3Access:
 
     def _search(self) -> Any:
         """Go through the provider chain, in a new session so that corrected files are read."""
-        session = botocore.session.Session(profile=self._profile)
-        session.set_default_client_config(_PROVIDER_CLIENTS)
+        session = _new_session(self._profile)
         if self.region:
             session.set_config_variable("region", self.region)
         if not self._is_aws:
@@ -174,6 +167,15 @@ def open_bucket(url: str, client_options: ClientConfig, retry_config: RetryConfi
         retry_config=retry_config,
         credential_provider=access.credentials,
     )
+
+
+def _new_session(profile: str | None) -> botocore.session.Session:
+    # Importing these opens a socket, with which urllib3 tests for IPv6.
+    from botocore import config, session  # noqa: PLC0415
+
+    made = session.Session(profile=profile)
+    made.set_default_client_config(config.Config(**_PROVIDER_CLIENTS))
+    return made
 
 
 def _from_provider(call: Callable[[], Any]) -> Any:

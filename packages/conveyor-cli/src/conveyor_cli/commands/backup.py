@@ -255,6 +255,18 @@ def restore(
             return done, parts
 
     done, parts = context.run(lambda client: _told(work(client)))
+    _show_restored(context, source, parts, done, warnings, check=check)
+
+
+def _show_restored(
+    context: CommandContext,
+    source: str,
+    parts: _Parts,
+    done: Any,
+    warnings: list[str],
+    *,
+    check: bool,
+) -> None:
     if context.output == "table":
         for warning in done.warnings if check else ():
             click.echo(f"note: {warning}")
