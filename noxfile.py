@@ -589,6 +589,7 @@ def integration(session: nox.Session) -> None:
 def servers(session: nox.Session) -> None:
     """Every test that uses a real server such as Kafka, and crash cases with broker kills."""
     install_wheels(session)
+    install_browser(session)
     fetch_servers(session)
     run_unit(session, "-m", "servers")
     run_integration(session, "-m", "servers")
