@@ -210,6 +210,7 @@ async def test_a_stage_that_keeps_up_shows_its_rate(page: Any) -> None:
     await page.locator(".stage.sink .figures", has_text="stuck for").wait_for()
 
 
+@pytest.mark.servers
 async def test_login_actions_and_updates_work_behind_nginx(tmp_path: Path, browser: Any) -> None:
     """With TLS, a host name, a path prefix, the proxy's own login and the pass of the cluster."""
     proxy, ann = DashboardProxy(tmp_path), Principal(Role.OPERATOR, "ann")
