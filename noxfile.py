@@ -35,7 +35,9 @@ ROOT = Path(__file__).resolve().parent
 PACKAGES = sorted(path.parent.name for path in ROOT.glob("packages/*/pyproject.toml"))
 PYTHONS = ["3.11", "3.12", "3.13"]
 SOURCES = [f"packages/{package}/src" for package in PACKAGES]
-TYPED = [*SOURCES, "tools/compat.py", "tools/compatibility", "tools/reruns.py"]
+# Test harnesses that ship with the source but not in the wheels.
+HARNESSES = sorted(str(path) for path in ROOT.glob("packages/*/harness"))
+TYPED = [*SOURCES, *HARNESSES, "tools/compat.py", "tools/compatibility", "tools/reruns.py"]
 DIST = ROOT / "dist"
 # The tests of the simulators run seeds themselves: they belong to the budget of the simulation.
 SIMULATIONS = sorted(
@@ -250,9 +252,10 @@ def run_simulations(
     session: nox.Session, packages: Iterable[str], *arguments: str, path: str = ""
 ) -> None:
     jobs = ("--jobs", str(os.cpu_count() or 1))
+    search_path = os.pathsep.join(filter(None, [path, *HARNESSES]))
     for package in packages:
         command = ("python", "-m", f"{package}.testing.simulator", *jobs, *arguments)
-        session.run(*command, env={"PYTHONPATH": path})
+        session.run(*command, env={"PYTHONPATH": search_path})
 
 
 def run_crash(session: nox.Session, *arguments: str) -> None:

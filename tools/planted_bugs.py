@@ -39,6 +39,7 @@ import conveyor_raft
 
 _ROOT = Path(__file__).parents[1]
 _PACKAGE = Path(conveyor_raft.__file__).parent
+_HARNESSES = sorted(_ROOT.glob("packages/*/harness"))
 _SIMULATION = "simulation"
 _FAILED_SEED = re.compile(r"^seed (\d+) after (\d+) events: (.*)$", re.MULTILINE)
 _FAILED_TEST = re.compile(r"^(?:FAILED|ERROR) (\S*?::[^\n]*?)( - .*)?$", re.MULTILINE)
@@ -202,7 +203,8 @@ def _test(bug: PlantedBug, folder: Path, tests: Path) -> Find | None:
 
 
 def _run(folder: Path, module: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-    environment = {**os.environ, "PYTHONPATH": str(folder), "PYTHONDONTWRITEBYTECODE": "1"}
+    search_path = os.pathsep.join(map(str, [folder, *_HARNESSES]))
+    environment = {**os.environ, "PYTHONPATH": search_path, "PYTHONDONTWRITEBYTECODE": "1"}
     return subprocess.run(
         (sys.executable, "-m", module, *arguments),
         env=environment,

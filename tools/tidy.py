@@ -29,10 +29,9 @@ INIT_NODES = (ast.Import, ast.ImportFrom, ast.Assign, ast.AnnAssign, ast.Expr)
 
 
 def sources() -> list[Path]:
-    """Return the shipped modules, generated ones left out."""
-    return sorted(
-        path for path in ROOT.glob("packages/*/src/**/*.py") if not path.name.endswith(GENERATED)
-    )
+    """Return the modules of the packages and their test harnesses, except generated ones."""
+    paths = [*ROOT.glob("packages/*/src/**/*.py"), *ROOT.glob("packages/*/harness/**/*.py")]
+    return sorted(path for path in paths if not path.name.endswith(GENERATED))
 
 
 def function_lines(node: ast.FunctionDef | ast.AsyncFunctionDef) -> int:

@@ -49,7 +49,20 @@ def surface(root: Path) -> Surface:
         lists["events"].update(package.events())
         lists["metrics"].update(package.metrics())
         lists["statistics"].update(package.statistics())
+    lists["flags"].update(harness_flags(root))
     return {what: sorted(lines) for what, lines in lists.items()}
+
+
+def harness_flags(root: Path) -> Iterator[str]:
+    """Yield the flags of each harness module under the name of the shim that starts it."""
+    for harness in sorted(root.glob("packages/*/harness/*_harness")):
+        package = harness.parents[1].name.replace("-", "_")
+        shims = harness.parents[1] / "src" / package / "testing"
+        for line in Package(harness).flags():
+            program, _, flag = line.partition(" ")
+            module = program.partition(".")[2]
+            if (shims / f"{module}.py").exists():
+                yield f"{package}.testing.{module} {flag}"
 
 
 def lost(old: Surface, new: Surface) -> Iterator[Break]:
