@@ -17,13 +17,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 import socket
 from collections.abc import Iterable, Sequence
 
 from conveyor_config import SidecarSettings, is_loopback, is_wildcard
 from conveyor_grpc.clients import SidecarClient
 from conveyor_grpc.errors import ControlError
+from conveyor_sidecar.backoff import backoff_delays
 
 logger = logging.getLogger(__name__)
 
@@ -58,7 +58,7 @@ class OwnAddresses:
             return
         if not (self.secured or self._settings.routers_decide):
             return
-        pause, trouble = _RETRY_MIN_S, ""
+        delays, trouble = backoff_delays(_RETRY_MIN_S, _RETRY_MAX_S, jitter=0.5), ""
         while True:
             try:
                 host = await address_towards(self._settings.cluster_endpoint)
@@ -77,8 +77,7 @@ class OwnAddresses:
                         error,
                     )
                 trouble = str(error)
-            await asyncio.sleep(pause * random.uniform(0.5, 1.5))
-            pause = min(pause * 2, _RETRY_MAX_S)
+            await asyncio.sleep(next(delays))
         if trusted:
             self._network_host = host
         else:

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections.abc import Iterable
 
 from conveyor_grpc.clients import SidecarClient
 from conveyor_grpc.errors import ConflictError, ControlError, InvalidRequestError, NotFoundError
 from conveyor_grpc.wire.table_pb2 import QuarantinedRecord
+from conveyor_sidecar.backoff import backoff_delays
 from conveyor_sidecar.core.effects import QuarantineRecord
 from conveyor_sidecar.owned_tasks import OwnedTasks
 
@@ -61,14 +61,13 @@ class QuarantineReporter:
             size=effect.size,
             reason=effect.reason[:1_024],
         )
-        pause_s = _RETRY_MIN_S
+        delays = backoff_delays(_RETRY_MIN_S, _RETRY_MAX_S, jitter=0.25)
         while True:
             try:
                 await self._client.quarantine_records(effect.pipeline, [record])
             except _REFUSED as error:
                 logger.warning("the routers do not take a quarantined record: %s", error)
             except ControlError:
-                await asyncio.sleep(pause_s * random.uniform(0.75, 1.25))
-                pause_s = min(2 * pause_s, _RETRY_MAX_S)
+                await asyncio.sleep(next(delays))
                 continue
             return

@@ -18,6 +18,7 @@ from conveyor_grpc.clients import SidecarClient
 from conveyor_grpc.errors import ControlError, NotFoundError
 from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_grpc.wire import table_pb2
+from conveyor_sidecar.backoff import backoff_delays
 from conveyor_sidecar.cluster_client.assignments import (
     Action,
     Assignments,
@@ -169,7 +170,7 @@ class ClusterSession:
             logger.warning("could not announce the drain: %s", error)
 
     async def _register_loop(self) -> None:
-        pause = _RETRY_MIN_S
+        delays = backoff_delays(_RETRY_MIN_S, _RETRY_MAX_S, jitter=0.5)
         while True:
             await self._wanted.wait()
             self._wanted.clear()
@@ -183,10 +184,9 @@ class ClusterSession:
             except (ControlError, OSError) as error:
                 self._trouble("registration", error)
                 self._wanted.set()
-                await asyncio.sleep(pause * random.uniform(0.5, 1.5))
-                pause = min(pause * 2, _RETRY_MAX_S)
+                await asyncio.sleep(next(delays))
                 continue
-            pause = _RETRY_MIN_S
+            delays = backoff_delays(_RETRY_MIN_S, _RETRY_MAX_S, jitter=0.5)
             self._well("registration")
             self.assignments.on_registered(response.revision, response.cluster_id)
             self._on_registered(response)

@@ -22,6 +22,7 @@ import grpc.aio
 from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_grpc.wire.dead_letters_pb2_grpc import DeadLettersStub
 from conveyor_sdk.carrier import record_field
+from conveyor_sidecar.backoff import backoff_delays
 from conveyor_sidecar.core.stage.quarantine import fingerprints
 from conveyor_sidecar.dead_letters.dead_letter import DeadLetter
 from conveyor_sidecar.dead_letters.selection import Selection
@@ -187,7 +188,8 @@ class Redrive:
             traceparent=letter.traceparent,
             original=_original_id(letter) if stage == letter.stage else None,
         )
-        attempt, questions, pause_s, reason = 0, 0, _PAUSE_MIN_S, ""
+        attempt, questions, reason = 0, 0, ""
+        delays = backoff_delays(_PAUSE_MIN_S, _PAUSE_MAX_S)
         while attempt < ATTEMPTS:
             endpoints = self._endpoints(stage)
             reason = f"nobody runs stage {stage}, as far as this sidecar knows"
@@ -214,8 +216,7 @@ class Redrive:
                 else:
                     return ""
             attempt += 1
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _PAUSE_MAX_S)
+            await asyncio.sleep(next(delays))
         return reason
 
     def _endpoints(self, stage: str) -> Sequence[str]:

@@ -25,6 +25,7 @@ from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.account.statistics import Backlog
 from conveyor_sidecar.core.callbacks import Part
 from conveyor_sidecar.core.context import EngineContext
+from conveyor_sidecar.core.edges.balancing import least_loaded
 from conveyor_sidecar.core.edges.edge_queue import EdgeQueue, EdgeQueues
 from conveyor_sidecar.core.edges.key_routing import PARKED, KeyRouting
 from conveyor_sidecar.core.edges.outliers import Outliers
@@ -34,7 +35,7 @@ from conveyor_sidecar.core.edges.recall import Recall
 from conveyor_sidecar.core.edges.slow_consumer_policy import SlowConsumerPolicy
 from conveyor_sidecar.core.lanes.custody import TrackedFrame, merge_tracked, split_tracked
 from conveyor_sidecar.core.lanes.deduplication import REPLAYS_MAX
-from conveyor_sidecar.core.lanes.lane import MARKS_MS, LaneName, LaneProducer, least_loaded
+from conveyor_sidecar.core.lanes.lane import MARKS_MS, LaneName, LaneProducer
 from conveyor_sidecar.core.lanes.latest_marks import LatestMarks
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.lanes.partial_ends import still_open
@@ -92,6 +93,8 @@ class EdgeSender:
         overflow: Overflow | None = None,
     ) -> None:
         self.edge = edge
+        self.ordered = edge.order is not Order.NONE
+        """Whether the edge preserves record order. Fixed for the lifetime of the sender."""
         self.lanes: dict[int, LaneProducer] = {}
         self._context = context
         self._carrier = carrier
@@ -105,7 +108,8 @@ class EdgeSender:
         self._linger: Timer | None = None
         self._counters = context.counters(producer)
         self._starved_since_ms: int | None = None
-        self._rebalance_gate = None if edge.order is Order.NONE else RebalanceGate()
+        self._rebalance_gate = RebalanceGate()
+        """Used only if the edge is ordered."""
         self._slow_policy = slow_policy
         self._overflow = overflow
         self._outliers = Outliers()
@@ -171,7 +175,7 @@ class EdgeSender:
     def _enqueue(self, tracked: TrackedFrame) -> None:
         options, frame = self._context.options, tracked.frame
         fits = frame.count <= options.frame_records and len(frame.body) <= options.frame_bytes
-        if fits and self._rebalance_gate is None:
+        if fits and not self.ordered:
             self._queues[_ANYONE].append(tracked, self._context.now_ms)
             return
         for index, part in self._by_consumer(tracked):
@@ -223,14 +227,13 @@ class EdgeSender:
             self._relieve(self._slow_policy)
         if self._recalls or self._keys.is_active:
             self._route_keys()
-        elif self._rebalance_gate is None and len(self.lanes) > 1 and self._outliers.set_aside:
+        elif not self.ordered and len(self.lanes) > 1 and self._outliers.set_aside:
             self._probe()
         more = True
         while more:
             starved = False
             for index, queue in self._queues.items():
-                gate = self._rebalance_gate
-                if gate is not None and (index == PARKED or gate.waits(index)):
+                if self.ordered and (index == PARKED or self._rebalance_gate.waits(index)):
                     continue
                 while queue.tracked_frames:
                     lane_for = self._choose(index, queue.tracked_frames[0])
@@ -246,7 +249,7 @@ class EdgeSender:
         """The lane on which a record leaves alone if it is added now; None: in doubt."""
         context, lanes = self._context, self.lanes
         if (
-            self._rebalance_gate is not None
+            self.ordered
             or self._slow_policy is not None
             or self._overflow is not None
             or len(frame.body) > context.options.frame_bytes
@@ -299,14 +302,14 @@ class EdgeSender:
     def done(self, lane: LaneProducer, done: Done) -> None:
         """Frames of a lane have ended."""
         given_back = lane.given_back
-        tracked_frames = lane.take_done(done, in_order=self._rebalance_gate is not None)
+        tracked_frames = lane.take_done(done, in_order=self.ordered)
         given_back -= lane.given_back
         # What a lane says while it is resumed is no news.
         if self._slow_policy is not None and lane.ready and not self._waiting:
             self._slow_policy.caught_up()
         if len(self.lanes) > 1:
             records = sum([tracked.frame.count for tracked in tracked_frames]) - given_back
-            if self._rebalance_gate is not None:
+            if self.ordered:
                 dead = sum([len(report.dead_letters) for report in done.reports])
                 records = self._keys.acknowledged(lane.target.index, records, dead)
             if records:
@@ -316,7 +319,7 @@ class EdgeSender:
         for tracked in tracked_frames:
             self._forget(tracked)
         # Returned records are not acknowledged with their frames: others keep waiting for them.
-        if self._rebalance_gate is not None and lane.target.index not in self._recalls:
+        if self.ordered and lane.target.index not in self._recalls:
             self._rebalance_gate.over(tracked_frames)
         self._context.touch(self._owner)
 
@@ -327,7 +330,7 @@ class EdgeSender:
             return
         now_ms, index = self._context.now_ms, lane.target.index
         self._context.touch(self._owner)
-        if self._rebalance_gate is not None:
+        if self.ordered:
             recall = self._recalls.setdefault(index, Recall(self._context.budget))
             recall.add(lane.retained[nack.sequence], nack)
             tracked.release()
@@ -392,8 +395,8 @@ class EdgeSender:
         local = target.sidecar_id == self._context.options.sidecar_id
         lane = LaneProducer(next(self._context.lane_numbers), name, self._term, target, local)
         lane.stale.update(self._stable.values())
-        lane.takes_nacks = self._rebalance_gate is None and self._slow_policy is None
-        lane.takes_ordered_nacks = self._rebalance_gate is not None and self._slow_policy is None
+        lane.takes_nacks = not self.ordered and self._slow_policy is None
+        lane.takes_ordered_nacks = self.ordered and self._slow_policy is None
         self.lanes[target.index] = lane
         self._carrier.attach(lane, self, later)
 
@@ -410,7 +413,7 @@ class EdgeSender:
     def _take_back(self, lane: LaneProducer) -> list[TrackedFrame]:
         """Take what a lane keeps, without the records that its consumer has ended."""
         ended, tracked_frames = lane.elsewhere, lane.take_retained()
-        if self._rebalance_gate is not None:
+        if self.ordered:
             self._rebalance_gate.over(tracked_frames)
         elif not ended:
             return tracked_frames
@@ -431,9 +434,7 @@ class EdgeSender:
 
     def _reclaim(self, lane: LaneProducer) -> None:
         """Send elsewhere what an unreachable consumer has not ended, if there is an elsewhere."""
-        if self._rebalance_gate is not None or not any(
-            other.ready for other in self.lanes.values()
-        ):
+        if self.ordered or not any(other.ready for other in self.lanes.values()):
             return
         self._return(self._take_back(lane))
 
@@ -443,7 +444,7 @@ class EdgeSender:
         for tracked in tracked_frames:
             slow_policy.end(tracked)
             self._forget(tracked)
-        if self._rebalance_gate is not None:
+        if self.ordered:
             self._rebalance_gate.over(tracked_frames)
         slow_policy.watch(self.lanes.values(), self._queues)
 
@@ -451,9 +452,7 @@ class EdgeSender:
         """Queue the records of closed lanes, ahead of all others."""
         gate = self._rebalance_gate
         # A closed gate may wait for a recall that has ended with its lane.
-        if gate is not None and (
-            self._keys.refresh(self.lanes, self._context.now_ms) or gate.closed
-        ):
+        if self.ordered and (self._keys.refresh(self.lanes, self._context.now_ms) or gate.closed):
             self._reroute(returned)
         else:
             self._return(returned)
@@ -478,7 +477,7 @@ class EdgeSender:
 
     def _reroute(self, returned: list[TrackedFrame]) -> None:
         """Queue `returned`, and then all that waits, by the present routes."""
-        assert self._rebalance_gate is not None
+        assert self.ordered
         self._return(returned + self._queues.take_all())
         in_flight = {index: [*lane.retained.values()] for index, lane in self.lanes.items()}
         for index, recall in self._recalls.items():
@@ -500,7 +499,7 @@ class EdgeSender:
         """Put tracked frames, in their order, at the head of the queues they belong to now."""
         heads: defaultdict[int, list[TrackedFrame]] = defaultdict(list)
         for tracked in tracked_frames:
-            if tracked.abandoned and self._rebalance_gate is None:
+            if tracked.abandoned and not self.ordered:
                 self._forget(tracked)
                 continue
             for index, part in self._by_consumer(tracked):
@@ -514,7 +513,7 @@ class EdgeSender:
 
     def _by_consumer(self, tracked: TrackedFrame) -> list[tuple[int, TrackedFrame]]:
         """On an ordered edge cut a tracked frame by consuming instance."""
-        if self._rebalance_gate is None or not self.lanes:
+        if not self.ordered or not self.lanes:
             return [(_ANYONE, tracked)]
         if tracked.tried:
             return [(_ANOTHER, tracked)]
@@ -535,7 +534,7 @@ class EdgeSender:
         if not (tracked.tried or (len(self.lanes) > 1 and self._outliers.set_aside)):
             return least_loaded(self.lanes.values())
         # A record on trial waits for a lane that is being opened, rather than use up its attempts.
-        waits = self._rebalance_gate is not None
+        waits = self.ordered
         ready = {
             n: one for n, one in self.lanes.items() if one.ready or (waits and not one.expired)
         }
@@ -584,10 +583,10 @@ class EdgeSender:
             )
             if tracked_frames and (full or frame.attempt != tracked_frames[0].frame.attempt):
                 break
-            if tracked_frames and self._rebalance_gate is not None and tracked_frames[0].tried:
+            if tracked_frames and self.ordered and tracked_frames[0].tried:
                 break  # a record on trial travels alone
             tracked = queue.pop()
-            if tracked.abandoned and self._rebalance_gate is None:
+            if tracked.abandoned and not self.ordered:
                 self._forget(tracked)
                 continue
             tracked_frames.append(tracked)

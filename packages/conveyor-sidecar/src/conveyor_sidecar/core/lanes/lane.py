@@ -14,7 +14,7 @@ incarnation: what was kept is framed again, under new sequences, with the same l
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Set
+from collections.abc import Collection, Set
 from dataclasses import dataclass, replace
 from typing import Protocol
 
@@ -326,19 +326,6 @@ class LaneProducer:
         if next_wanted > self.next_sequence:
             return None
         return missing if len(missing) == self.next_sequence - next_wanted else None
-
-
-def least_loaded(lanes: Iterable[LaneProducer]) -> LaneProducer | None:
-    """Return the lane with the least outstanding among those that may send."""
-    best: LaneProducer | None = None
-    for lane in lanes:
-        if lane.may_send and (best is None or _load(lane) < _load(best)):
-            best = lane
-    return best
-
-
-def _load(lane: LaneProducer) -> tuple[int, bool, int]:
-    return lane.outstanding_bytes, not lane.local, lane.sent_records
 
 
 class LaneOwner(Protocol):

@@ -30,6 +30,7 @@ from conveyor_registry.model.addresses import reason_against
 from conveyor_registry.model.secret_references import Reference, split
 from conveyor_sdk.cancellation import cancellations
 from conveyor_sdk.local_token import fits_metadata
+from conveyor_sidecar.backoff import backoff_delays
 from conveyor_sidecar.routing.client_pool import ClientPool, Pinned
 from conveyor_sidecar.routing.services.secret_files import NoSecretError
 from conveyor_sidecar.routing.services.secrets import waits_for
@@ -131,7 +132,8 @@ class StaticEndpoints:
 
     async def connect(self, name: str) -> None:
         """Return when the pool's channel to an endpoint is connected, however long that takes."""
-        way, pause_s = self._ways[name], _PAUSE_MIN_S
+        way = self._ways[name]
+        delays = backoff_delays(_PAUSE_MIN_S, _PAUSE_MAX_S)
         async with way.looking:
             while not self._pool.connected(name):
                 try:
@@ -144,8 +146,7 @@ class StaticEndpoints:
                 self._pool.pin(name, pinned)
                 if pinned is not None and await self._reached(name, way):
                     break
-                await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, _PAUSE_MAX_S)
+                await asyncio.sleep(next(delays))
             way.problem = ""
 
     async def look_again(self) -> None:
