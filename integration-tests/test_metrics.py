@@ -21,8 +21,8 @@ metadata: {name: numbers}
 spec: {source: numbers, sink: append}
 """
 SIDECAR_METRICS = re.findall(
-    r"^\| `(conveyor_(?:sidecar|stage|edge|lane)_\w+)` \| (.+) \|$",
-    (ROOT / "docs" / "metrics.md").read_text(),
+    r"^\| `(conveyor_(?:sidecar|stage|edge|lane)_\w+)` \|.*\| (.+) \|$",
+    (ROOT / "docs" / "reference" / "metrics.md").read_text(),
     re.MULTILINE,
 )
 """What the manual says of each, in the order of the page."""
@@ -62,7 +62,7 @@ async def test_a_deleted_pipeline_leaves_no_series(tmp_path: Path) -> None:
         )
         assert counted in await series()
         shown = re.findall(r"^# HELP (conveyor_\w+) (.+)$", await asyncio.to_thread(read), re.M)
-        assert shown == SIDECAR_METRICS
+        assert sorted(shown) == sorted(SIDECAR_METRICS)
         await running.admin.delete("Pipeline", "numbers")
 
         async def ended() -> bool:

@@ -3,8 +3,8 @@
     python tools/deployment.py           write them
     python tools/deployment.py --check   fail if they are not what they should be
 
-The definition of `Pipeline` comes from the manifests' schema, alarms and dashboard from
-docs/metrics.md, whose tables tests hold to what the processes serve. The plain manifests are the
+The `Pipeline` CRD comes from the manifest schema, the alerts from docs/monitoring.md, and the
+Grafana dashboard from docs/reference/metrics.md (run tools/manual.py first). The plain manifests are the
 chart with its defaults, and `conveyor inject` on a sample; they need the group `kubernetes` of the
 workspace (`uv sync --group kubernetes`), and are left out without it.
 """
@@ -28,7 +28,8 @@ from conveyor_kubernetes.resource_definition import definition
 
 ROOT = Path(__file__).resolve().parents[1]
 CHART = ROOT / "deploy" / "chart"
-PAGE = (ROOT / "docs" / "metrics.md").read_text()
+ALERTS_PAGE = (ROOT / "docs" / "monitoring.md").read_text()
+METRICS_PAGE = (ROOT / "docs" / "reference" / "metrics.md").read_text()
 TEMPLATES = ("routers.yaml", "network.yaml", "identity.yaml", "controller.yaml")
 RELEASE = "NAMESPACE/RELEASE"
 """Where the chart puts the label `conveyor` that its monitors give to all series."""
@@ -56,8 +57,10 @@ GLANCE = (
 
 def metrics() -> Iterator[tuple[str, str, str]]:
     """Yield section, name and description of each metric in the tables of the page."""
-    for section in PAGE.split("\n## ")[1:]:
-        for name, text in re.findall(r"^\| `(conveyor_\w+)` \| (.+) \|$", section, re.MULTILINE):
+    for section in METRICS_PAGE.split("\n## ")[1:]:
+        for name, text in re.findall(
+            r"^\| `(conveyor_\w+)` \|.*\| (.+) \|$", section, re.MULTILINE
+        ):
             yield section.partition("\n")[0], name, text
 
 
@@ -68,7 +71,7 @@ def narrowed(query: str, matcher: str) -> str:
 
 def alerts() -> Data:
     """Return the alarms of the page for one release, each with its remark as its summary."""
-    (text,) = re.findall(r"```yaml\n(groups:.*?)```", PAGE, re.DOTALL)
+    (text,) = re.findall(r"```yaml\n(groups:.*?)```", ALERTS_PAGE, re.DOTALL)
     remarks = dict(re.findall(r"- alert: (\w+) +# (.+)", text))
     rules: Data = yaml.safe_load(text)
     for rule in rules["groups"][0]["rules"]:

@@ -98,17 +98,11 @@ def test_a_service_reads_its_config_as_shown() -> None:
     assert run.written == [{"price": 4.27, "currency": "EUR"}]
 
 
-def test_the_tables_are_those_of_the_models() -> None:
+def test_the_reference_pages_match_the_code() -> None:
     """`python tools/manual.py` writes them."""
     command = [sys.executable, str(ROOT / "tools" / "manual.py"), "--check"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
-
-
-def test_every_model_has_a_table() -> None:
-    """A key that is nowhere in the manual does not exist for its readers."""
-    models = {name for name, one in json_schema()["$defs"].items() if "properties" in one}
-    assert set(re.findall(r"<!-- keys of (\w+) -->\n\n\| key", MANIFESTS.read_text())) == models
 
 
 def test_every_key_is_in_an_example() -> None:
@@ -181,11 +175,12 @@ def test_the_sample_of_the_readme_sells_what_has_a_price() -> None:
 
 def test_alarms_are_about_metrics_that_exist() -> None:
     """Other tests hold the tables below them to what processes serve."""
-    page = (ROOT / "docs" / "metrics.md").read_text()
+    page = (ROOT / "docs" / "monitoring.md").read_text()
+    reference = (ROOT / "docs" / "reference" / "metrics.md").read_text()
     (rules,) = (yaml.safe_load(text) for text in re.findall(r"```yaml\n(.*?)```", page, re.DOTALL))
     asked = " ".join(rule["expr"] for rule in rules["groups"][0]["rules"])
     raft = {f"conveyor_raft_{name}" for name in ("members", "elections_won_total")}
-    known = set(re.findall(r"^\| `(conveyor_\w+)` \|", page, re.MULTILINE)) | raft
+    known = set(re.findall(r"^\| `(conveyor_\w+)` \|", reference, re.MULTILINE)) | raft
     assert set(re.findall(r"conveyor_\w+", asked)) <= known
 
 

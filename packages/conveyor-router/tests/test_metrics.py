@@ -16,7 +16,7 @@ from conveyor_grpc.errors import ListenError
 from conveyor_router.metrics import serve_status_pages
 from conveyor_router.testing import InProcessRouter, router_cluster
 
-PAGE = (Path(__file__).parents[3] / "docs" / "metrics.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs" / "reference" / "metrics.md").read_text()
 
 
 @contextlib.asynccontextmanager
@@ -53,7 +53,8 @@ async def test_pages(monkeypatch: pytest.MonkeyPatch) -> None:
         assert "conveyor_router_is_leader 1.0" in body
         assert "conveyor_raft_commit_index" in body
         shown = re.findall(r"^# HELP (conveyor_(?:router|grpc)_\w+) (.+)$", body, re.MULTILINE)
-        assert shown == re.findall(r"^\| `(conveyor_(?:router|grpc)_\w+)` \| (.+) \|$", PAGE, re.M)
+        row = r"^\| `(conveyor_(?:router|grpc)_\w+)` \|.*\| (.+) \|$"
+        assert shown == re.findall(row, PAGE, re.MULTILINE)
         assert await ask(address, b"GET /readyz?x=1 HTTP/1.1\r\n\r\n") == (
             "HTTP/1.1 200 OK",
             "ready\n",

@@ -14,17 +14,26 @@ import click
 
 
 class ExitCode(IntEnum):
-    """What a command's exit code means."""
+    """The exit codes of the command-line tools."""
 
     DONE = 0
+    """The command succeeded."""
     REFUSED = 1
+    """A document, a name or the request was rejected. Nothing was changed."""
     USAGE = 2
+    """The command line is invalid."""
     NOT_FOUND = 3
+    """The requested object does not exist."""
     UNAVAILABLE = 4
+    """A router, leader, sidecar or store is unavailable. Nothing was changed; retry later."""
     UNKNOWN = 5
+    """The outcome is unknown. Check whether the change was made before you retry."""
     WOULD_CHANGE = 6
+    """`conveyor plan` found something that an apply would change."""
     INTERNAL = 70
+    """An internal error, which is a bug in Conveyor."""
     INTERRUPTED = 130
+    """The command was interrupted, for example by Ctrl-C."""
 
 
 class CommandFailed(click.ClickException):
