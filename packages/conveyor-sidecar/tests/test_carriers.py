@@ -33,8 +33,8 @@ from conveyor_sidecar.core.events import Event, LaneMessageReceived, LinkDown, L
 from conveyor_sidecar.data_plane.server import DataPlane
 from conveyor_sidecar.routing import ClientPool, RemoteRouter
 from conveyor_sidecar.routing.peers.stream_link import StreamLink
-from conveyor_sidecar.testing.network import Network
-from conveyor_sidecar.testing.world import World
+from sidecar_harness.network import Network
+from sidecar_harness.world import World
 
 CARRIERS = ("memory", "grpc", "tcp", "tls", "unix")
 HELLO = core.LaneMessage(hello=core.Hello("a", "boot", []))

@@ -20,7 +20,7 @@ from conveyor_sidecar.core.messages import (
 )
 from conveyor_sidecar.data_plane import lane_codec
 from conveyor_sidecar.errors import ProtocolError
-from conveyor_sidecar.testing.harness import PIPELINE, Harness, frame_of
+from sidecar_harness.harness import PIPELINE, Harness, frame_of
 
 FRAME = replace(frame_of("a", "bc", offsets=(7, 9)), lane=1, sequence=1, producer_term=1)
 BUNDLE = LaneMessage(

@@ -11,7 +11,7 @@ from conveyor_sidecar.core.effects import ForgetSpilled, ReadSpilled, SpillFrame
 from conveyor_sidecar.core.events import Event, FrameSpilled, SpilledRead, SpillFailed
 from conveyor_sidecar.errors import DataDirectoryError, SpoolError
 from conveyor_sidecar.spool import Spool
-from conveyor_sidecar.testing.harness import frame_of
+from sidecar_harness.harness import frame_of
 
 FRAME = frame_of("a1", "b1", keyed=True)
 

@@ -32,7 +32,7 @@ from conveyor_sidecar.core.messages import (
 from conveyor_sidecar.core.redrive_ids import call_progress, service_frame, wrapped
 from conveyor_sidecar.core.stage.service_marks import IDLE_MS
 from conveyor_sidecar.core.table import SourcePartition
-from conveyor_sidecar.testing.harness import PIPELINE, Harness, frame_of, outputs_of
+from sidecar_harness.harness import PIPELINE, Harness, frame_of, outputs_of
 
 ORIGIN = Origin(PIPELINE, "src", "0", term=5)
 RECEIVED = frame_of("a").origins[0]

@@ -22,7 +22,7 @@ from conveyor_sidecar.core.events import (
     Tick,
 )
 from conveyor_sidecar.core.table import PartitionKey, SourcePartition, Table
-from conveyor_sidecar.testing.harness import PIPELINE, Harness, outputs_of
+from sidecar_harness.harness import PIPELINE, Harness, outputs_of
 
 STEP_S = 5
 STEPS = 3_600 // STEP_S

@@ -38,7 +38,7 @@ from conveyor_sidecar.core.messages import (
     StageInstance,
 )
 from conveyor_sidecar.core.table import Order, SourcePartition, Table
-from conveyor_sidecar.testing.harness import PIPELINE, Harness, frame_of, outputs_of, records_of
+from sidecar_harness.harness import PIPELINE, Harness, frame_of, outputs_of, records_of
 
 MINE = SourcePartition("src", 0, "0", term=5)
 

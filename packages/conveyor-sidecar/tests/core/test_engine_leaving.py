@@ -6,7 +6,7 @@ from conveyor_sidecar.core.effects import CallService, Drained, InstanceReleased
 from conveyor_sidecar.core.events import CallFinished, Drain, ServiceDown, TableChanged
 from conveyor_sidecar.core.messages import Done, LaneMessage, PartlyDone
 from conveyor_sidecar.core.table import BatchPolicy, Table
-from conveyor_sidecar.testing.harness import PIPELINE, Harness, outputs_of
+from sidecar_harness.harness import PIPELINE, Harness, outputs_of
 
 
 def leaving(bench: Harness, *, others: bool = True) -> None:

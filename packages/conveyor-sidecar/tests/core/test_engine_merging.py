@@ -3,7 +3,7 @@
 from conveyor_sidecar.core.effects import CallService, GrantSourceCredit
 from conveyor_sidecar.core.events import CallFailed, CallFailureKind, CallFinished, Tick
 from conveyor_sidecar.core.table import BatchPolicy, SourcePartition
-from conveyor_sidecar.testing.harness import Harness
+from sidecar_harness.harness import Harness
 
 MINE = SourcePartition("src", 0, "0", term=5)
 

@@ -12,7 +12,7 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.messages import Done, LaneMessage, PartlyDone
 from conveyor_sidecar.core.table import BatchPolicy, Order, SourcePartition
-from conveyor_sidecar.testing.harness import Harness, outputs_of
+from sidecar_harness.harness import Harness, outputs_of
 
 PARTITION = SourcePartition("src", 0, "0", term=5)
 ONE_BY_ONE = BatchPolicy(records=1)

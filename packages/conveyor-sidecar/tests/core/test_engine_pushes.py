@@ -9,7 +9,7 @@ from conveyor_sidecar.core.effects import (
 from conveyor_sidecar.core.events import Drain, SourceBatchRead
 from conveyor_sidecar.core.messages import Done, LaneMessage
 from conveyor_sidecar.core.table import Instance, pushed_partition
-from conveyor_sidecar.testing.harness import Harness, records_of
+from sidecar_harness.harness import Harness, records_of
 
 MINE = pushed_partition(Instance("src", 0, 5, "me", "me:1", "me/src"))
 

@@ -36,7 +36,7 @@ from conveyor_sidecar.core.messages import (
     LaneStatus,
 )
 from conveyor_sidecar.core.table import Order, Slow, SourcePartition
-from conveyor_sidecar.testing.harness import Harness
+from sidecar_harness.harness import Harness
 
 MINE = SourcePartition("src", 0, "0", term=5)
 

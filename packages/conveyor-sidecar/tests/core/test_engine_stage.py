@@ -27,7 +27,7 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.messages import DeadLetterReport, Done, LaneCredit, LaneMessage
 from conveyor_sidecar.core.table import BatchPolicy, RetryPolicy, SourcePartition, Table
-from conveyor_sidecar.testing.harness import Harness, outputs_of
+from sidecar_harness.harness import Harness, outputs_of
 
 RETRY, REJECT, BUSY = FailureKind.RETRY, FailureKind.REJECT, FailureKind.BUSY
 

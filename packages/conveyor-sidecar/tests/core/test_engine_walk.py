@@ -41,7 +41,7 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.messages import Done, LaneMessage
 from conveyor_sidecar.core.table import PartitionKey, SourcePartition
-from conveyor_sidecar.testing.harness import Harness, outputs_of, records_of
+from sidecar_harness.harness import Harness, outputs_of, records_of
 
 MINE = SourcePartition("src", 0, "0", term=5)
 KEY = PartitionKey("p", "src", "0")

@@ -16,7 +16,7 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.messages import Done, End, LaneMessage, LaneWatermark
 from conveyor_sidecar.core.table import SourcePartition, WatermarkPolicy
-from conveyor_sidecar.testing.harness import Harness, outputs_of
+from sidecar_harness.harness import Harness, outputs_of
 
 S = 1_000_000
 POLICY = WatermarkPolicy(disorder_ms=1_000, idle_ms=2_000)

@@ -9,7 +9,7 @@ from conveyor_sidecar.core.effects import CallService, Effect, SendLaneMessage
 from conveyor_sidecar.core.events import CallFinished
 from conveyor_sidecar.core.fast_path import FastPath
 from conveyor_sidecar.core.table import SourcePartition
-from conveyor_sidecar.testing.harness import Harness, outputs_of
+from sidecar_harness.harness import Harness, outputs_of
 
 MINE = SourcePartition("src", 0, "0", term=5)
 

@@ -27,8 +27,8 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.source.reader import OPENED_MAX
 from conveyor_sidecar.core.table import SourcePartition
-from conveyor_sidecar.testing.effort import steps
-from conveyor_sidecar.testing.harness import Harness
+from sidecar_harness.effort import steps
+from sidecar_harness.harness import Harness
 
 FEW, MANY = 16, 4_096
 HERE = {"src": "me", "k": "me"}

@@ -11,8 +11,8 @@ from conveyor_sidecar.core.events import (
     TableChanged,
 )
 from conveyor_sidecar.core.table import SourcePartition
-from conveyor_sidecar.testing.effort import steps
-from conveyor_sidecar.testing.harness import PIPELINE, Harness, records_of
+from sidecar_harness.effort import steps
+from sidecar_harness.harness import PIPELINE, Harness, records_of
 
 HERE = {"src": "me", "k": "me"}
 

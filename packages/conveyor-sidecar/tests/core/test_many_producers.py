@@ -12,8 +12,8 @@ import pytest
 from conveyor_sidecar.core.effects import CallService
 from conveyor_sidecar.core.events import CallFinished
 from conveyor_sidecar.core.messages import Done, End, LaneMessage
-from conveyor_sidecar.testing.effort import steps
-from conveyor_sidecar.testing.harness import Harness, frame_of
+from sidecar_harness.effort import steps
+from sidecar_harness.harness import Harness, frame_of
 
 FEW, MANY = 10, 1_000
 ROOMY, NARROW = 10**8, 500

@@ -21,7 +21,7 @@ from conveyor_sidecar.core.stage.quarantine import Quarantine, fingerprint
 from conveyor_sidecar.core.stage.service_process import Process
 from conveyor_sidecar.core.stage.suspects import Suspects, Suspicion
 from conveyor_sidecar.core.table import InstanceKey, Order, RetryPolicy
-from conveyor_sidecar.testing.harness import Harness, frame_of
+from sidecar_harness.harness import Harness, frame_of
 
 PATIENT = RetryPolicy(attempts=5, backoff_ms=10, jitter=0)
 

@@ -11,7 +11,7 @@ from conveyor_sidecar.core.lanes.deduplication import SeenRecords
 from conveyor_sidecar.core.lanes.lane import LaneName, LaneProducer
 from conveyor_sidecar.core.messages import Done
 from conveyor_sidecar.core.table import Instance, InstanceKey
-from conveyor_sidecar.testing.harness import frame_of
+from sidecar_harness.harness import frame_of
 
 
 class Open(PendingAck):

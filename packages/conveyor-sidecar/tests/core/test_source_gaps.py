@@ -14,7 +14,7 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.messages import Done, LaneMessage
 from conveyor_sidecar.core.table import SourcePartition
-from conveyor_sidecar.testing.harness import PIPELINE, Harness, records_of
+from sidecar_harness.harness import PIPELINE, Harness, records_of
 
 
 def reading():

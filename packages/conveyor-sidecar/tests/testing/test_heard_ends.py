@@ -16,9 +16,9 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.messages import Done, LaneMessage, PartlyDone
 from conveyor_sidecar.core.table import SourcePartition
-from conveyor_sidecar.testing.harness import Harness, records_of
-from conveyor_sidecar.testing.ledger import Broken
-from conveyor_sidecar.testing.sidecar_rules import SidecarRules
+from sidecar_harness.harness import Harness, records_of
+from sidecar_harness.ledger import Broken
+from sidecar_harness.sidecar_rules import SidecarRules
 
 
 class WatchedReader(Harness):

@@ -3,14 +3,15 @@
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from conveyor_sidecar.core.table import Order, Slow
-from conveyor_sidecar.testing import simulator
-from conveyor_sidecar.testing.ledger import Broken, Ledger
-from conveyor_sidecar.testing.records import expected_ends, source_name
-from conveyor_sidecar.testing.scenario import BROKEN, CALM, FAULTS, LOSSY, SEEK, scenario
+from sidecar_harness import simulator
+from sidecar_harness.ledger import Broken, Ledger
+from sidecar_harness.records import expected_ends, source_name
+from sidecar_harness.scenario import BROKEN, CALM, FAULTS, LOSSY, SEEK, scenario
 
 
 @pytest.mark.long
@@ -43,13 +44,12 @@ def test_every_kind_of_edge_occurs_in_the_first_seeds() -> None:
 @pytest.mark.slow
 def test_a_seed_reproduces_everything() -> None:
     """The digest of a world depends on its seed alone, not on the process or its hashes."""
-    code = (
-        "from conveyor_sidecar.testing.simulator import run; print([run(s).digest for s in (3, 8)])"
-    )
+    code = "from sidecar_harness.simulator import run; print([run(s).digest for s in (3, 8)])"
+    harness = str(Path(simulator.__file__).parents[1])
     digests = {
         subprocess.run(
             [sys.executable, "-c", code],
-            env={**os.environ, "PYTHONHASHSEED": str(number)},
+            env={**os.environ, "PYTHONHASHSEED": str(number), "PYTHONPATH": harness},
             capture_output=True,
             text=True,
             check=True,

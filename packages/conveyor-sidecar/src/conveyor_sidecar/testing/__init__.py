@@ -1,1 +1,1 @@
-"""A seeded world around the delivery engine: fake network, services and routers, and its laws."""
+"""The entry point of the simulator, whose code ships with the source in `harness/`."""

@@ -15,7 +15,7 @@ from conveyor_sidecar.core.messages import (
     LaneStatus,
 )
 from conveyor_sidecar.core.table import Slow, SourcePartition
-from conveyor_sidecar.testing.harness import Harness, frame_of
+from sidecar_harness.harness import Harness, frame_of
 
 FRAMES = [
     frame_of("a", "b"),

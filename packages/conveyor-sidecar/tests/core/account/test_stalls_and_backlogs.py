@@ -13,7 +13,7 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.messages import Done, LaneMessage
 from conveyor_sidecar.core.table import Slow, SourcePartition
-from conveyor_sidecar.testing.harness import Harness
+from sidecar_harness.harness import Harness
 
 
 def sink():

@@ -6,7 +6,7 @@ from conveyor_sdk.carrier.lineage import key_hash
 from conveyor_sidecar.core.edges.order import by_instance, in_order, overtakers, without_records
 from conveyor_sidecar.core.events import Failure, FailureKind
 from conveyor_sidecar.core.table import Order
-from conveyor_sidecar.testing.harness import frame_of, outputs_of
+from sidecar_harness.harness import frame_of, outputs_of
 
 RETRY, REJECT, BUSY = FailureKind.RETRY, FailureKind.REJECT, FailureKind.BUSY
 

@@ -22,7 +22,7 @@ from conveyor_sidecar.core.messages import (
     StageInstance,
 )
 from conveyor_sidecar.core.table import Order, RetryPolicy, SourcePartition
-from conveyor_sidecar.testing.harness import Harness
+from sidecar_harness.harness import Harness
 
 BY_KEY = {"order": Order.KEY}
 

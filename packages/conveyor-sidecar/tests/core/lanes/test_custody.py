@@ -6,7 +6,7 @@ from conveyor_sidecar.core.lanes.custody import (
     merge_tracked,
     split_tracked,
 )
-from conveyor_sidecar.testing.harness import frame_of
+from sidecar_harness.harness import frame_of
 
 
 class Ended(PendingAck):

@@ -9,7 +9,7 @@ from conveyor_sdk.carrier import native
 from conveyor_sdk.carrier.frame import Frame, merge_frames, write_u64
 from conveyor_sidecar.core.lanes.custody import PendingAck
 from conveyor_sidecar.core.lanes.deduplication import REPLAYS_MAX, SeenRecords
-from conveyor_sidecar.testing.harness import frame_of
+from sidecar_harness.harness import frame_of
 
 
 @pytest.fixture(autouse=True, scope="module", params=["compiled", "plain Python"])

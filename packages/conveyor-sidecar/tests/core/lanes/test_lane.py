@@ -10,7 +10,7 @@ from conveyor_sidecar.core.lanes.record_index import index_of
 from conveyor_sidecar.core.messages import Done, LaneCredit, PartlyDone
 from conveyor_sidecar.core.options import EngineOptions
 from conveyor_sidecar.core.table import Instance, InstanceKey
-from conveyor_sidecar.testing.harness import frame_of
+from sidecar_harness.harness import frame_of
 
 NAME = LaneName("p", 1, "a>b", InstanceKey("p", "a", 0), InstanceKey("p", "b", 0))
 TARGET = Instance("b", 0, 4, "peer", "peer:1", "peer/b")

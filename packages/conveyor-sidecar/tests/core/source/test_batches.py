@@ -7,7 +7,7 @@ from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.events import Oversize, SourceBatchRead
 from conveyor_sidecar.core.source.batches import BatchRefused, number_batch
 from conveyor_sidecar.core.table import InstanceKey
-from conveyor_sidecar.testing.harness import records_of
+from sidecar_harness.harness import records_of
 
 ORIGIN = Origin("p", "src", "0", 0, 3)
 

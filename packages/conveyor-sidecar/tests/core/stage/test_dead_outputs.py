@@ -7,7 +7,7 @@ from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.effects import CallService, StoreDeadLetter
 from conveyor_sidecar.core.events import CallFinished, Failure, FailureKind
 from conveyor_sidecar.core.stage.dead_outputs import live_outputs
-from conveyor_sidecar.testing.harness import Harness, outputs_of
+from sidecar_harness.harness import Harness, outputs_of
 
 ROUTE = dead_letter_route("cannot emit\nthe window", "line 1\nline 2")
 

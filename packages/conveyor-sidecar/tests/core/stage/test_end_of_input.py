@@ -30,7 +30,7 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.messages import Done, LaneMessage
 from conveyor_sidecar.core.table import PartitionKey, SourcePartition
-from conveyor_sidecar.testing.harness import PIPELINE, Harness, outputs_of
+from sidecar_harness.harness import PIPELINE, Harness, outputs_of
 
 KEY = PartitionKey(PIPELINE, "t", "0")
 NOTHING = Outputs(b"", b"", [])

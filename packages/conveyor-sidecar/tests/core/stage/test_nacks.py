@@ -25,7 +25,7 @@ from conveyor_sidecar.core.messages import (
     StageInstance,
 )
 from conveyor_sidecar.core.table import RetryPolicy, SourcePartition
-from conveyor_sidecar.testing.harness import Harness, frame_of
+from sidecar_harness.harness import Harness, frame_of
 
 MINE = SourcePartition("src", 0, "0", 1)
 BROKEN = Failure(0, FailureKind.RETRY, "no database")

@@ -11,7 +11,7 @@ from conveyor_sdk.wire import record_pb2, sink_pb2
 from conveyor_sidecar.core.stage.quarantine import Quarantine, fingerprint, fingerprints
 from conveyor_sidecar.core.stage.suspects import Suspects, Suspicion
 from conveyor_sidecar.core.table import InstanceKey
-from conveyor_sidecar.testing.harness import frame_of
+from sidecar_harness.harness import frame_of
 
 PAYLOAD, KEY = b"\x0a\x01p", b"\x12\x01k"
 HEADERS = [b"\x22\x06\x0a\x01%c\x12\x01%c" % (name, name) for name in b"abc"]

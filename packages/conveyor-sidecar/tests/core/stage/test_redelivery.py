@@ -11,7 +11,7 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.lanes.deduplication import REPLAYS_MAX
 from conveyor_sidecar.core.messages import Done, LaneMessage
-from conveyor_sidecar.testing.harness import PIPELINE, Harness, frame_of, outputs_of
+from sidecar_harness.harness import PIPELINE, Harness, frame_of, outputs_of
 
 RUNS = {"src": "up", "t": "me", "k": "down"}
 

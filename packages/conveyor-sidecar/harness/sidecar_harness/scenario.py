@@ -7,7 +7,7 @@ from random import Random
 
 from conveyor_sidecar.core.options import EngineOptions
 from conveyor_sidecar.core.table import Order, Slow
-from conveyor_sidecar.testing.records import LARGE_BYTES, SimStage
+from sidecar_harness.records import LARGE_BYTES, SimStage
 
 FRAME_BYTES = 500
 """Bytes of a frame in the simulated worlds."""

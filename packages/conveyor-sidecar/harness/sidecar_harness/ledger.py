@@ -11,7 +11,7 @@ from collections import defaultdict
 from itertools import accumulate, pairwise
 
 from conveyor_sidecar.core.table import Order, Slow
-from conveyor_sidecar.testing.records import (
+from sidecar_harness.records import (
     End,
     Fate,
     event_time_us,
@@ -23,8 +23,8 @@ from conveyor_sidecar.testing.records import (
     source_name,
     source_place,
 )
-from conveyor_sidecar.testing.scenario import BROKEN, CALM, HAND_OVER, LOSSY, SEEK, Scenario
-from conveyor_sidecar.testing.transactional_tables import TransactionalTables
+from sidecar_harness.scenario import BROKEN, CALM, HAND_OVER, LOSSY, SEEK, Scenario
+from sidecar_harness.transactional_tables import TransactionalTables
 
 _SPOTLESS = frozenset(
     {"cut", "repeat", "letter-failure", "router-outage", "source-failure", HAND_OVER}

@@ -32,8 +32,8 @@ from conveyor_sidecar.core.events import (
     SourceRevoked,
 )
 from conveyor_sidecar.core.table import InstanceKey
-from conveyor_sidecar.testing.ledger import Ledger
-from conveyor_sidecar.testing.records import (
+from sidecar_harness.ledger import Ledger
+from sidecar_harness.records import (
     Fate,
     SimStage,
     checksum,
@@ -47,8 +47,8 @@ from conveyor_sidecar.testing.records import (
     route_of,
     source_name,
 )
-from conveyor_sidecar.testing.scenario import Scenario
-from conveyor_sidecar.testing.world import World
+from sidecar_harness.scenario import Scenario
+from sidecar_harness.world import World
 
 Report = Callable[[Event], None]
 OpenStream = Callable[[OpenSource, Report, bool], "SourceStream"]

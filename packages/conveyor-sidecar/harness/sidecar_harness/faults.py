@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from conveyor_sidecar.core.events import Drain
-from conveyor_sidecar.testing.departures import Departures
-from conveyor_sidecar.testing.handovers import HandOvers
-from conveyor_sidecar.testing.ledger import Ledger
-from conveyor_sidecar.testing.network import Network
-from conveyor_sidecar.testing.router import Router
-from conveyor_sidecar.testing.scenario import (
+from sidecar_harness.departures import Departures
+from sidecar_harness.handovers import HandOvers
+from sidecar_harness.ledger import Ledger
+from sidecar_harness.network import Network
+from sidecar_harness.router import Router
+from sidecar_harness.scenario import (
     CALM,
     HAND_OVER,
     LOSSY,
@@ -19,8 +19,8 @@ from conveyor_sidecar.testing.scenario import (
     SEEK,
     SERVICE_STOP,
 )
-from conveyor_sidecar.testing.sidecar import SimSidecar
-from conveyor_sidecar.testing.world import World
+from sidecar_harness.sidecar import SimSidecar
+from sidecar_harness.world import World
 
 _NOTICE_MS = 250
 """After it a sidecar has found that its services are gone, and has told the routers."""

@@ -25,11 +25,11 @@ from conveyor_sidecar.core.table import (
     WatermarkPolicy,
     pushed_partition,
 )
-from conveyor_sidecar.testing.ledger import Ledger
-from conveyor_sidecar.testing.records import DISORDER_MS, names_of, takes
-from conveyor_sidecar.testing.scenario import Scenario
-from conveyor_sidecar.testing.services import position_index, position_of
-from conveyor_sidecar.testing.world import World
+from sidecar_harness.ledger import Ledger
+from sidecar_harness.records import DISORDER_MS, names_of, takes
+from sidecar_harness.scenario import Scenario
+from sidecar_harness.services import position_index, position_of
+from sidecar_harness.world import World
 
 PIPELINE = "sim"
 INSTANCES_MAX = 3

@@ -20,8 +20,8 @@ from collections.abc import Iterable
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.events import SourceBatchRead, TableChanged
 from conveyor_sidecar.core.messages import Done, LaneMessage
-from conveyor_sidecar.testing.ledger import Broken
-from conveyor_sidecar.testing.records import decode, names_of
+from sidecar_harness.ledger import Broken
+from sidecar_harness.records import decode, names_of
 
 _NOTHING = ""
 """In the place of a record of which no more is heard: it has ended, or was given back."""

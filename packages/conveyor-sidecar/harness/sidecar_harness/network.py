@@ -17,7 +17,7 @@ from dataclasses import replace
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.events import Event, LaneMessageReceived, LinkDown, LinkUp
 from conveyor_sidecar.core.messages import LaneMessage
-from conveyor_sidecar.testing.world import World
+from sidecar_harness.world import World
 
 Report = Callable[[Event], None]
 

@@ -31,15 +31,15 @@ from conveyor_sidecar.core.events import (
     TableChanged,
     Tick,
 )
-from conveyor_sidecar.testing.applications import Applications
-from conveyor_sidecar.testing.ledger import Broken, Ledger
-from conveyor_sidecar.testing.network import Network, is_whisper
-from conveyor_sidecar.testing.records import LARGE_BYTES, names_of
-from conveyor_sidecar.testing.router import INSTANCES_MAX, Router
-from conveyor_sidecar.testing.scenario import CALM, LOSSY, Scenario
-from conveyor_sidecar.testing.services import ServiceHost
-from conveyor_sidecar.testing.sidecar_rules import SidecarRules
-from conveyor_sidecar.testing.world import World
+from sidecar_harness.applications import Applications
+from sidecar_harness.ledger import Broken, Ledger
+from sidecar_harness.network import Network, is_whisper
+from sidecar_harness.records import LARGE_BYTES, names_of
+from sidecar_harness.router import INSTANCES_MAX, Router
+from sidecar_harness.scenario import CALM, LOSSY, Scenario
+from sidecar_harness.services import ServiceHost
+from sidecar_harness.sidecar_rules import SidecarRules
+from sidecar_harness.world import World
 
 
 class Reporter:

@@ -21,9 +21,9 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.messages import LaneCredit, LaneMessage
 from conveyor_sidecar.core.table import InstanceKey, StageKind
-from conveyor_sidecar.testing.heard_ends import HeardEnds
-from conveyor_sidecar.testing.ledger import Broken
-from conveyor_sidecar.testing.records import names_of
+from sidecar_harness.heard_ends import HeardEnds
+from sidecar_harness.ledger import Broken
+from sidecar_harness.records import names_of
 
 _Owner = tuple[InstanceKey, int]
 

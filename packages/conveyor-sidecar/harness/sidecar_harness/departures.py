@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from conveyor_sidecar.core.events import Drain
-from conveyor_sidecar.testing.handovers import HEARTBEAT_MS
-from conveyor_sidecar.testing.router import INSTANCES_MAX, PIPELINE, Router
-from conveyor_sidecar.testing.sidecar import SimSidecar
-from conveyor_sidecar.testing.world import World
+from sidecar_harness.handovers import HEARTBEAT_MS
+from sidecar_harness.router import INSTANCES_MAX, PIPELINE, Router
+from sidecar_harness.sidecar import SimSidecar
+from sidecar_harness.world import World
 
 _LOOK_MS = 5
 _TABLE_MS = 100

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from conveyor_sidecar.testing.router import PIPELINE, Router
-from conveyor_sidecar.testing.sidecar import SimSidecar
-from conveyor_sidecar.testing.world import World
+from sidecar_harness.router import PIPELINE, Router
+from sidecar_harness.sidecar import SimSidecar
+from sidecar_harness.world import World
 
 HEARTBEAT_MS = 20
 

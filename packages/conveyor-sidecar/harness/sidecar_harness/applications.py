@@ -12,10 +12,10 @@ from itertools import count
 from conveyor_sdk.carrier.frame import write_u64
 from conveyor_sidecar.core.effects import OpenPartition, OpenSource, PushEnded
 from conveyor_sidecar.core.events import Event, SourceBatchRead
-from conveyor_sidecar.testing.ledger import Ledger
-from conveyor_sidecar.testing.records import encode, event_time_us, is_large, key_of, source_name
-from conveyor_sidecar.testing.services import SourceStream
-from conveyor_sidecar.testing.world import World
+from sidecar_harness.ledger import Ledger
+from sidecar_harness.records import encode, event_time_us, is_large, key_of, source_name
+from sidecar_harness.services import SourceStream
+from sidecar_harness.world import World
 
 Report = Callable[[Event], None]
 Given = tuple[str, list[int]]

@@ -15,11 +15,11 @@ from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.effects import Redelivered, StoreDeadLetter
 from conveyor_sidecar.core.events import Redeliver
 from conveyor_sidecar.core.redrive_ids import wrapped
-from conveyor_sidecar.testing.ledger import Ledger
-from conveyor_sidecar.testing.records import checksum, is_large
-from conveyor_sidecar.testing.router import PIPELINE, Router
-from conveyor_sidecar.testing.sidecar import SimSidecar
-from conveyor_sidecar.testing.world import World
+from sidecar_harness.ledger import Ledger
+from sidecar_harness.records import checksum, is_large
+from sidecar_harness.router import PIPELINE, Router
+from sidecar_harness.sidecar import SimSidecar
+from sidecar_harness.world import World
 
 _PAUSE_MS = 100
 _PATIENCE_MS = 3_000
