@@ -16,6 +16,7 @@ import pytest
 import pytest_asyncio
 from harness.servers.minio import CREDENTIALS, MinioServer
 
+from control_harness.swallowing_proxy import SwallowingProxy
 from conveyor_control.cluster_server import ClusterServer
 from conveyor_control.store.base import ControlStore
 from conveyor_control.store.bucket import BucketStore
@@ -26,7 +27,6 @@ from conveyor_control.store.remote import RemoteStore
 from conveyor_control.store.remote_service import RemoteStoreService
 from conveyor_control.store.urls import open_store
 from conveyor_control.testing.faulty_store import FaultyStore
-from conveyor_control.testing.swallowing_proxy import SwallowingProxy
 from conveyor_raft.machines.key_value import (
     KeyValueCommand,
     KeyValueResult,

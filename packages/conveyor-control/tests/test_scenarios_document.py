@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from conveyor_control.testing.simulator import scenario_names
+from control_harness.simulator import scenario_names
 
 TESTS = Path(__file__).parent
 DOCUMENT = Path(__file__).parents[3] / "docs" / "internals" / "control-scenarios.md"

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 
+from control_harness.swallowing_proxy import SwallowingProxy
 from conveyor_control.barrier.coordinator import BarrierCoordinator, BarrierLimits
 from conveyor_control.barrier.grpc_calls import GrpcBarrierLink
 from conveyor_control.barrier.messages import (
@@ -28,7 +29,6 @@ from conveyor_control.members import NodeId, NodeInfo, NodeState
 from conveyor_control.peer_channels import ADDRESS_KEY, PeerChannels
 from conveyor_control.store.memory import MemoryStore
 from conveyor_control.testing.faulty_store import FaultyStore
-from conveyor_control.testing.swallowing_proxy import SwallowingProxy
 from conveyor_control.tls import ClusterTls
 from conveyor_control.watch import Watch
 from conveyor_raft.testing.certificates import Authority

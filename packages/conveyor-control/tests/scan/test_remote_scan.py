@@ -13,6 +13,7 @@ import pyarrow as pa
 import pytest
 import pytest_asyncio
 
+from control_harness.swallowing_proxy import SwallowingProxy
 from conveyor_control.core.scan_filter import FilterError
 from conveyor_control.errors import ScanError
 from conveyor_control.kv.base import InMemoryKv
@@ -25,7 +26,6 @@ from conveyor_control.scan.query_handler import OpenScan, Projection, QueryHandl
 from conveyor_control.scan.row_offer import Meeting, offer_rows, take_offer
 from conveyor_control.scan.row_sender import CALL_BATCH_BYTES
 from conveyor_control.scan.service import RemoteScanService
-from conveyor_control.testing.swallowing_proxy import SwallowingProxy
 from conveyor_control.tls import ClusterTls, add_cluster_port
 from conveyor_control.wire import scan_pb2 as wire
 from conveyor_raft.testing.certificates import Authority

@@ -7,8 +7,8 @@ import random
 
 import pytest
 
+from control_harness.simulator import play, scenario_names
 from conveyor_control.testing.simulated_time import Standstill, run_simulated
-from conveyor_control.testing.simulator import play, scenario_names
 
 
 def test_an_hour_passes_at_once() -> None:
