@@ -13,7 +13,7 @@ from pathlib import Path
 
 _HARNESS = "control_harness"
 _MISSING = """\
-cannot find the control plane's simulator: this test harness ships with the source, not in the wheel.
+cannot find the scenario simulator: this test harness ships with the source, not in the wheel.
 Run this command from the root of a Conveyor checkout or of the unpacked source distribution of
 conveyor-control, or add packages/conveyor-control/harness of a checkout to PYTHONPATH."""
 
