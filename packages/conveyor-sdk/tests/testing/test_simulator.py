@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from conveyor_sdk.testing.simulation.world import FAULTS, SINKS
-from conveyor_sdk.testing.simulator import main, play
+from sdk_harness.simulator import main, play
+from sdk_harness.world import FAULTS, SINKS
 
 
 @pytest.mark.slow

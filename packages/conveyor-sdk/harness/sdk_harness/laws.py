@@ -6,7 +6,7 @@ import json
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 
-from conveyor_sdk.testing.simulation.services import Reckoning
+from sdk_harness.services import Reckoning
 
 Source = tuple[str, int]
 """Partition and offset of a record."""

@@ -12,9 +12,9 @@ from conveyor_sdk.calls import CalledService, run_unwaiting
 from conveyor_sdk.carrier import Origin, lineage
 from conveyor_sdk.carrier.progress import CallProgress, CommitMark
 from conveyor_sdk.record_requests import RecordsRequest
-from conveyor_sdk.testing.simulation.laws import Source
-from conveyor_sdk.testing.simulation.processes import Died, FailingSqlite, Process
 from conveyor_sdk.wire import record_pb2, sink_pb2
+from sdk_harness.laws import Source
+from sdk_harness.processes import Died, FailingSqlite, Process
 
 PIPELINE = "default/simulated"
 

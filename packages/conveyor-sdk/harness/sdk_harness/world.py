@@ -24,17 +24,18 @@ from conveyor_sdk.databases import SqliteDatabase, TwoPhaseDatabase
 from conveyor_sdk.databases.database import ANSWERS, TABLE, SqlTransaction
 from conveyor_sdk.record_requests import SinkRequest, TransformRequest
 from conveyor_sdk.state import State
-from conveyor_sdk.testing.simulation.dead_letters import DeadLetters, Letter
-from conveyor_sdk.testing.simulation.laws import Laws, Source, Violated
-from conveyor_sdk.testing.simulation.processes import FailingSqlite, Process
-from conveyor_sdk.testing.simulation.services import (
+from conveyor_sdk.wire import record_pb2, sink_pb2, transform_pb2
+from sdk_harness.dead_letters import DeadLetters, Letter
+from sdk_harness.laws import Laws, Source, Violated
+from sdk_harness.processes import FailingSqlite, Process
+from sdk_harness.services import (
     BAD_RANK,
     BAD_WORD,
     CREATE,
     Handlers,
     reckoned,
 )
-from conveyor_sdk.testing.simulation.stages import (
+from sdk_harness.stages import (
     PIPELINE,
     Delivery,
     Instance,
@@ -42,8 +43,7 @@ from conveyor_sdk.testing.simulation.stages import (
     origin_of,
     request_of,
 )
-from conveyor_sdk.testing.simulation.target import ForgetfulTarget, Target, Warehouse
-from conveyor_sdk.wire import record_pb2, sink_pb2, transform_pb2
+from sdk_harness.target import ForgetfulTarget, Target, Warehouse
 
 SINKS = ("table", "two phases", "forgetful target")
 FAULTS = {

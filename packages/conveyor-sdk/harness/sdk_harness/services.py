@@ -17,7 +17,7 @@ from conveyor_sdk import Partial, Reject, sink, transform
 from conveyor_sdk.calls import CalledService
 from conveyor_sdk.databases import Database, PendingRows
 from conveyor_sdk.state import State
-from conveyor_sdk.testing.simulation.processes import Process
+from sdk_harness.processes import Process
 
 BAD_WORD = "bad"
 """The transform rejects it."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from conveyor_sdk.databases.written_runs import runs_of
-from conveyor_sdk.testing.simulation.laws import Source
-from conveyor_sdk.testing.simulation.stages import Delivery, Parcel
+from sdk_harness.laws import Source
+from sdk_harness.stages import Delivery, Parcel
 
 
 class Letter(NamedTuple):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from conveyor_sdk.testing.simulation.processes import Process
+from sdk_harness.processes import Process
 
 
 @dataclass

@@ -1,0 +1,115 @@
+"""Try the SDK's exactly-once code in seeded worlds: real handlers, real SQLite, no network.
+
+    python -m conveyor_sdk.testing.simulator --seeds 300
+
+It is for those who change the SDK. What befalls a world is in `world`, what has to hold
+in `laws`. In the scenario `every_step` nothing goes wrong but one death, and a small
+world is played once for each step that it has.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import os
+import random
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+from typing import NamedTuple
+from unittest.mock import patch
+
+from conveyor_sdk.databases import kept_answers, remembered_state, state_log
+from sdk_harness.world import World
+
+SCENARIOS = ("storm", "every_step")
+_MODULE = "python -m conveyor_sdk.testing.simulator"
+_SMALL_BOUNDS = (
+    (kept_answers, "PACK_BYTES", 200),
+    (remembered_state, "ENTRIES_MAX", 8),
+    (state_log, "LOG_CHARACTERS_MAX", 600),
+)
+"""Each holds in one world of three: no world would reach the real ones."""
+_MEMORY = Path("/dev/shm")  # noqa: S108 - for a folder of its own
+
+
+class Outcome(NamedTuple):
+    """What came of a seed; `problem` is empty if all laws have held."""
+
+    seed: int
+    steps: int
+    faults: Counter[str]
+    problem: str = ""
+
+
+def play(seed: int, scenario: str = "storm") -> Outcome:
+    """Play one seed."""
+    if scenario == "storm":
+        return _play(seed, None)
+    calm = _play(seed, 0)
+    for death in range(1, 0 if calm.problem else calm.steps + 1):
+        if (outcome := _play(seed, death)).problem:
+            return outcome._replace(problem=f"{outcome.problem} (a death at step {death})")
+    return calm
+
+
+def _play(seed: int, death: int | None) -> Outcome:
+    chance = random.Random(f"bounds {seed}")
+    with ExitStack() as stack:
+        for module, name, bound in _SMALL_BOUNDS:
+            if chance.random() < 1 / 3:
+                stack.enter_context(patch.object(module, name, bound))
+        place = _MEMORY if os.access(_MEMORY, os.W_OK) else None
+        world = World(
+            seed, Path(stack.enter_context(tempfile.TemporaryDirectory(dir=place))), death
+        )
+        try:
+            world.run()
+        except Exception as error:  # whatever it is, the seed has found it
+            return Outcome(seed, world.steps, world.faults, f"{type(error).__name__}: {error}")
+    return Outcome(seed, world.steps, world.faults)
+
+
+def _outcomes(seeds: Sequence[int], scenario: str, jobs: int) -> Iterator[Outcome]:
+    if jobs == 1:
+        yield from (play(seed, scenario) for seed in seeds)
+        return
+    with ProcessPoolExecutor(jobs, initializer=logging.disable) as pool:
+        yield from pool.map(play, seeds, [scenario] * len(seeds), chunksize=5)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Play seeds and print what came of them; 1 if a law was broken."""
+    parser = argparse.ArgumentParser(prog=_MODULE, description=(__doc__ or "").split("\n")[0])
+    parser.add_argument("--seeds", type=int, default=100, help="how many seeds (%(default)s)")
+    parser.add_argument("--first", type=int, default=0, help="the first one (%(default)s)")
+    parser.add_argument("--seed", type=int, help="replay this one")
+    parser.add_argument("--scenario", choices=SCENARIOS, default=SCENARIOS[0])
+    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes")
+    parser.add_argument("--stop", action="store_true", help="stop at the first broken law")
+    options = parser.parse_args(arguments)
+    seeds = range(options.first, options.first + options.seeds)
+    if options.seed is not None:
+        seeds, options.jobs = range(options.seed, options.seed + 1), 1
+    logging.disable()  # what services complain of is what the worlds do to them
+    began, steps, failed = time.monotonic(), 0, 0
+    for outcome in _outcomes(seeds, options.scenario, options.jobs):
+        steps += outcome.steps
+        if outcome.problem:
+            failed += 1
+            print(f"seed {outcome.seed} after {outcome.steps} events: {outcome.problem}")
+            print(f"  replay: {_MODULE} --scenario {options.scenario} --seed {outcome.seed}")
+            if options.stop:
+                break
+    verdict = f"{failed} broken laws" if failed else "clean"
+    print(f"{len(seeds)} seeds, {steps} events: {verdict} in {time.monotonic() - began:.1f} s")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
