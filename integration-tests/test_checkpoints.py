@@ -39,9 +39,10 @@ spec: {delivery: exactly-once, source: endless, steps: [label, count], sink: sum
 RECORDS_BETWEEN = 100
 SHORT_PAUSE = """
 import sys
-from conveyor_cli.checkpoints import reports, rest
+from conveyor_operations.checkpoints import reports
+from conveyor_operations.checkpoints import pause
 from conveyor_cli.main import main
-rest.PAUSE_S = 5
+pause.PAUSE_S = 5
 reports.SLOW_S = 1
 main()
 """

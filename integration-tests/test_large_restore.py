@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from conveyor_cli.checkpoints.file import Entry
-from conveyor_cli.checkpoints.progress import Progress
-from conveyor_cli.checkpoints.rest import Place
-from conveyor_cli.checkpoints.stage_states import StageState
 from conveyor_grpc import interceptors
 from conveyor_grpc.server import Server
 from conveyor_grpc.wire import registry_pb2
+from conveyor_operations.checkpoints.file import Entry
+from conveyor_operations.checkpoints.progress import Progress
+from conveyor_operations.checkpoints.stage_states import StageState
+from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_sdk import transform
 from conveyor_sdk.databases import SqliteDatabase
 from conveyor_sdk.server import Server as ServiceServer
@@ -59,7 +59,7 @@ async def test_the_command_asks_again_and_the_service_does_it_once(
         await sidecar.start()
         try:
             instance = registry_pb2.Service(description={"name": "count"})
-            state = StageState(sidecar.address, instance, Place("a", "p"), "count", 1)
+            state = StageState(sidecar.address, instance, PipelineRef("a", "p"), "count", 1)
             entries = [Entry("count", "values", f'"{key}"', 0, 7, "1") for key in "abü"]
             assert await state.replace(entries, Progress(say)) == 3
             assert await state.look()

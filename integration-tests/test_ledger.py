@@ -16,8 +16,8 @@ from harness.deployment import Deployment, deployed
 from harness.lossy_proxy import LossyProxy
 
 from conveyor_cli.processes import wait_until
-from conveyor_grpc.overview.why import explain
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.overview.why import explain
 
 COUNT = 6_000
 EDGE = "numbers->append"

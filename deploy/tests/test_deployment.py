@@ -18,7 +18,7 @@ import yaml
 from click.testing import CliRunner
 from cryptography import x509
 
-from conveyor_cli.injection import POD_AT
+from conveyor_cli.inject.pods import POD_AT
 from conveyor_cli.main import cli
 from conveyor_config import RouterSettings, load_settings
 from conveyor_grpc.health_port import READY

@@ -50,6 +50,10 @@ def surface(root: Path) -> Surface:
         lists["metrics"].update(package.metrics())
         lists["statistics"].update(package.statistics())
     lists["flags"].update(harness_flags(root))
+    # The `conveyor` command reads some of its variables through the operations library.
+    lists["variables"] |= {
+        line.replace("conveyor_operations ", "conveyor_cli ") for line in lists["variables"]
+    }
     return {what: sorted(lines) for what, lines in lists.items()}
 
 

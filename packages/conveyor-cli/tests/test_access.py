@@ -12,13 +12,13 @@ import pytest_asyncio
 from click.testing import CliRunner, Result
 from harness.issuing_router import ANN, IssuingRouter, issuing_router
 
-from conveyor_cli.login import login
 from conveyor_cli.main import cli
 from conveyor_grpc.clients.identity import IdentityClient
 from conveyor_grpc.identity.authority import new_key, request_for
 from conveyor_grpc.identity.files import Cluster, IdentityFiles, write_whole
 from conveyor_grpc.identity.principals import Principal, Role
 from conveyor_grpc.wire.identity_pb2 import RevokeResponse
+from conveyor_operations.identity import login
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 

@@ -11,7 +11,7 @@ from conveyor_cli.dev.screen import Screen
 from conveyor_config import load_manifests
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.operations.enabled_pipelines import enable
+from conveyor_operations.pipelines.pausing import enable
 
 PIPELINE = """
 apiVersion: conveyor/v1

@@ -13,10 +13,10 @@ import pytest_asyncio
 from click.testing import CliRunner, Result
 from harness.issuing_router import IssuingRouter, issuing_router
 
-from conveyor_cli.backup_authority import VARIABLE, running_restore_warning
-from conveyor_cli.login import login
+from conveyor_cli.backup.authority import VARIABLE, running_restore_warning
 from conveyor_cli.main import cli
 from conveyor_config import RouterSettings
+from conveyor_operations.identity import login
 from conveyor_raft.backup.format import read_header
 from conveyor_raft.storage.sqlite import SQLiteLogStorage
 from conveyor_router.identity.own_identity import is_secured

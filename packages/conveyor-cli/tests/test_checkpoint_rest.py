@@ -6,14 +6,15 @@ from pathlib import Path
 
 from click.testing import Result
 
-from conveyor_cli.checkpoints.rest import Place, resting
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.operations.enabled_pipelines import enable
 from conveyor_grpc.wire import admin_pb2
+from conveyor_operations.checkpoints.pause import pausing
+from conveyor_operations.pipelines.pausing import enable
+from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_registry.model.short_pause import label_text
 
-PLACE = Place("default", "resting")
+PLACE = PipelineRef("default", "resting")
 
 
 class LateClient(RouterAdminClient):
@@ -39,7 +40,7 @@ def test_a_pause_that_ends_just_then_is_not_taken_for_that_of_an_operator(
             other = RouterAdminClient(channel)
             pause = label_text(60, "another checkpoint")
             await enable(other, PLACE.namespace, PLACE.name, enabled=False, pause=pause)
-            async with resting(LateClient(channel), PLACE, 10, drained=False) as rest:
+            async with pausing(LateClient(channel), PLACE, 10, drained=False) as rest:
                 assert not (await other.pipeline_status(PLACE.name)).summary.enabled
                 await rest.check()
             assert (await other.pipeline_status(PLACE.name)).summary.enabled

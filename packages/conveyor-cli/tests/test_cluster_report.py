@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
-from conveyor_cli.cluster_report import HIDDEN, resource_data
 from conveyor_grpc.wire.admin_pb2 import Resource
+from conveyor_operations.doctor.cluster_report import HIDDEN, resource_data
 
 
 def test_no_value_of_a_config_is_told() -> None:

@@ -7,12 +7,12 @@ from typing import Any, cast
 import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from conveyor_cli.cluster_view import rendered
-from conveyor_cli.output import print_lines
-from conveyor_grpc.overview.cluster import ClusterView, Member, ask_all
-from conveyor_grpc.overview.data import structured
+from conveyor_cli.display.cluster_view import rendered
+from conveyor_cli.display.output import print_lines
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_grpc.wire.sidecar_pb2 import StageCounters
+from conveyor_operations.overview.cluster import ClusterView, Member, ask_all
+from conveyor_operations.overview.data import structured
 
 
 def looked(rate: float | None = None) -> ClusterView:

@@ -7,7 +7,7 @@ from decimal import Decimal
 import pyarrow as pa
 import pytest
 
-from conveyor_cli.arrow_output import print_arrow
+from conveyor_cli.scan.arrow_output import print_arrow
 
 FORMULAS = ["=1+2", "+A1", "-2+3", "@SUM(A1)", "\t=1", "\r=1", "\n=1", " =1", "\uff1d1", "-1\n=2"]
 HARMLESS = ["-5", "-0.25", "+7", "-1e-9", "a=b", "17@sidecar-1", "", " x"]

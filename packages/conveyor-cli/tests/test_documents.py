@@ -7,7 +7,7 @@ import pytest
 import yaml
 from click.testing import Result
 
-from conveyor_cli.resources import documents, namespace_row
+from conveyor_cli.display.resources import documents, namespace_row
 from conveyor_grpc.errors import InvalidRequestError
 from conveyor_grpc.wire import admin_pb2 as wire
 

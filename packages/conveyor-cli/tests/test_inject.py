@@ -10,7 +10,7 @@ import pytest
 import yaml
 from click.testing import CliRunner, Result
 
-from conveyor_cli.injection import POD_AT
+from conveyor_cli.inject.pods import POD_AT
 from conveyor_cli.main import cli
 from conveyor_config import SidecarSettings, load_settings
 from conveyor_grpc.health_port import READY

@@ -5,12 +5,12 @@ import yaml
 from rich.console import Console
 from rich.text import Text
 
+from conveyor_cli.display.output import cell, dumped, table
 from conveyor_cli.errors import ExitCode, failure_of, shown
-from conveyor_cli.output import cell, dumped, table
 from conveyor_config import FileUnreadable
 from conveyor_grpc import errors as grpc_errors
 from conveyor_grpc.errors import ControlError
-from conveyor_grpc.overview.figures import age, count
+from conveyor_operations.overview.figures import age, count
 
 
 @pytest.mark.parametrize(

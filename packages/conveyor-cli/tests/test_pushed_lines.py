@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from conveyor_cli.pushed_lines import NoRecordError, record_of, values
+from conveyor_cli.push.pushed_lines import NoRecordError, record_of, values
 
 ROWS = [{"id": "1", "city": "Köln"}, {"id": "2", "city": "a,\r\nb"}]
 

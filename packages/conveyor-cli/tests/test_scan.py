@@ -15,7 +15,7 @@ import pyarrow.parquet
 import pytest
 from click.testing import CliRunner, Result
 
-from conveyor_cli.arrow_output import print_arrow
+from conveyor_cli.scan.arrow_output import print_arrow
 
 Run = Callable[..., Result]
 

@@ -8,11 +8,13 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from conveyor_cli.checkpoints.switching import check_databases, is_pushed
-from conveyor_cli.checkpoints.trial import Trial
-from conveyor_cli.errors import CommandFailed
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_grpc.wire.sidecar_pb2 import StageCounters
+from conveyor_operations.checkpoints.switching import check_databases, is_pushed
+from conveyor_operations.checkpoints.trial import Trial
+from conveyor_operations.errors import (
+    OperationError,
+)
 from conveyor_registry.model import Pipeline
 from conveyor_sdk.wire.info_pb2 import KIND_TRANSFORM, ServiceDescription
 
@@ -110,7 +112,7 @@ def test_a_stage_keeps_its_database_with_another_service(
         ServiceDescription(name=name, kind=KIND_TRANSFORM, database=database)
         for name, database in [("old", old), *(("new", one) for one in new)]
     ]
-    with pytest.raises(CommandFailed, match=words) if words else nullcontext():
+    with pytest.raises(OperationError, match=words) if words else nullcontext():
         check_databases(running, document, services)
 
 

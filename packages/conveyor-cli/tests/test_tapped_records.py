@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 
-from conveyor_cli.tapped_records import as_line
-from conveyor_grpc.operations.tapped_records import as_data
+from conveyor_cli.display.tapped_records import as_line
 from conveyor_grpc.wire import taps_pb2 as wire
+from conveyor_operations.taps import as_data
 
 
 def tapped(payload: bytes, **fields: object) -> wire.TappedRecord:

@@ -101,13 +101,13 @@ def test_status_of_many_pipelines(
     run: Run, deployed: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each has one line; that of one alone still has its stages."""
-    monkeypatch.setattr("conveyor_cli.cluster_view.IN_FULL_MAX", 0)
+    monkeypatch.setattr("conveyor_cli.display.cluster_view.IN_FULL_MAX", 0)
     text = run("status").stdout
     assert re.search(r"^PIPELINE +PHASE +SINCE +READ", text, re.MULTILINE)
     assert re.search(r"^default/flights +Running", text, re.MULTILINE)
     assert "`conveyor status NAME` shows the stages" in text
     assert "STAGE" not in text
-    monkeypatch.setattr("conveyor_cli.cluster_view.IN_FULL_MAX", 1)
+    monkeypatch.setattr("conveyor_cli.display.cluster_view.IN_FULL_MAX", 1)
     assert "STAGE" in run("status").stdout
 
 

@@ -5,13 +5,13 @@ from typing import Any
 import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from conveyor_cli.cluster_view import rendered
-from conveyor_cli.output import print_lines
-from conveyor_grpc.overview.cluster import ClusterView
-from conveyor_grpc.overview.data import structured
-from conveyor_grpc.overview.why import explain
+from conveyor_cli.display.cluster_view import rendered
+from conveyor_cli.display.output import print_lines
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_grpc.wire.sidecar_pb2 import StageCounters, StageWatermark
+from conveyor_operations.overview.cluster import ClusterView
+from conveyor_operations.overview.data import structured
+from conveyor_operations.overview.why import explain
 
 ACTIVE, IDLE = 1, 2
 

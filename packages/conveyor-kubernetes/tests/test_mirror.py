@@ -17,12 +17,12 @@ from lightkube import AsyncClient, KubeConfig
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import RouterAdminClient, SidecarClient
 from conveyor_grpc.errors import InternalError
-from conveyor_grpc.operations.enabled_pipelines import enable
 from conveyor_grpc.wire.sidecar_pb2 import LocalService, RegisterSidecarRequest
 from conveyor_kubernetes.mirror import Mirror
 from conveyor_kubernetes.pipeline_objects import ALL, FINALIZER, PipelineObjects
 from conveyor_kubernetes.resource_definition import API_VERSION
 from conveyor_kubernetes.translation import ALLOW_RESET, MARK
+from conveyor_operations.pipelines.pausing import enable
 from conveyor_registry.model.short_pause import label_text
 from conveyor_router.testing import InProcessRouter, router_cluster
 from conveyor_sdk.wire import info_pb2

@@ -13,7 +13,7 @@ import yaml
 from harness.shown_pipelines import shown_pipelines
 from jsonschema import Draft202012Validator
 
-from conveyor_cli.views import VIEWS
+from conveyor_cli.display.views import VIEWS
 from conveyor_kubernetes.resource_definition import ANY_VALUE, API_VERSION, definition
 from conveyor_kubernetes.translation import document_of
 from conveyor_registry.model import DocumentRefused

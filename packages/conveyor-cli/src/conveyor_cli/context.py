@@ -10,7 +10,6 @@ from typing import Any, TypeVar
 import click
 
 from conveyor_cli.errors import ExitCode, failure_of
-from conveyor_cli.login import login, stay_logged_in, to_routers
 from conveyor_cli.options import (
     DEFAULT_ENDPOINT,
     DEFAULT_TIMEOUT_S,
@@ -24,6 +23,8 @@ from conveyor_config import ConfigError
 from conveyor_grpc.channel import LeaderChannel, split_endpoints
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError
+from conveyor_operations.errors import OperationError
+from conveyor_operations.identity import login, stay_logged_in, to_routers
 
 C = TypeVar("C")
 T = TypeVar("T")
@@ -100,7 +101,7 @@ class CommandContext:
             with command_span(self.command):
                 asyncio.run(connected())
             return found[0]
-        except (ControlError, ConfigError) as error:
+        except (OperationError, ControlError, ConfigError) as error:
             raise failure_of(error) from error
         except KeyboardInterrupt:
             raise click.exceptions.Exit(int(ExitCode.INTERRUPTED)) from None

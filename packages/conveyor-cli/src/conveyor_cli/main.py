@@ -6,11 +6,13 @@ one-line helps stand here, and a test holds them equal to what the commands say 
 
 import sys
 import traceback
+from typing import Any
 
 import click
 
+from conveyor_cli.errors import CommandFailed, ExitCode, failure_of
 from conveyor_cli.options import OutputFormat, Shared, shared_options
-from conveyor_raft.cli.command_failure import CommandFailed, ExitCode
+from conveyor_operations.errors import OperationError
 from conveyor_raft.cli.lazy_group import LazyGroup
 
 COMMANDS: dict[str, tuple[str, str]] = {
@@ -103,6 +105,13 @@ class Commands(LazyGroup):
 
     package = "conveyor_cli.commands"
     lazy = COMMANDS
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the command, and report an error of the operations library as its failure."""
+        try:
+            return super().invoke(ctx)
+        except OperationError as error:
+            raise failure_of(error) from error
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Return the command; if it needs pyarrow, which is an extra, say how to install that."""

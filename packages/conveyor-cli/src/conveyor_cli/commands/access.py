@@ -7,13 +7,13 @@ from typing import Any
 import click
 
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.display.output import print_data, print_lines, table
 from conveyor_cli.errors import CommandFailed, ExitCode
-from conveyor_cli.login import login
-from conveyor_cli.output import print_data, print_lines, table
 from conveyor_grpc.clients.identity import IdentityClient
 from conveyor_grpc.identity.principals import Principal
-from conveyor_grpc.overview.figures import age
 from conveyor_grpc.wire.identity_pb2 import Access
+from conveyor_operations.identity import login
+from conveyor_operations.overview.figures import age
 from conveyor_raft.cli.lazy_group import examples
 
 

@@ -5,22 +5,22 @@ from typing import Any
 
 import click
 
-from conveyor_cli.apply_outcomes import (
+from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.display.apply_outcomes import (
     document_before,
     document_data,
     outcome_lines,
     problem_lines,
 )
-from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.data_effects import (
+from conveyor_cli.display.data_effects import (
     ALL_STAGES,
     after_rejection,
     allow_reset_option,
     can_ask,
     unconfirmed,
 )
+from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
-from conveyor_cli.output import print_data
 from conveyor_config import ConfigError, Manifests, ManifestsRefused, load_manifests
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_raft.cli.lazy_group import examples

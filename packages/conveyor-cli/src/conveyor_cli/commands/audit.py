@@ -6,16 +6,16 @@ from dataclasses import replace
 
 import click
 
+from conveyor_cli.arguments.durations import DurationParam
+from conveyor_cli.arguments.qualified_names import qualified_pipeline
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.duration_param import DurationParam
+from conveyor_cli.display.lines import Group, Printable, Text
+from conveyor_cli.display.output import print_data, print_lines, table
 from conveyor_cli.errors import ExitCode, shown
-from conveyor_cli.lines import Group, Printable, Text
-from conveyor_cli.output import print_data, print_lines, table
-from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.overview.data import VERDICTS, span_data
-from conveyor_grpc.overview.figures import Data, age_of, count, iso_of
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.overview.data import VERDICTS, span_data
+from conveyor_operations.overview.figures import Data, age_of, count, iso_of
 from conveyor_raft.cli.lazy_group import examples
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import click
 
-from conveyor_cli.backup_authority import decrypted, given_passphrase, passphrase_file_option
+from conveyor_cli.backup.authority import decrypted, given_passphrase, passphrase_file_option
 from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_grpc.identity.authority import Authority
 from conveyor_grpc.identity.authority_backup import AuthorityBackup

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
-from conveyor_cli import backup_authority
-from conveyor_cli.backup_authority import passphrase_file_option
+from conveyor_cli.backup import authority as backup_authority
+from conveyor_cli.backup.authority import passphrase_file_option
+from conveyor_cli.backup.offline_restore import NewRouter, Restored
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode
-from conveyor_cli.offline_restore import NewRouter, Restored
-from conveyor_cli.output import print_data
 from conveyor_control.backups.archive import ArchivedFile
 from conveyor_control.backups.cluster_backups import ClusterBackups
 from conveyor_control.core.catalog import CatalogManifest
@@ -31,7 +31,7 @@ from conveyor_control.store.urls import open_store
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.identity.authority_backup import ATTACHMENT
 from conveyor_grpc.identity.files import Cluster, IdentityFiles
-from conveyor_grpc.overview.figures import age
+from conveyor_operations.overview.figures import age
 from conveyor_raft.backup.format import BackupFile, BackupHeader, read_header, with_attachments
 from conveyor_raft.cli.commands.backup import BackupRequest, take_backup
 from conveyor_raft.cli.commands.restore import restore_running

@@ -11,28 +11,29 @@ from typing import Any, NoReturn
 
 import click
 
-from conveyor_cli.checkpoints.file import Checkpoint, CheckpointError, SavedStage
-from conveyor_cli.checkpoints.places import (
+from conveyor_cli.arguments.durations import DurationParam
+from conveyor_cli.arguments.qualified_names import qualified_pipeline, split_name
+from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.display.output import print_data
+from conveyor_cli.errors import CommandFailed, ExitCode
+from conveyor_grpc.clients import RouterAdminClient
+from conveyor_operations.checkpoints.file import Checkpoint, CheckpointError, SavedStage
+from conveyor_operations.checkpoints.locations import (
     AnyCheckpoint,
     is_bucket,
     listed,
     read,
     store_failures,
 )
-from conveyor_cli.checkpoints.progress import Progress
-from conveyor_cli.checkpoints.reports import Reporter
-from conveyor_cli.checkpoints.rest import Place
-from conveyor_cli.checkpoints.restoring import restore
-from conveyor_cli.checkpoints.shared import SharedCheckpoint
-from conveyor_cli.checkpoints.taking import Taken, take_shared, take_whole
-from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.duration_param import DurationParam
-from conveyor_cli.errors import CommandFailed, ExitCode
-from conveyor_cli.output import print_data
-from conveyor_cli.positions import position_text
-from conveyor_cli.qualified_names import qualified_pipeline, split_name
-from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.overview.figures import typed_name
+from conveyor_operations.checkpoints.progress import Progress
+from conveyor_operations.checkpoints.reports import Reporter
+from conveyor_operations.checkpoints.restoring import restore
+from conveyor_operations.checkpoints.shared import SharedCheckpoint
+from conveyor_operations.checkpoints.taking import Taken, take_shared, take_whole
+from conveyor_operations.errors import OperationError
+from conveyor_operations.overview.figures import typed_name
+from conveyor_operations.pipelines.positions import position_text
+from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_raft.cli.output import print_table, size_of, time_of
 from conveyor_registry.model import DEFAULT_NAMESPACE
@@ -43,7 +44,7 @@ REPORT_S = 30.0
 
 wait_option = click.option(
     "--wait",
-    "patience_s",
+    "drain_timeout_s",
     type=DurationParam(),
     default="5m",
     show_default=True,
@@ -98,7 +99,7 @@ def trigger(
     target: str,
     every_s: float | None,
     keep: int | None,
-    patience_s: float,
+    drain_timeout_s: float,
 ) -> None:
     """Write a checkpoint of a pipeline.
 
@@ -107,7 +108,7 @@ def trigger(
     read has ended, and what has changed meanwhile is read, too. Tables that a handler writes by
     itself are not in it, nor is what sinks have written.
     """
-    place = Place(namespace, pipeline)
+    place = PipelineRef(namespace, pipeline)
     keeps_many = is_bucket(target) or target.endswith("/") or Path(target).is_dir()
     if not keeps_many and (every_s or keep):
         raise click.UsageError(f"--every and --keep need a folder or a URL: {target}/, for example")
@@ -118,11 +119,11 @@ def trigger(
     def taken() -> None:
         try:
             if keeps_many:
-                _trigger_shared(context, place, reporter, patience_s)
+                _trigger_shared(context, place, reporter, drain_timeout_s)
                 if keep is not None:
                     _remove_older(context, reporter, keep)
             else:
-                _trigger_whole(context, place, path, reporter, patience_s)
+                _trigger_whole(context, place, path, reporter, drain_timeout_s)
         except (OSError, CheckpointError) as error:
             raise CommandFailed(f"no checkpoint is written: {error}", ExitCode.REFUSED) from error
 
@@ -164,14 +165,18 @@ def end_in_order() -> None:
 
 
 def _trigger_whole(
-    context: CommandContext, place: Place, path: Path, reporter: Reporter, patience_s: float
+    context: CommandContext,
+    place: PipelineRef,
+    path: Path,
+    reporter: Reporter,
+    drain_timeout_s: float,
 ) -> None:
     if path.exists():
         raise CommandFailed(f"{path} exists", ExitCode.REFUSED, "choose another name")
 
     async def work(client: RouterAdminClient) -> Taken:
         async with reporter.attempt(client):
-            taken = await take_whole(client, place, path, patience_s, Progress(_say))
+            taken = await take_whole(client, place, path, drain_timeout_s, Progress(_say))
             reporter.stored(taken.rested_s)
         return taken
 
@@ -180,12 +185,12 @@ def _trigger_whole(
 
 
 def _trigger_shared(
-    context: CommandContext, place: Place, reporter: Reporter, patience_s: float
+    context: CommandContext, place: PipelineRef, reporter: Reporter, drain_timeout_s: float
 ) -> None:
     async def work(client: RouterAdminClient) -> tuple[SharedCheckpoint, Taken]:
         async with reporter.attempt(client):
             shelf = reporter.shelf(client)
-            found, taken = await take_shared(client, place, shelf, patience_s, Progress(_say))
+            found, taken = await take_shared(client, place, shelf, drain_timeout_s, Progress(_say))
             reporter.stored(taken.rested_s)
         return found, taken
 
@@ -197,7 +202,7 @@ def _remove_older(context: CommandContext, reporter: Reporter, keep: int) -> Non
     try:
         with store_failures():
             context.run(lambda client: reporter.shelf(client).keep(keep))
-    except (CheckpointError, CommandFailed) as error:
+    except (CheckpointError, CommandFailed, OperationError) as error:
         _say(f"older checkpoints stay where they are: {error}")
 
 
@@ -325,7 +330,7 @@ def restore_command(
     document: bool,
     without: Sequence[str],
     yes: bool,
-    patience_s: float,
+    drain_timeout_s: float,
 ) -> None:
     """Have a pipeline go on from a checkpoint: with its positions, and what its transforms knew.
 
@@ -334,14 +339,20 @@ def restore_command(
     """
     with read(saved) as found:
         namespace, _, name = found.header.pipeline.partition("/")
-        place = Place(*split_name(pipeline or name, namespace))
+        place = PipelineRef(*split_name(pipeline or name, namespace))
         moment = time_of(found.header.taken_ms)
         if not yes and sys.stdin.isatty():
             click.confirm(f"Have pipeline {place.name} go on from {moment}?", abort=True, err=True)
         progress = Progress(_say)
         runs, rested_s, _ = context.run(
             lambda client: restore(
-                client, found, place, patience_s, progress, with_document=document, without=without
+                client,
+                found,
+                place,
+                drain_timeout_s,
+                progress,
+                with_document=document,
+                without=without,
             )
         )
     if context.output == "table":

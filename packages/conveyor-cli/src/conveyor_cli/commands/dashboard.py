@@ -3,12 +3,12 @@
 import click
 
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode
-from conveyor_cli.login import login
-from conveyor_cli.output import print_data
 from conveyor_config import is_loopback
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.overview.cluster import Member, ask_all, dashboard_url
+from conveyor_operations.identity import login
+from conveyor_operations.overview.cluster import Member, ask_all, dashboard_url
 from conveyor_raft.cli.lazy_group import examples
 
 

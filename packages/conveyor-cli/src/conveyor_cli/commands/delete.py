@@ -7,14 +7,14 @@ from collections.abc import Sequence
 
 import click
 
+from conveyor_cli.arguments.kinds import KindParam
+from conveyor_cli.arguments.qualified_names import split_name
 from conveyor_cli.commands.apply import read
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.data_effects import effect_data, effect_lines
+from conveyor_cli.display.data_effects import effect_data, effect_lines
+from conveyor_cli.display.forecast_views import FORECAST_S, forecast_data, forecast_lines
+from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
-from conveyor_cli.forecast_views import FORECAST_S, forecast_data, forecast_lines
-from conveyor_cli.kind_param import KindParam
-from conveyor_cli.output import print_data
-from conveyor_cli.qualified_names import split_name
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import NotFoundError
 from conveyor_grpc.wire import admin_pb2 as wire

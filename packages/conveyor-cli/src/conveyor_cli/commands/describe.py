@@ -7,20 +7,20 @@ from typing import Any
 import click
 import yaml
 
-from conveyor_cli.assignment_views import Assignment, assignment_data, position_data
+from conveyor_cli.arguments.kinds import KindParam
+from conveyor_cli.arguments.qualified_names import resolve_name, split_name
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.display.assignment_views import Assignment, assignment_data, position_data
+from conveyor_cli.display.lines import Group, Printable, Text
+from conveyor_cli.display.output import print_data, print_lines, table
+from conveyor_cli.display.resources import document_of, group_data, namespace_data
+from conveyor_cli.display.views import VIEWS
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
-from conveyor_cli.kind_param import KindParam
-from conveyor_cli.lines import Group, Printable, Text
-from conveyor_cli.output import print_data, print_lines, table
-from conveyor_cli.qualified_names import resolve_name, split_name
-from conveyor_cli.resources import document_of, group_data, namespace_data
-from conveyor_cli.views import VIEWS
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.overview.data import service_data, sidecar_data, status_data
-from conveyor_grpc.overview.figures import Data
-from conveyor_grpc.overview.silence import silence_sentence
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.overview.data import service_data, sidecar_data, status_data
+from conveyor_operations.overview.figures import Data
+from conveyor_operations.overview.silence import silence_sentence
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DOCUMENT_KINDS
 

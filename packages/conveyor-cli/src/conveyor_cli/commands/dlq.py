@@ -10,14 +10,16 @@ from typing import Any
 
 import click
 
-from conveyor_cli import dead_letter_views as letter_views
+from conveyor_cli.arguments.qualified_names import qualified_pipeline
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.display import dead_letter_views as letter_views
+from conveyor_cli.display.output import print_data, print_lines
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
-from conveyor_cli.login import sidecar_channel
-from conveyor_cli.output import print_data, print_lines
-from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.operations.dead_letters import (
+from conveyor_grpc.wire import dead_letters_pb2 as wire
+from conveyor_operations.dead_letters.data import groups as groups_of
+from conveyor_operations.dead_letters.data import letter as letter_data
+from conveyor_operations.dead_letters.sidecars import (
     Answers,
     Holder,
     Redrive,
@@ -27,11 +29,9 @@ from conveyor_grpc.operations.dead_letters import (
     possible_holders,
     redrive_request,
 )
-from conveyor_grpc.operations.dead_letters import redrive as redriving
-from conveyor_grpc.operations.letter_data import groups as groups_of
-from conveyor_grpc.operations.letter_data import letter as letter_data
-from conveyor_grpc.overview.figures import dead_letters_command
-from conveyor_grpc.wire import dead_letters_pb2 as wire
+from conveyor_operations.dead_letters.sidecars import redrive as redriving
+from conveyor_operations.identity import sidecar_channel
+from conveyor_operations.overview.figures import dead_letters_command
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DEFAULT_NAMESPACE
 

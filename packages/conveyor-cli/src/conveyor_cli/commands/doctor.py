@@ -2,15 +2,15 @@
 
 import click
 
-from conveyor_cli.checkup import Finding, Severity, examined
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.divided_states import divided_states
+from conveyor_cli.display.lines import Text
+from conveyor_cli.display.output import print_data, print_lines
 from conveyor_cli.errors import ExitCode, shown
-from conveyor_cli.lines import Text
-from conveyor_cli.output import print_data, print_lines
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError
-from conveyor_grpc.overview.cluster import ClusterView, look
+from conveyor_operations.doctor.checks import Finding, Severity, examined
+from conveyor_operations.doctor.split_state import divided_states
+from conveyor_operations.overview.cluster import ClusterView, look
 from conveyor_raft.cli.lazy_group import examples
 
 

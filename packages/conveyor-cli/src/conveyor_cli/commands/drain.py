@@ -6,10 +6,10 @@ from typing import Any
 
 import click
 
-from conveyor_cli.assignment_views import assignments
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.display.assignment_views import assignments
+from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode
-from conveyor_cli.output import print_data
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_raft.cli.lazy_group import examples
 

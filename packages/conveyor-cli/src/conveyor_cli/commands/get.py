@@ -5,14 +5,14 @@ from typing import Any
 
 import click
 
+from conveyor_cli.arguments.kinds import KindParam
+from conveyor_cli.arguments.qualified_names import resolve_name
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.kind_param import KindParam
-from conveyor_cli.lines import Printable
-from conveyor_cli.output import dumped, print_data, print_lines, table
-from conveyor_cli.qualified_names import resolve_name
-from conveyor_cli.resources import document_of
-from conveyor_cli.views import VIEWS, View
-from conveyor_cli.watching import watch
+from conveyor_cli.display.lines import Printable
+from conveyor_cli.display.output import dumped, print_data, print_lines, table
+from conveyor_cli.display.resources import document_of
+from conveyor_cli.display.views import VIEWS, View
+from conveyor_cli.display.watching import watch
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_raft.cli.lazy_group import examples
 

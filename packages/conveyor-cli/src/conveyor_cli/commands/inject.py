@@ -8,11 +8,11 @@ from typing import Any
 
 import click
 
-from conveyor_cli import injection
 from conveyor_cli.commands.apply import files_option
 from conveyor_cli.errors import CommandFailed, shown
-from conveyor_cli.kubernetes_text import TextMistake, rewritten
-from conveyor_cli.sidecar_container import SECRET_VOLUME, SidecarContainer
+from conveyor_cli.inject import pods as injection
+from conveyor_cli.inject.kubernetes_text import TextMistake, rewritten
+from conveyor_cli.inject.sidecar_container import SECRET_VOLUME, SidecarContainer
 from conveyor_config import ConfigError
 from conveyor_config.errors import FileUnreadable
 from conveyor_config.manifest import STDIN, files_at

@@ -9,7 +9,6 @@ from pathlib import Path
 import click
 
 from conveyor_cli.errors import CommandFailed, ExitCode, failure_of
-from conveyor_cli.login import folder
 from conveyor_grpc.clients.identity import join_cluster
 from conveyor_grpc.errors import ControlError, UnauthenticatedError
 from conveyor_grpc.identity.authority import Authority, key_pem, new_key, request_for
@@ -17,6 +16,7 @@ from conveyor_grpc.identity.files import Cluster, IdentityFiles, write_whole
 from conveyor_grpc.identity.join_tokens import JoinToken
 from conveyor_grpc.identity.principals import Principal, Role
 from conveyor_grpc.wire.identity_pb2 import JoinRequest
+from conveyor_operations.identity import folder
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_raft.cli.options import PathParam
 

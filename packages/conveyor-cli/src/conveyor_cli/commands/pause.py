@@ -2,11 +2,11 @@
 
 import click
 
+from conveyor_cli.arguments.qualified_names import qualified_pipeline
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.output import print_data
-from conveyor_cli.qualified_names import qualified_pipeline
-from conveyor_grpc.operations.enabled_pipelines import enable
+from conveyor_cli.display.output import print_data
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.pipelines.pausing import enable
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DEFAULT_NAMESPACE
 

@@ -7,13 +7,28 @@ from collections.abc import Iterator, Sequence
 
 import click
 
-from conveyor_cli.apply_outcomes import change_lines, document_before, document_data, problem_lines
 from conveyor_cli.commands.apply import SECONDS_EACH, files_option, read
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.data_effects import ALL_STAGES, after_rejection, allow_reset_option, effect_lines
+from conveyor_cli.display.apply_outcomes import (
+    change_lines,
+    document_before,
+    document_data,
+    problem_lines,
+)
+from conveyor_cli.display.data_effects import (
+    ALL_STAGES,
+    after_rejection,
+    allow_reset_option,
+    effect_lines,
+)
+from conveyor_cli.display.forecast_views import (
+    FORECAST_S,
+    forecast_data,
+    forecast_lines,
+    pipeline_lines,
+)
+from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
-from conveyor_cli.forecast_views import FORECAST_S, forecast_data, forecast_lines, pipeline_lines
-from conveyor_cli.output import print_data
 from conveyor_config import Manifests
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import admin_pb2 as wire

@@ -5,14 +5,19 @@ from typing import Any
 
 import click
 
-from conveyor_cli.checkpoints.rest import Place
+from conveyor_cli.arguments.qualified_names import qualified_pipeline
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.data_effects import can_ask
+from conveyor_cli.display.data_effects import can_ask
+from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
-from conveyor_cli.leftovers import Leftover, Survey, delete_leftovers, find_leftovers
-from conveyor_cli.output import print_data
-from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_grpc.clients import RouterAdminClient
+from conveyor_operations.pipelines.leftovers import (
+    Leftover,
+    Survey,
+    delete_leftovers,
+    find_leftovers,
+)
+from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.core.data_effects import counted
 from conveyor_registry.model import DEFAULT_NAMESPACE
@@ -48,7 +53,7 @@ def purge(
     """
     if not (yes or dry_run or can_ask()):
         raise click.UsageError("there is no terminal to confirm on: give --yes or --dry-run")
-    place = Place(namespace, pipeline)
+    place = PipelineRef(namespace, pipeline)
 
     async def find(client: RouterAdminClient) -> Survey:
         survey = await find_leftovers(client, place)
@@ -81,7 +86,7 @@ def purge(
         )
 
 
-def _lines(place: Place, survey: Survey, *, dry_run: bool) -> Iterator[str]:
+def _lines(place: PipelineRef, survey: Survey, *, dry_run: bool) -> Iterator[str]:
     if survey.leftovers:
         yield f"Pipeline {place}: {'would remove' if dry_run else 'removed'}"
         yield from map(_line, survey.leftovers)
@@ -105,7 +110,7 @@ def _line(one: Leftover) -> str:
     )
 
 
-def _data(place: Place, survey: Survey, *, dry_run: bool) -> dict[str, Any]:
+def _data(place: PipelineRef, survey: Survey, *, dry_run: bool) -> dict[str, Any]:
     return {
         "kind": "PurgeResult",
         "pipeline": str(place),

@@ -8,12 +8,12 @@ from typing import IO
 
 import click
 
-from conveyor_cli.csv_flags import csv_flags
+from conveyor_cli.arguments.qualified_names import split_name
+from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.options import OutputFormat, Shared
-from conveyor_cli.output import print_data
-from conveyor_cli.pushed_lines import NoRecordError, read, record_of
-from conveyor_cli.qualified_names import split_name
+from conveyor_cli.push.csv_flags import csv_flags
+from conveyor_cli.push.pushed_lines import NoRecordError, read, record_of
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_sdk import PushClient, PushError, PushOutcome, Record, Reject, SdkError
 from conveyor_sdk.csv_reader import CsvOptions

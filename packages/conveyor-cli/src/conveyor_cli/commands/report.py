@@ -6,10 +6,10 @@ from pathlib import Path
 
 import click
 
-from conveyor_cli.cluster_report import gather
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed
-from conveyor_cli.output import print_data
+from conveyor_operations.doctor.cluster_report import gather
 from conveyor_raft.cli.lazy_group import examples
 
 

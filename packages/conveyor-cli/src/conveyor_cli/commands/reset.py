@@ -4,10 +4,10 @@ from collections.abc import Sequence
 
 import click
 
+from conveyor_cli.arguments.qualified_names import qualified_pipeline
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.data_effects import can_ask, effect_data, effect_lines
-from conveyor_cli.output import print_data
-from conveyor_cli.qualified_names import qualified_pipeline
+from conveyor_cli.display.data_effects import can_ask, effect_data, effect_lines
+from conveyor_cli.display.output import print_data
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DEFAULT_NAMESPACE

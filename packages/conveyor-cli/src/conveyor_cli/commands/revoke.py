@@ -4,8 +4,8 @@ import click
 
 from conveyor_cli.commands.access import access_data, logged_in_as
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode
-from conveyor_cli.output import print_data
 from conveyor_grpc.clients.identity import IdentityClient
 from conveyor_grpc.errors import NotFoundError
 from conveyor_grpc.identity.principals import Principal, Role

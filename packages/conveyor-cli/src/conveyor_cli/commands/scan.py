@@ -8,11 +8,11 @@ from textwrap import fill, indent
 import click
 import pyarrow as pa
 
-from conveyor_cli.arrow_output import FORMS, is_binary_for_people, print_arrow
 from conveyor_cli.context import CommandContext
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_cli.options import Shared, connection_options
-from conveyor_cli.scan_tables import SCAN_TABLES, ScanTable, Wanted
+from conveyor_cli.scan.arrow_output import FORMS, is_binary_for_people, print_arrow
+from conveyor_cli.scan.tables import SCAN_TABLES, ScanTable, Wanted
 from conveyor_control.core.scan_filter import FilterError
 from conveyor_control.errors import ScanError
 from conveyor_control.scan.merged_scan import merge_scans

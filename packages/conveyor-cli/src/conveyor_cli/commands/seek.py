@@ -5,16 +5,22 @@ from functools import partial
 
 import click
 
-from conveyor_cli.assignment_views import position_data
+from conveyor_cli.arguments.qualified_names import qualified_pipeline
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.data_effects import can_ask, effect_data, effect_lines
+from conveyor_cli.display.assignment_views import position_data
+from conveyor_cli.display.data_effects import can_ask, effect_data, effect_lines
+from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
-from conveyor_cli.output import print_data
-from conveyor_cli.positions import START, PositionError, check, position_text, sought
-from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_grpc.wire import checkpoint_pb2
+from conveyor_operations.pipelines.positions import (
+    START,
+    PositionError,
+    check,
+    position_text,
+    sought,
+)
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DEFAULT_NAMESPACE
 

@@ -8,17 +8,17 @@ from typing import Any
 
 import click
 
+from conveyor_cli.arguments.durations import DurationParam
+from conveyor_cli.arguments.qualified_names import resolve_name
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.duration_param import DurationParam
+from conveyor_cli.display.lines import Text
+from conveyor_cli.display.output import print_data, print_lines, table
 from conveyor_cli.errors import CommandFailed, ExitCode, failure_of
-from conveyor_cli.lines import Text
-from conveyor_cli.login import sidecar_channel
-from conveyor_cli.output import print_data, print_lines, table
-from conveyor_cli.qualified_names import resolve_name
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import RouterAdminClient, SettingsClient
 from conveyor_grpc.errors import ControlError, NotFoundError
 from conveyor_grpc.wire import settings_pb2 as wire
+from conveyor_operations.identity import sidecar_channel
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import format_duration, nearest
 

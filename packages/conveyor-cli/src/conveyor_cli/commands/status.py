@@ -2,15 +2,15 @@
 
 import click
 
-from conveyor_cli.cluster_view import IN_FULL_MAX, rendered
+from conveyor_cli.arguments.qualified_names import qualified_pipeline
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.display.cluster_view import IN_FULL_MAX, rendered
+from conveyor_cli.display.output import print_data, print_lines
+from conveyor_cli.display.watching import watch
 from conveyor_cli.errors import CommandFailed, ExitCode
-from conveyor_cli.output import print_data, print_lines
-from conveyor_cli.qualified_names import qualified_pipeline
-from conveyor_cli.watching import watch
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.overview.cluster import ClusterView, look
-from conveyor_grpc.overview.data import structured
+from conveyor_operations.overview.cluster import ClusterView, look
+from conveyor_operations.overview.data import structured
 from conveyor_raft.cli.lazy_group import examples
 
 

@@ -5,24 +5,29 @@ from typing import Any, NoReturn
 
 import click
 
-from conveyor_cli.apply_outcomes import problem_lines
-from conveyor_cli.checkpoints import switching
-from conveyor_cli.checkpoints.file import CheckpointError
-from conveyor_cli.checkpoints.places import read as read_checkpoint
-from conveyor_cli.checkpoints.progress import Progress
-from conveyor_cli.checkpoints.reports import Reporter
-from conveyor_cli.checkpoints.rest import Place
-from conveyor_cli.checkpoints.restoring import restore
-from conveyor_cli.checkpoints.trial import Trial, watch
+from conveyor_cli.arguments.durations import DurationParam
 from conveyor_cli.commands.apply import files_option, read
 from conveyor_cli.commands.checkpoint import end_in_order, wait_option
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.data_effects import ALL_STAGES, after_rejection, allow_reset_option, effect_lines
-from conveyor_cli.duration_param import DurationParam
+from conveyor_cli.display.apply_outcomes import problem_lines
+from conveyor_cli.display.data_effects import (
+    ALL_STAGES,
+    after_rejection,
+    allow_reset_option,
+    effect_lines,
+)
+from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
-from conveyor_cli.output import print_data
 from conveyor_config import Manifests
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.checkpoints import switching
+from conveyor_operations.checkpoints.file import CheckpointError
+from conveyor_operations.checkpoints.locations import read as read_checkpoint
+from conveyor_operations.checkpoints.progress import Progress
+from conveyor_operations.checkpoints.reports import Reporter
+from conveyor_operations.checkpoints.restoring import restore
+from conveyor_operations.checkpoints.trial import Trial, watch
+from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import Pipeline
 
@@ -75,7 +80,7 @@ def switch(
     dead_letters: int,
     rollback: bool,
     allow_reset: bool,
-    patience_s: float,
+    drain_timeout_s: float,
 ) -> None:
     """Have a running pipeline become another version, and go back if that does not run.
 
@@ -87,7 +92,7 @@ def switch(
     """
     manifests = read(paths)
     document = _pipeline_of(manifests)
-    place = Place(document.namespace, document.name)
+    place = PipelineRef(document.namespace, document.name)
     allowed = ALL_STAGES if allow_reset else ()
     if not _differs(context, manifests, document, allowed):
         _tell(context, place, "unchanged", f"pipeline {place.name} has this version already")
@@ -97,14 +102,14 @@ def switch(
     try:
         savepoint, before, was_pushed = context.run(
             lambda client: switching.switch(
-                client, document, reporter, patience_s, progress, allow_reset=allowed
+                client, document, reporter, drain_timeout_s, progress, allow_reset=allowed
             )
         )
     except (OSError, CheckpointError) as error:
         raise CommandFailed(f"no savepoint is written: {error}", ExitCode.REFUSED) from error
     _say(f"pipeline {place.name} has the new version, which is watched for {watch_s:g} s")
     trial = Trial(before, watch_s, dead_letters)
-    reason, status = context.run(lambda client: watch(client, document, trial, patience_s))
+    reason, status = context.run(lambda client: watch(client, document, trial, drain_timeout_s))
     written = trial.since(status, "records_out", "Sink")
     facts = {"savepoint": savepoint, "reason": reason or None, "written": written}
     if not reason:
@@ -123,16 +128,20 @@ def switch(
             f"mend it; or {back} goes back{lost}",
         )
     _say(f"going back; if that is interrupted: {back}, then `conveyor resume {place.name}`")
-    _go_back(context, place, trial, patience_s, facts)
+    _go_back(context, place, trial, drain_timeout_s, facts)
 
 
 def _go_back(
-    context: CommandContext, place: Place, trial: Trial, patience_s: float, facts: dict[str, Any]
+    context: CommandContext,
+    place: PipelineRef,
+    trial: Trial,
+    drain_timeout_s: float,
+    facts: dict[str, Any],
 ) -> NoReturn:
     with read_checkpoint(facts["savepoint"]) as found:
         restored = context.run(
             lambda client: restore(
-                client, found, place, patience_s, Progress(_say), with_document=True
+                client, found, place, drain_timeout_s, Progress(_say), with_document=True
             )
         )
     written = trial.since(restored.before, "records_out", "Sink")
@@ -205,7 +214,9 @@ def _differs(
     return outcome != wire.APPLY_OUTCOME_UNCHANGED
 
 
-def _tell(context: CommandContext, place: Place, outcome: str, said: str, **facts: Any) -> None:
+def _tell(
+    context: CommandContext, place: PipelineRef, outcome: str, said: str, **facts: Any
+) -> None:
     if context.output != "table":
         data = {"kind": "SwitchResult", "pipeline": f"{place}", "outcome": outcome, **facts}
         print_data(data, context.output)

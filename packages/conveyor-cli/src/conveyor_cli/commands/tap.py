@@ -8,18 +8,18 @@ from dataclasses import dataclass, field
 
 import click
 
+from conveyor_cli.arguments.durations import DurationParam
+from conveyor_cli.arguments.qualified_names import check_namespace, explicit_namespace
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.duration_param import DurationParam
+from conveyor_cli.display.output import SCHEMA_VERSION, dumped
+from conveyor_cli.display.tapped_records import as_line
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
-from conveyor_cli.login import sidecar_channel
-from conveyor_cli.output import SCHEMA_VERSION, dumped
-from conveyor_cli.qualified_names import check_namespace, explicit_namespace
-from conveyor_cli.tapped_records import as_line
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError, DeniedError, NotFoundError
-from conveyor_grpc.operations.dead_letters import possible_holders
-from conveyor_grpc.operations.tapped_records import as_data, passing, stages_shown
 from conveyor_grpc.wire import taps_pb2 as wire
+from conveyor_operations.dead_letters.sidecars import possible_holders
+from conveyor_operations.identity import sidecar_channel
+from conveyor_operations.taps import as_data, passing, stages_shown
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DEFAULT_NAMESPACE
 

@@ -5,14 +5,14 @@ import time
 import click
 from cryptography import x509
 
+from conveyor_cli.arguments.durations import DurationParam
 from conveyor_cli.context import CommandContext, connected_command
-from conveyor_cli.duration_param import DurationParam
+from conveyor_cli.display.output import print_data, print_lines, table
 from conveyor_cli.errors import CommandFailed, ExitCode
-from conveyor_cli.login import login
-from conveyor_cli.output import print_data, print_lines, table
 from conveyor_grpc.clients.identity import IdentityClient
 from conveyor_grpc.identity.join_tokens import JoinToken
-from conveyor_grpc.overview.figures import age
+from conveyor_operations.identity import login
+from conveyor_operations.overview.figures import age
 from conveyor_raft.cli.lazy_group import examples
 
 

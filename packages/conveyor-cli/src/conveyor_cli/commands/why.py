@@ -5,14 +5,14 @@ import time
 
 import click
 
+from conveyor_cli.arguments.qualified_names import qualified_pipeline
 from conveyor_cli.context import CommandContext, connected_command
+from conveyor_cli.display.lines import Text
+from conveyor_cli.display.output import print_data, print_lines
 from conveyor_cli.errors import ExitCode, shown
-from conveyor_cli.lines import Text
-from conveyor_cli.output import print_data, print_lines
-from conveyor_cli.qualified_names import qualified_pipeline
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_grpc.overview.diagnosis import Diagnosis, diagnose
-from conveyor_grpc.overview.why import Explanation
+from conveyor_operations.overview.diagnosis import Diagnosis, diagnose
+from conveyor_operations.overview.why import Explanation
 from conveyor_raft.cli.lazy_group import examples
 
 POLL_S = 0.5

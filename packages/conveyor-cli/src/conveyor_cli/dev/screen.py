@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from conveyor_cli.display.lines import Group, Text
+from conveyor_cli.display.output import console_for_output, table
 from conveyor_cli.errors import shown
-from conveyor_cli.lines import Group, Text
-from conveyor_cli.output import console_for_output, table
-from conveyor_grpc.overview.data import rate_of
-from conveyor_grpc.overview.figures import count, dead_letters_command
-from conveyor_grpc.overview.why import WAITS_FOR_SECRET, is_stuck
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.overview.data import rate_of
+from conveyor_operations.overview.figures import count, dead_letters_command
+from conveyor_operations.overview.why import WAITS_FOR_SECRET, is_stuck
 
 if TYPE_CHECKING:
     from rich.live import Live

@@ -27,8 +27,8 @@ from conveyor_cli.dev.project import Project, find, near
 from conveyor_cli.dev.proposal import proposed
 from conveyor_cli.dev.screen import Screen
 from conveyor_cli.dev.service_processes import ServiceProcesses
-from conveyor_cli.dev.state_folder import NAME as STATE_FOLDER
-from conveyor_cli.dev.state_folder import state_folder
+from conveyor_cli.dev.state_directory import NAME as STATE_FOLDER
+from conveyor_cli.dev.state_directory import state_folder
 from conveyor_cli.errors import shown
 from conveyor_cli.options import ENDPOINT_VARIABLE
 from conveyor_cli.processes import (
@@ -43,8 +43,8 @@ from conveyor_config.manifest import SUFFIXES
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError
-from conveyor_grpc.overview.listing import pipeline_statuses
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.overview.listing import pipeline_statuses
 from conveyor_sdk.push_client import sidecar_address
 
 SIDECAR_VARIABLE = "SIDECAR_ENDPOINT"

@@ -17,7 +17,11 @@ from dataclasses import dataclass
 from functools import partial
 
 from conveyor_grpc.errors import ControlError, InvalidRequestError, NotReadyError
-from conveyor_grpc.operations.dead_letters import (
+from conveyor_grpc.wire import admin_pb2
+from conveyor_grpc.wire import dead_letters_pb2 as wire
+from conveyor_grpc.wire.taps_pb2 import TappedRecord, TapRequest
+from conveyor_operations.dead_letters.data import groups, letter, record_data, text_of
+from conveyor_operations.dead_letters.sidecars import (
     Answers,
     Holder,
     Wanted,
@@ -26,13 +30,9 @@ from conveyor_grpc.operations.dead_letters import (
     redrive,
     redrive_request,
 )
-from conveyor_grpc.operations.enabled_pipelines import enable
-from conveyor_grpc.operations.letter_data import groups, letter, record_data, text_of
-from conveyor_grpc.operations.tapped_records import LOOK_MAX_S, passing, stages_shown
-from conveyor_grpc.overview.figures import Data, iso_of
-from conveyor_grpc.wire import admin_pb2
-from conveyor_grpc.wire import dead_letters_pb2 as wire
-from conveyor_grpc.wire.taps_pb2 import TappedRecord, TapRequest
+from conveyor_operations.overview.figures import Data, iso_of
+from conveyor_operations.pipelines.pausing import enable
+from conveyor_operations.taps import LOOK_MAX_S, passing, stages_shown
 from conveyor_router.dashboard.deputy import TIMEOUT_S, Deputy
 from conveyor_sdk.wire.record_pb2 import Record
 

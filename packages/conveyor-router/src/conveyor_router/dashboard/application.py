@@ -56,7 +56,7 @@ from conveyor_grpc.errors import (
 from conveyor_grpc.identity.audit_log import recorded
 from conveyor_grpc.identity.credentials import Credentials
 from conveyor_grpc.identity.principals import Principal
-from conveyor_grpc.overview.figures import Data
+from conveyor_operations.overview.figures import Data
 from conveyor_router.dashboard.actions import (
     Asked,
     drop_letters,

@@ -15,10 +15,10 @@ from typing import Literal
 
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError, NotFoundError
-from conveyor_grpc.overview.cluster import ClusterView, ask_all, view_of
-from conveyor_grpc.overview.diagnosis import diagnose
-from conveyor_grpc.overview.figures import Data
 from conveyor_grpc.wire.admin_pb2 import Event
+from conveyor_operations.overview.cluster import ClusterView, ask_all, view_of
+from conveyor_operations.overview.diagnosis import diagnose
+from conveyor_operations.overview.figures import Data
 from conveyor_router.dashboard.flow_figures import FlowFigures
 from conveyor_router.dashboard.page_data import (
     changes_item,

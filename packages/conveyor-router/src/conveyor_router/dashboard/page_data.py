@@ -11,12 +11,12 @@ from typing import Any
 
 import orjson
 
-from conveyor_grpc.overview.cluster import ClusterView, Member, dashboard_url
-from conveyor_grpc.overview.data import cluster_data, service_data, sidecar_data, status_data
-from conveyor_grpc.overview.figures import Data, health_word, iso_of, seconds_of
-from conveyor_grpc.overview.silence import unknown_stages
-from conveyor_grpc.overview.why import Explanation, explain, stuck_findings
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.overview.cluster import ClusterView, Member, dashboard_url
+from conveyor_operations.overview.data import cluster_data, service_data, sidecar_data, status_data
+from conveyor_operations.overview.figures import Data, health_word, iso_of, seconds_of
+from conveyor_operations.overview.silence import unknown_stages
+from conveyor_operations.overview.why import Explanation, explain, stuck_findings
 from conveyor_router.dashboard.flow_figures import Figures
 from conveyor_router.dashboard.shared_look import Items
 

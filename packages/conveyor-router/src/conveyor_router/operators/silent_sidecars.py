@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from conveyor_grpc.overview.silence import SILENT_SHARE
 from conveyor_grpc.wire.admin_pb2 import SilentSidecar
+from conveyor_operations.overview.silence import SILENT_SHARE
 from conveyor_raft.router import RouterState
 from conveyor_router.control_plane import ControlPlane
 

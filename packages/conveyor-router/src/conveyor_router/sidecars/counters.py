@@ -18,7 +18,6 @@ from dataclasses import dataclass, field
 
 from google.protobuf.message import Message
 
-from conveyor_grpc.overview.why import STUCK_MS
 from conveyor_grpc.wire.admin_pb2 import RecentCounts
 from conveyor_grpc.wire.sidecar_pb2 import (
     DeadLetterCount,
@@ -26,6 +25,7 @@ from conveyor_grpc.wire.sidecar_pb2 import (
     StageCounters,
     StageWatermark,
 )
+from conveyor_operations.overview.why import STUCK_MS
 from conveyor_router.sidecars.recent_counts import COUNTED, RecentWindow
 from conveyor_router.sidecars.vitals import HeardVitals
 from conveyor_sdk.wire.frame_pb2 import WATERMARK_STATUS_ACTIVE, WATERMARK_STATUS_IDLE

@@ -1,0 +1,1 @@
+"""Command-line parameter types, and parsing of resource names."""

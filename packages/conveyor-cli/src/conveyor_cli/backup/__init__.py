@@ -1,0 +1,1 @@
+"""Certificate authority backup and offline restore, for `conveyor backup` and `restore`."""

@@ -1,0 +1,107 @@
+"""How dead letters look to people: groups as a table, one letter as text."""
+
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from conveyor_cli.display.lines import PlainTable
+from conveyor_cli.display.output import table
+from conveyor_cli.errors import shown
+from conveyor_grpc.wire import dead_letters_pb2 as wire
+from conveyor_operations.dead_letters.data import text_of
+from conveyor_operations.overview.figures import age
+from conveyor_sdk.wire import record_pb2
+
+_HEX_BYTES = 16
+_SHOWN_BYTES_MAX = 4_096
+
+
+def groups_table(found: list[dict[str, Any]]) -> PlainTable:
+    """The groups for people."""
+    columns = ("GROUP", "STAGE", "CAUSE", "LETTERS", "SENT", "LAST", "LATEST", "REASON")
+    return table(
+        columns,
+        [
+            (
+                one["group"],
+                one["stage"],
+                one["cause"],
+                one["letters"],
+                one["sent"] or None,
+                age(time.time() - one["last_ms"] / 1_000),
+                one["latest"],
+                one["reason"],
+            )
+            for one in found
+        ],
+    )
+
+
+def letter_text(data: Mapping[str, Any], found: wire.Letter) -> str:
+    """One letter for people."""
+    origin, record = data["origin"], data["record"]
+    lines = [
+        f"letter     {data['letter']}, {data['at']}, group {data['group']}",
+        f"stage      {data['stage']} of {data['pipeline']}, service {data['service'] or '-'}",
+        f"reason     {data['cause']} after {data['attempts']} attempts: {data['reason']}",
+        f"origin     {origin['stage']}/{origin['partition']} #{origin['ordinal']}",
+        f"lineage    {data['lineage'] or '-'}",
+    ]
+    if data["replay"]:
+        lines.append(f"sent       under {data['replay']}, and not known to have ended")
+    if record is None:
+        lines.append(f"record     not kept: {data['size']} bytes, sha256 {data['sha256'] or '-'}")
+    else:
+        lines += [
+            f"key        {record['key'] or '-'}",
+            f"type       {record['type'] or '-'}",
+            f"event time {record['event_time'] or '-'}",
+            *[f"header     {name}: {value}" for name, value in record["headers"].items()],
+            f"payload    {record['payload_bytes']} bytes",
+            *_payload_lines(record_pb2.Record.FromString(found.record).payload),
+        ]
+    if data["detail"]:
+        lines += ["detail", *[f"  {line}" for line in data["detail"].splitlines()]]
+    return "\n".join(shown(line) for line in lines)
+
+
+def redriven(total: wire.RedriveProgress) -> str:
+    """What came of a redrive, in a sentence."""
+    words = [f"{total.ended} of {total.sent} sent letters have ended and are removed"]
+    if total.repeated:
+        words.append(f"{total.repeated} of them had been sent before, under the same lineage")
+    if total.failed:
+        words.append(f"{total.failed} could not be delivered and stay")
+    return "; ".join([*words, *_left(total)])
+
+
+def would_be_redriven(total: wire.RedriveProgress) -> str:
+    """What a redrive would do, to go on after the number of letters."""
+    words = ["would be sent"]
+    if total.repeated:
+        words.append(f"{total.repeated} of them again, under the same lineage")
+    return "; ".join([*words, *_left(total)])
+
+
+def _left(total: wire.RedriveProgress) -> list[str]:
+    """Those that no redrive can send as they are."""
+    words = []
+    if total.unfit:
+        words.append(f"{total.unfit} cannot be redriven: their records were not kept")
+    if total.stray:
+        words.append(f"{total.stray} need --to: their stage is not in the pipeline any more")
+    return words
+
+
+def _payload_lines(payload: bytes) -> list[str]:
+    text, part = text_of(payload), payload[:_SHOWN_BYTES_MAX]
+    if text is not None:
+        lines = [f"  {line}" for line in text[:_SHOWN_BYTES_MAX].splitlines()]
+    else:
+        lines = [
+            f"  {place:08x}  {part[place : place + _HEX_BYTES].hex(' ')}"
+            for place in range(0, len(part), _HEX_BYTES)
+        ]
+    if len(payload) > _SHOWN_BYTES_MAX:
+        lines.append("  … there is more; -o json has it all")
+    return lines

@@ -1,0 +1,1 @@
+"""Sidecar injection into Kubernetes manifests, for `conveyor inject`."""

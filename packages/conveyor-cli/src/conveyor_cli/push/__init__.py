@@ -1,0 +1,1 @@
+"""Input parsing for `conveyor push`."""

@@ -1,0 +1,1 @@
+"""The tables and output formats of `conveyor scan`."""

@@ -1,0 +1,28 @@
+"""Which stage of a pipeline a stage of a checkpoint is now, after any number of renames."""
+
+from __future__ import annotations
+
+from conveyor_grpc.wire import admin_pb2
+from conveyor_operations.checkpoints.file import Header
+from conveyor_registry.model.storage_ids import identity
+
+
+def current_ids(header: Header, status: admin_pb2.PipelineStatusResponse) -> dict[str, str]:
+    """Return the current ID by the checkpoint's ID, for the stages that the pipeline still has.
+
+    Stages are matched by identity, and those that are left by ID. Identities mean nothing in
+    another pipeline, or in one that was deleted and applied again.
+    """
+    saved = {one.stage for one in header.stages} | {one.stage for one in header.positions}
+    saved |= {one["id"] for one in header.document.get("spec", {}).get("stages", ())}
+    present = {one.stage for one in status.stages}
+    found = {}
+    if header.incarnation in {0, status.summary.incarnation}:
+        holders = {identity(status.summary.storage_ids, stage): stage for stage in present}
+        found = {
+            stage: holder
+            for stage in saved
+            if (holder := holders.get(identity(header.storage_ids, stage)))
+        }
+    left = (saved - found.keys()) & (present - set(found.values()))
+    return found | {stage: stage for stage in left}

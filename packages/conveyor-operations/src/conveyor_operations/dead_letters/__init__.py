@@ -1,0 +1,1 @@
+"""List, read, redrive and drop the dead letters that sidecars store."""

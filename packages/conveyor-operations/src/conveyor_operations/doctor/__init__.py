@@ -1,0 +1,1 @@
+"""Cluster health checks and the diagnostic report."""

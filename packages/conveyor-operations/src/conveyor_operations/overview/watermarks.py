@@ -1,0 +1,48 @@
+"""How far stages are in event time, and which partition they wait for, in words."""
+
+from conveyor_grpc.wire.admin_pb2 import PipelineStatusResponse
+from conveyor_grpc.wire.sidecar_pb2 import StageCounters, StageWatermark
+from conveyor_operations.overview.figures import Data, age, age_of, iso_of
+from conveyor_sdk.wire.frame_pb2 import WATERMARK_STATUS_ACTIVE, WatermarkStatus
+
+
+def behind(total: StageCounters, now: float) -> str | None:
+    """How long ago everything that a stage has not ended may have happened."""
+    known = total.watermark.HasField("event_time")
+    return age_of(total.watermark.event_time, now) if known else None
+
+
+def watermark_data(total: StageCounters) -> Data | None:
+    """A stage's watermark for programs; None where nobody says anything of it."""
+    if not total.HasField("watermark"):
+        return None
+    watermark = total.watermark
+    return {
+        "event_time": iso_of(watermark.event_time),
+        "status": WatermarkStatus.Name(watermark.status).removeprefix("WATERMARK_STATUS_").lower(),
+        "holder": watermark.holder or None,
+        "quiet_ms": watermark.quiet_ms,
+    }
+
+
+def holder(status: PipelineStatusResponse) -> str | None:
+    """The partition that holds the pipeline's watermark; None: nobody is waited for."""
+    held = [
+        (stage.total.watermark, stage.stage)
+        for stage in status.stages
+        if stage.total.watermark.status == WATERMARK_STATUS_ACTIVE and stage.total.watermark.holder
+    ]
+    if not held:
+        return None
+    watermark, source = min(held, key=lambda one: _event_time(one[0]))
+    moment = iso_of(watermark.event_time)
+    quiet = f", without a record for {age(watermark.quiet_ms / 1000)}" if watermark.quiet_ms else ""
+    return (
+        f"partition {watermark.holder} of source {source} holds the watermark"
+        f"{f' at {moment}' if moment else ', which is not known yet'}{quiet}"
+    )
+
+
+def _event_time(watermark: StageWatermark) -> tuple[bool, int]:
+    """What is not known yet is before everything."""
+    return watermark.HasField("event_time"), watermark.event_time.ToNanoseconds()

@@ -1,0 +1,1 @@
+"""Operations on a pipeline: apply, pause, seek and clean-up of its stored data."""

@@ -1,0 +1,137 @@
+"""Records that pass: gathered from all sidecars, and as data."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
+from contextlib import aclosing, suppress
+from typing import Any
+
+from conveyor_grpc.clients import RouterAdminClient, TapsClient
+from conveyor_grpc.errors import ControlError, InvalidRequestError, NotFoundError
+from conveyor_grpc.wire import taps_pb2 as wire
+from conveyor_operations.dead_letters.data import record_data, text_of
+from conveyor_operations.dead_letters.sidecars import Connect
+from conveyor_registry.model import Pipeline, nearest, parse_document
+
+MASK = "***"
+
+
+def masked(value: Any, fields: Collection[str]) -> Any:
+    """Return a JSON value with these fields hidden, wherever they stand."""
+    if isinstance(value, dict):
+        return {
+            name: MASK if name in fields else masked(one, fields) for name, one in value.items()
+        }
+    if isinstance(value, list):
+        return [masked(one, fields) for one in value]
+    return value
+
+
+def as_data(tapped: wire.TappedRecord, fields: Collection[str]) -> dict[str, Any]:
+    """Return a record as data: its value if that is JSON, else its text, or its bytes in hex.
+
+    With fields to hide, a value that has none, because it is no object, is hidden as a whole.
+    """
+    record = tapped.record
+    value: Any = text_of(record.payload)
+    if value is None:
+        value = record.payload.hex()
+    else:
+        with suppress(ValueError):
+            value = masked(json.loads(value), fields)
+    if fields and not isinstance(value, dict | list):
+        value = MASK
+    data = record_data(record)
+    return {
+        "at": tapped.at.ToJsonString(),
+        "stage": tapped.stage,
+        "attempt": tapped.attempt,
+        **data,
+        "headers": masked(data["headers"], fields),
+        "value": value,
+    }
+
+
+AGAIN_S = 1.0
+"""After so long a sidecar that went away is asked once more."""
+LOOK_MAX_S = 600.0
+"""So long one looks if one does not say how long."""
+WAITING_MAX = 16
+"""Messages of sidecars that wait for whoever looks; more wait at the sidecars."""
+
+OnTrouble = Callable[[str, ControlError], None]
+"""Takes the address of a sidecar that does not tell what passes, and why; it is asked again."""
+
+
+async def stages_shown(
+    client: RouterAdminClient, namespace: str, name: str, stage: str
+) -> Sequence[str]:
+    """Return the stages whose records show what passes a stage; none stands for all.
+
+    Of a source these are the stages behind it.
+
+    Raises:
+        NotFoundError: there is no such pipeline, or it has no such stage.
+    """
+    resource = await client.get("Pipeline", name, namespace=namespace)
+    if not stage:
+        return ()
+    pipeline = parse_document(resource.document)
+    if not isinstance(pipeline, Pipeline):
+        raise NotFoundError(f"{name!r} is no pipeline")
+    kinds = {one.id: one for one in pipeline.stages}
+    if stage not in kinds:
+        close = nearest(stage, kinds)
+        meant = f"; did you mean {close!r}?" if close else f"; it has {', '.join(kinds)}"
+        raise NotFoundError(f"pipeline {name!r} has no stage {stage!r}{meant}")
+    if kinds[stage].source is None:
+        return (stage,)
+    return [edge.to_stage for edge in pipeline.edges if edge.from_stage == stage]
+
+
+async def passing(
+    sidecars: Iterable[str], request: wire.TapRequest, connect: Connect, on_trouble: OnTrouble
+) -> AsyncGenerator[wire.TappedRecords, None]:
+    """Yield what passes at these sidecars, until this is closed.
+
+    Args:
+        sidecars: Their addresses.
+        request: What to look at.
+        connect: Returns a channel to one of them.
+        on_trouble: Hears of each that goes away, before nothing is yielded for it.
+
+    Raises:
+        InvalidRequestError: the request's filter is none.
+    """
+    seen: asyncio.Queue[wire.TappedRecords | Exception] = asyncio.Queue(WAITING_MAX)
+
+    async def follow(place: str) -> None:
+        while True:
+            try:
+                async with (
+                    connect(place) as channel,
+                    aclosing(TapsClient(channel).tap(request)) as following,
+                ):
+                    async for some in following:
+                        await seen.put(some)
+            except Exception as error:
+                if isinstance(error, InvalidRequestError) or not isinstance(error, ControlError):
+                    await seen.put(error)
+                    return
+                on_trouble(place, error)
+                await seen.put(wire.TappedRecords())
+            await asyncio.sleep(AGAIN_S)
+
+    looking = [asyncio.create_task(follow(place)) for place in sorted(set(sidecars))]
+    try:
+        while True:
+            some = await seen.get()
+            if isinstance(some, Exception):
+                raise some
+            yield some
+    finally:
+        for task in looking:
+            task.cancel()
+        await asyncio.gather(*looking, return_exceptions=True)

@@ -1,0 +1,36 @@
+"""docs/status.md says what to do about each reason that `conveyor why` can give."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import re
+from pathlib import Path
+
+from conveyor_operations.overview import why
+
+PAGE = Path(__file__).parents[4] / "docs" / "status.md"
+
+
+def shown(sentence: ast.expr) -> str:
+    """A sentence of the code as the page shows it: `…` for what is filled in."""
+    if isinstance(sentence, ast.Constant):
+        return str(sentence.value)
+    assert isinstance(sentence, ast.JoinedStr)
+    return "".join(
+        str(part.value) if isinstance(part, ast.Constant) else "…" for part in sentence.values
+    )
+
+
+def test_the_page_has_every_reason_and_no_other() -> None:
+    """In the words of the command."""
+    reasons = {
+        shown(call.args[1])
+        for call in ast.walk(ast.parse(inspect.getsource(why)))
+        if isinstance(call, ast.Call) and getattr(call.func, "id", "") == "Finding"
+        # Not a former answer, or a silent sidecar, which has a section of its own.
+        if not isinstance(call.args[1], ast.Attribute | ast.Call)
+    }
+    table = PAGE.read_text().partition("## What `conveyor why` says")[2].partition("\n## ")[0]
+    rows = re.findall(r"^\| ([^|]+) \| [^|]+ \|$", table, re.MULTILINE)
+    assert set(rows) - {"it says"} == reasons
