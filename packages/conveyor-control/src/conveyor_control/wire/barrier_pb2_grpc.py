@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class BarrierStub(object):
-    """Every node serves it on its cluster port. The leader of a checkpoint calls.
+    """Every node serves it on its cluster port, and the checkpoint's leader calls it.
     """
 
     def __init__(self, channel):
@@ -48,19 +48,18 @@ class BarrierStub(object):
 
 
 class BarrierServicer(object):
-    """Every node serves it on its cluster port. The leader of a checkpoint calls.
+    """Every node serves it on its cluster port, and the checkpoint's leader calls it.
     """
 
     def Prepare(self, request, context):
-        """Ends when the participant has captured its state, or refuses to. Asked again, it gives the same
-        answer.
+        """Returns once the participant has captured its state or declined to. Idempotent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Announce(self, request, context):
-        """Aligned, Commit and Abort; ends when the participant has heard it, and before it acts.
+        """Delivers Aligned, Commit or Abort. Returns on receipt, before the participant acts.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -88,7 +87,7 @@ def add_BarrierServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Barrier(object):
-    """Every node serves it on its cluster port. The leader of a checkpoint calls.
+    """Every node serves it on its cluster port, and the checkpoint's leader calls it.
     """
 
     @staticmethod

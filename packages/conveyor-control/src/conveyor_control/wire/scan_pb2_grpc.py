@@ -45,11 +45,14 @@ class RemoteScanServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Scan(self, request, context):
-        """First what comes, then the rows, then how many they were. Who leaves ends the scan.
+        """Streams a ScanBegin with the schema, then the rows, then a ScanEnd with the row count.
+        Cancelling the call stops the scan.
 
-        Many rows are faster on a connection of their own. A node offers one in the middle to a reader that takes offers, and goes on
-        here until the reader has come there. Each batch is then its length, 8 bytes in big-endian order, and so many bytes. The node
-        closes that connection after the last batch, or when it cannot go on; which of the two it is, it says here.
+        Large scans are faster on a dedicated connection. If the reader sets `takes_offers`, the node
+        may send a RowsOffer during the scan, and keeps sending on this stream until the reader has
+        connected. On that connection each batch is preceded by its length (8 bytes, big-endian). The
+        node closes the connection after the last batch or on an error, and reports which on this
+        stream.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

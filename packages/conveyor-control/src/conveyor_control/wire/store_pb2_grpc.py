@@ -26,10 +26,11 @@ if _version_not_supported:
 
 
 class ObjectStoreStub(object):
-    """Every node of the group serves it. Any of them reads, lists and watches; only the leader writes.
+    """Every node serves reads, lists and watches. Only the leader accepts writes.
 
-    INVALID_ARGUMENT, FAILED_PRECONDITION (this node does not lead; the trailers say who does) and ABORTED mean that
-    nothing was changed. DATA_LOSS, and whatever gRPC itself reports, leave it open.
+    INVALID_ARGUMENT, FAILED_PRECONDITION (this node is not the leader; the trailers name the leader)
+    and ABORTED mean that nothing was changed. After DATA_LOSS or an error from gRPC itself, the
+    outcome is unknown.
     """
 
     def __init__(self, channel):
@@ -66,10 +67,11 @@ class ObjectStoreStub(object):
 
 
 class ObjectStoreServicer(object):
-    """Every node of the group serves it. Any of them reads, lists and watches; only the leader writes.
+    """Every node serves reads, lists and watches. Only the leader accepts writes.
 
-    INVALID_ARGUMENT, FAILED_PRECONDITION (this node does not lead; the trailers say who does) and ABORTED mean that
-    nothing was changed. DATA_LOSS, and whatever gRPC itself reports, leave it open.
+    INVALID_ARGUMENT, FAILED_PRECONDITION (this node is not the leader; the trailers name the leader)
+    and ABORTED mean that nothing was changed. After DATA_LOSS or an error from gRPC itself, the
+    outcome is unknown.
     """
 
     def Create(self, request, context):
@@ -97,7 +99,7 @@ class ObjectStoreServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Watch(self, request, context):
-        """The first answer comes when changes count from now on, each other one after some change.
+        """The first response confirms that the watch is active. Each later response signals a change.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -140,10 +142,11 @@ def add_ObjectStoreServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ObjectStore(object):
-    """Every node of the group serves it. Any of them reads, lists and watches; only the leader writes.
+    """Every node serves reads, lists and watches. Only the leader accepts writes.
 
-    INVALID_ARGUMENT, FAILED_PRECONDITION (this node does not lead; the trailers say who does) and ABORTED mean that
-    nothing was changed. DATA_LOSS, and whatever gRPC itself reports, leave it open.
+    INVALID_ARGUMENT, FAILED_PRECONDITION (this node is not the leader; the trailers name the leader)
+    and ABORTED mean that nothing was changed. After DATA_LOSS or an error from gRPC itself, the
+    outcome is unknown.
     """
 
     @staticmethod

@@ -95,14 +95,14 @@ class RouterAdminServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Apply(self, request, context):
-        """All documents or none. Unchanged documents are reported so and cost nothing.
+        """Applies all documents atomically. Unchanged documents are reported as such and are not written.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """A pipeline drains, and is gone when it has stopped; a document is gone at once.
+        """Deletes a resource. A pipeline is drained first; other documents are removed immediately.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -121,7 +121,7 @@ class RouterAdminServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ClusterStatus(self, request, context):
-        """Any router answers for itself.
+        """Returns the status of the router that is called, whether or not it is the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -134,35 +134,38 @@ class RouterAdminServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Audit(self, request, context):
-        """What the ledger has found on a pipeline's edges since this leader began to listen.
+        """Returns the audit results for a pipeline's edges since the current leader started to collect
+        them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Seek(self, request, context):
-        """Have source partitions read on from elsewhere; a pipeline that had completed runs again.
+        """Moves the positions of source partitions. A completed pipeline starts again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ResetState(self, request, context):
-        """Give transforms an empty state. Source positions stay.
+        """Gives transforms an empty state. Source positions are unchanged.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReportCheckpoints(self, request, context):
-        """How the checkpoints of a pipeline fare. The leader remembers it for PipelineStatus; it does not enter the log.
+        """Reports the status of a pipeline's checkpoints. The leader keeps the report in memory for
+        PipelineStatus and does not write it to the log.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WatchEvents(self, request, context):
-        """What changes from now on, in the order of the log. A watcher that falls behind gets RESOURCE_EXHAUSTED: list again.
+        """Streams future changes in log order. A watcher that falls behind gets RESOURCE_EXHAUSTED and
+        must list the resources again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

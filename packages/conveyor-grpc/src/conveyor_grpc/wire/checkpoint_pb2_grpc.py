@@ -50,8 +50,9 @@ class CheckpointServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def CommitPositions(self, request, context):
-        """The leader merges the commits of all sidecars into one log entry per 50 to 100 ms. Idempotent and monotone:
-        repeating a commit, or sending an older one of the same term, changes nothing.
+        """The leader batches the commits of all sidecars into one log entry every 50 to 100 ms. Commits
+        are idempotent and monotonic: a repeated commit, or an older one from the same term, has no
+        effect.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

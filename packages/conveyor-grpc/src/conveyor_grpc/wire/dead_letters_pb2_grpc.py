@@ -65,14 +65,14 @@ class DeadLettersServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def ListGroups(self, request, context):
-        """Letters that failed in the same way, together.
+        """Lists dead letters grouped by cause.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Read(self, request, context):
-        """Whole letters, oldest first, a page at a time.
+        """Returns a page of complete dead letters, oldest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -85,15 +85,17 @@ class DeadLettersServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Redrive(self, request, context):
-        """Sends letters on their way again. A letter is removed when its record, and everything made of it, has ended. If the caller
-        leaves, nothing more is sent; what was sent is seen through.
+        """Sends dead letters back into the pipeline. A dead letter is deleted once its record, and every
+        record derived from it, is acknowledged. If the caller cancels, no more are sent, but those in
+        flight complete.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Redeliver(self, request, context):
-        """Sidecar to sidecar: a letter comes back to a stage that runs here. The answer comes when it has ended.
+        """Called by another sidecar to deliver a dead letter to a stage that runs here. Responds once the
+        record is acknowledged.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

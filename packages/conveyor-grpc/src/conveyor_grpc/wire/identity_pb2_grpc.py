@@ -80,21 +80,22 @@ class IdentityServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Join(self, request, context):
-        """The first certificate, for a join token: the caller has connected with it. The leader counts its uses.
+        """Issues a first certificate to a caller that connected with a join token. The leader counts the
+        token's uses.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Renew(self, request, context):
-        """The next certificate of whoever calls. Any router answers.
+        """Renews the caller's certificate. Any router serves it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateToken(self, request, context):
-        """Let somebody join. The token's secret is made by the caller, and never leaves it.
+        """Registers a join token. The caller generates the secret and never sends it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -113,21 +114,22 @@ class IdentityServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Revoke(self, request, context):
-        """Reject all current certificates of an identity. A sidecar is also removed. NOT_FOUND if the routers do not know the identity.
+        """Revokes all current certificates of an identity. A sidecar is also deregistered. Fails with
+        NOT_FOUND if the routers do not know the identity.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListAccess(self, request, context):
-        """The identities that have access, and those that are revoked.
+        """Lists the identities that have access and those that are revoked.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReportCertificates(self, request, context):
-        """A follower tells the leader which certificates it has issued or seen.
+        """Reports to the leader the certificates that a follower has issued or seen.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

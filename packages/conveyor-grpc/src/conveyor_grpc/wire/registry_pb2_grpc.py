@@ -80,7 +80,7 @@ class RegistryServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Register(self, request, context):
-        """Services that have no sidecar register themselves; the others come with their sidecar's registration.
+        """Registers a service that has no sidecar. Sidecars register their own services.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -93,7 +93,7 @@ class RegistryServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Heartbeat(self, request, context):
-        """Never enters the log. Unknown to the leader: NOT_FOUND, register again.
+        """Renews a lease without writing to the log. On NOT_FOUND, register again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

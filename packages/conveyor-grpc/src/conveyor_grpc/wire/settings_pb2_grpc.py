@@ -56,7 +56,7 @@ class SettingsServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ChangeSettings(self, request, context):
-        """All or none.
+        """Applies all changes atomically.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -90,38 +90,39 @@ class SidecarServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def DescribeLinks(self, request, context):
-        """What a sidecar asks before it listens anywhere: how the processes of this cluster reach each other. Any router answers, with or
-        without a leader.
+        """Returns the security mode of the cluster's connections. A sidecar calls it before it opens any
+        port. Any router serves it, even without a leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RegisterSidecar(self, request, context):
-        """Replaces all that is known of the sidecar, its services included, in one step. Idempotent; the leader answers, if need be through
-        the router that was asked.
+        """Atomically replaces the registration of a sidecar and its services. Idempotent. A follower
+        relays the call to the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Heartbeat(self, request, context):
-        """To the leader, likewise, each heartbeat interval; never enters the log.
+        """Sent once per heartbeat interval and relayed to the leader. Never written to the log.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WatchTable(self, request, context):
-        """Any router answers, from what it has applied: first the table, then the table (or what is different in it) whenever it
-        changed, and between them how far this router has come. A router that falls behind or stops ends the stream; go to another.
+        """Streams the sidecar's routing table from any router's applied state: first the table, then the
+        table or a delta after each change, and the router's revision in between. A router that falls
+        behind or stops closes the stream; reconnect to another router.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DrainSidecar(self, request, context):
-        """Takes the sidecar's assignments away; the table then shrinks and the sidecar may leave when it is empty.
+        """Moves the sidecar's assignments elsewhere. The sidecar may exit once its table is empty.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -134,22 +135,24 @@ class SidecarServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def QuarantineRecords(self, request, context):
-        """Records that kill the service of a stage: every sidecar learns of them with its next table. Idempotent, as its counterpart.
+        """Quarantines records that crash a stage's service. Every sidecar receives them with its next
+        table. Idempotent, as is ReleaseRecords.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReleaseRecords(self, request, context):
-        """They may be tried again: they are redriven, say, because the service was mended.
+        """Releases records from quarantine, for example to redrive them after the service is fixed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RelayRegistrations(self, request, context):
-        """From a router to the leader: what sidecars have asked it, each answered in its place as if it had asked the leader itself.
-        Refused on a connection that proves who calls, and by a router that does not lead: nothing is passed on twice.
+        """A follower forwards a batch of sidecar requests to the leader, which responds to each as if the
+        sidecar had called it directly. Rejected on authenticated connections, and by a router that is
+        not the leader, so a request is never relayed twice.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class RaftAdminStub(object):
-    """Each member serves it. Who may speak on the raft port may ask.
+    """Every member serves it. Any client with access to the Raft port may call it.
     """
 
     def __init__(self, channel):
@@ -53,26 +53,26 @@ class RaftAdminStub(object):
 
 
 class RaftAdminServicer(object):
-    """Each member serves it. Who may speak on the raft port may ask.
+    """Every member serves it. Any client with access to the Raft port may call it.
     """
 
     def GetStatus(self, request, context):
-        """One picture of this member; nothing is asked of the others.
+        """Returns this member's status, without contacting other members.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TransferLeadership(self, request, context):
-        """Hand leadership over. The leader alone can; another member says who leads.
+        """Transfers leadership. Only the leader accepts the call; other members name the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ChangeMembership(self, request, context):
-        """Change who belongs to the cluster, all of it at once; answers when it is in force for good. The
-        leader alone can.
+        """Applies all membership changes atomically, and responds once they are committed. Only the
+        leader accepts the call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -105,7 +105,7 @@ def add_RaftAdminServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class RaftAdmin(object):
-    """Each member serves it. Who may speak on the raft port may ask.
+    """Every member serves it. Any client with access to the Raft port may call it.
     """
 
     @staticmethod

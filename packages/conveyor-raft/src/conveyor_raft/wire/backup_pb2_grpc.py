@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class BackupServiceStub(object):
-    """Each member that has a directory for backups serves it. A refusal changes nothing; its status says
-    what is wrong and what to do.
+    """Served by every member that has a backup directory. A rejected call changes nothing, and its
+    status gives the cause and the remedy.
     """
 
     def __init__(self, channel):
@@ -74,33 +74,33 @@ class BackupServiceStub(object):
 
 
 class BackupServiceServicer(object):
-    """Each member that has a directory for backups serves it. A refusal changes nothing; its status says
-    what is wrong and what to do.
+    """Served by every member that has a backup directory. A rejected call changes nothing, and its
+    status gives the cause and the remedy.
     """
 
     def CreateSnapshot(self, request, context):
-        """Write this member's state, as of now, into its directory of backups.
+        """Writes this member's current state to its backup directory.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def StreamSnapshot(self, request, context):
-        """The file of a backup, from an offset on.
+        """Downloads a backup file, starting at an offset.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UploadSnapshot(self, request_iterator, context):
-        """Put a backup's file into this member's directory. It counts when it has arrived whole.
+        """Uploads a backup file to this member's directory. It becomes visible once it is complete.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RestoreSnapshot(self, request, context):
-        """Replace the cluster's state by a backup in this member's directory. The leader alone can.
+        """Replaces the cluster's state with a backup from this member's directory. Leader only.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -119,7 +119,7 @@ class BackupServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def GetStateMetadata(self, request, context):
-        """What a backup taken now would stand for.
+        """Returns the metadata that a backup taken now would have.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -172,8 +172,8 @@ def add_BackupServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class BackupService(object):
-    """Each member that has a directory for backups serves it. A refusal changes nothing; its status says
-    what is wrong and what to do.
+    """Served by every member that has a backup directory. A rejected call changes nothing, and its
+    status gives the cause and the remedy.
     """
 
     @staticmethod

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class RaftStub(object):
-    """Each member serves it, and each is a client of every other.
+    """Every member serves it and is a client of every other member.
     """
 
     def __init__(self, channel):
@@ -58,33 +58,33 @@ class RaftStub(object):
 
 
 class RaftServicer(object):
-    """Each member serves it, and each is a client of every other.
+    """Every member serves it and is a client of every other member.
     """
 
     def Hello(self, request, context):
-        """Who are you? Asked before a cluster exists, and to find out whether one does.
+        """Identifies a member. Used to form a cluster and to discover an existing one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Exchange(self, request_iterator, context):
-        """The messages of one member to another. The answer is one Welcome, and then silence for as long
-        as the stream lives: replies travel on the stream of the other direction.
+        """Streams messages from one member to another. The server responds with a single Welcome. Replies
+        to the messages use the stream in the opposite direction.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SendSnapshot(self, request_iterator, context):
-        """One snapshot to a lagging member, on a connection of its own.
+        """Sends a snapshot to a lagging member, on a separate connection.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AskSnapshotOffset(self, request, context):
-        """How much of a snapshot the member holds already: where to begin.
+        """Returns how much of a snapshot the member already has, so that a transfer can resume.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -122,7 +122,7 @@ def add_RaftServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Raft(object):
-    """Each member serves it, and each is a client of every other.
+    """Every member serves it and is a client of every other member.
     """
 
     @staticmethod

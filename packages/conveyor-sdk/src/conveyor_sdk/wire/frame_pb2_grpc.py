@@ -26,8 +26,9 @@ if _version_not_supported:
 
 
 class DataPlaneStub(object):
-    """A lane is one producer-consumer pair of an edge. The side that opens the stream is the producer of every lane on it; the
-    stream carries all lanes between two processes. Both directions use the same message, and each side sends only its own parts.
+    """A lane is one producer-consumer pair of an edge. One stream carries all lanes from one process to
+    another, and the side that opens it is the producer. Both directions use the same message type;
+    each side sets only its own fields.
     """
 
     def __init__(self, channel):
@@ -49,8 +50,9 @@ class DataPlaneStub(object):
 
 
 class DataPlaneServicer(object):
-    """A lane is one producer-consumer pair of an edge. The side that opens the stream is the producer of every lane on it; the
-    stream carries all lanes between two processes. Both directions use the same message, and each side sends only its own parts.
+    """A lane is one producer-consumer pair of an edge. One stream carries all lanes from one process to
+    another, and the side that opens it is the producer. Both directions use the same message type;
+    each side sets only its own fields.
     """
 
     def Lanes(self, request_iterator, context):
@@ -60,7 +62,8 @@ class DataPlaneServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Greet(self, request, context):
-        """Asked before lanes are opened: a hello without lanes that offers carriers, answered with where the chosen ones are.
+        """Negotiates transports before any lane is opened. The request has no lanes and lists the
+        producer's transports; the response gives the addresses of the accepted ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -88,8 +91,9 @@ def add_DataPlaneServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class DataPlane(object):
-    """A lane is one producer-consumer pair of an edge. The side that opens the stream is the producer of every lane on it; the
-    stream carries all lanes between two processes. Both directions use the same message, and each side sends only its own parts.
+    """A lane is one producer-consumer pair of an edge. One stream carries all lanes from one process to
+    another, and the side that opens it is the producer. Both directions use the same message type;
+    each side sets only its own fields.
     """
 
     @staticmethod

@@ -26,8 +26,9 @@ if _version_not_supported:
 
 
 class IngressStub(object):
-    """Served by the sidecar. The answer is sent after the records have ended; until then the client keeps them and repeats by
-    (client_id, sequence). Sequences start at 1; a response with sequence 0 only grants credit.
+    """Served by the sidecar, which responds once the records are acknowledged. Until then the client
+    retains them, and resends them with the same (client_id, sequence). Sequences start at 1. A
+    response with sequence 0 only grants credit.
     """
 
     def __init__(self, channel):
@@ -44,8 +45,9 @@ class IngressStub(object):
 
 
 class IngressServicer(object):
-    """Served by the sidecar. The answer is sent after the records have ended; until then the client keeps them and repeats by
-    (client_id, sequence). Sequences start at 1; a response with sequence 0 only grants credit.
+    """Served by the sidecar, which responds once the records are acknowledged. Until then the client
+    retains them, and resends them with the same (client_id, sequence). Sequences start at 1. A
+    response with sequence 0 only grants credit.
     """
 
     def Push(self, request_iterator, context):
@@ -71,8 +73,9 @@ def add_IngressServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Ingress(object):
-    """Served by the sidecar. The answer is sent after the records have ended; until then the client keeps them and repeats by
-    (client_id, sequence). Sequences start at 1; a response with sequence 0 only grants credit.
+    """Served by the sidecar, which responds once the records are acknowledged. Until then the client
+    retains them, and resends them with the same (client_id, sequence). Sequences start at 1. A
+    response with sequence 0 only grants credit.
     """
 
     @staticmethod

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class SourceStub(object):
-    """The sidecar opens one stream per source stage that it runs on the service, and drives it; the source never sends without credit.
+    """The sidecar opens and controls one stream for each source stage that it runs on the service. The
+    source must not send records without credit.
     """
 
     def __init__(self, channel):
@@ -43,7 +44,8 @@ class SourceStub(object):
 
 
 class SourceServicer(object):
-    """The sidecar opens one stream per source stage that it runs on the service, and drives it; the source never sends without credit.
+    """The sidecar opens and controls one stream for each source stage that it runs on the service. The
+    source must not send records without credit.
     """
 
     def Read(self, request_iterator, context):
@@ -69,7 +71,8 @@ def add_SourceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Source(object):
-    """The sidecar opens one stream per source stage that it runs on the service, and drives it; the source never sends without credit.
+    """The sidecar opens and controls one stream for each source stage that it runs on the service. The
+    source must not send records without credit.
     """
 
     @staticmethod

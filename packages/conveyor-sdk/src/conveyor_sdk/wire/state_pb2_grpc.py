@@ -72,14 +72,16 @@ class StageStateServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def MarkState(self, request, context):
-        """Name a moment, to ask for the changes since then later. Earlier releases do not offer it: there a state is read whole.
+        """Sets a mark, so that a later ReadState can request only the changes since then. Earlier
+        releases do not implement it, and their state is always read in full.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PurgeState(self, request, context):
-        """List or delete what a transform or sink stores for the stages of a pipeline. Optional; `conveyor purge` calls it.
+        """Lists or deletes the data that a transform or sink stores for the stages of a pipeline.
+        Optional; `conveyor purge` calls it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

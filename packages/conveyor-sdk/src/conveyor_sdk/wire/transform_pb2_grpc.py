@@ -56,7 +56,7 @@ class TransformServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ProcessStream(self, request_iterator, context):
-        """answers in any order, by batch_id
+        """Responses may be sent in any order and are matched by `batch_id`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
