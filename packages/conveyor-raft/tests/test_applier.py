@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from conveyor_raft import KeyValueCommand, KeyValueStateMachine
-from conveyor_raft import applier as applier_module
-from conveyor_raft.applier import Applier
 from conveyor_raft.core.frames import Frame
 from conveyor_raft.core.types import EntryKind, LogIndex, NodeId, Proposed, Term
 from conveyor_raft.errors import InvariantViolation
 from conveyor_raft.machines.sessions import SessionLayer
-from conveyor_raft.telemetry import TraceMarks
-from conveyor_raft.waiters import Waiters
+from conveyor_raft.observability.telemetry import TraceMarks
+from conveyor_raft.requests.waiters import Waiters
+from conveyor_raft.runtime import applier as applier_module
+from conveyor_raft.runtime.applier import Applier
 
 pytestmark = pytest.mark.asyncio
 

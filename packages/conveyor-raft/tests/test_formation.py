@@ -7,9 +7,15 @@ import random
 
 import pytest
 
+from conveyor_raft.bootstrap.formation import (
+    Answer,
+    Formation,
+    FormationDecision,
+    check_hints,
+    cluster_id_of,
+)
 from conveyor_raft.core.types import Incarnation, Member, NodeId
 from conveyor_raft.errors import FormationError, WrongIdentity
-from conveyor_raft.formation import Answer, Formation, FormationDecision, check_hints, cluster_id_of
 
 
 def card(node_id: int, incarnation: bytes = b"", address: str = "") -> Member:

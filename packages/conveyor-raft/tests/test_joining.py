@@ -20,9 +20,9 @@ from conveyor_raft import (
     RaftNode,
     WrongIdentity,
 )
+from conveyor_raft.bootstrap.formation import Answer
+from conveyor_raft.bootstrap.joining import Joining
 from conveyor_raft.core.types import ClusterId, Incarnation, Member, NodeId
-from conveyor_raft.formation import Answer
-from conveyor_raft.joining import Joining
 from conveyor_raft.testing import memory_cluster, wait_for_leader
 
 pytestmark = pytest.mark.asyncio

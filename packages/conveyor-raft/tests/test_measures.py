@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from conveyor_raft import KeyValueCommand, KeyValueStateMachine, measures
+from conveyor_raft import KeyValueCommand, KeyValueStateMachine
+from conveyor_raft.observability import metrics as measures
 from conveyor_raft.testing.cluster import memory_cluster, wait_for_leader
 
 sdk = pytest.importorskip("opentelemetry.sdk.metrics", reason="needs opentelemetry-sdk")
@@ -22,10 +23,13 @@ def reader(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     monkeypatch.setattr(measures, "_histograms", {})
     monkeypatch.setattr(measures._readers, "present", False)
     monkeypatch.setattr(
-        "conveyor_raft.measures.metrics.get_meter_provider", lambda: provider, raising=True
+        "conveyor_raft.observability.metrics.metrics.get_meter_provider",
+        lambda: provider,
+        raising=True,
     )
     monkeypatch.setattr(
-        "conveyor_raft.measures.metrics.get_meter", lambda name: provider.get_meter(name)
+        "conveyor_raft.observability.metrics.metrics.get_meter",
+        lambda name: provider.get_meter(name),
     )
     yield reader
     provider.shutdown()
@@ -94,7 +98,8 @@ async def test_a_reader_that_comes_later_is_served(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(measures, "_histograms", {})
     monkeypatch.setattr(measures._readers, "present", False)
     monkeypatch.setattr(
-        "conveyor_raft.measures.metrics.get_meter", lambda name: provider.get_meter(name)
+        "conveyor_raft.observability.metrics.metrics.get_meter",
+        lambda name: provider.get_meter(name),
     )
     async with memory_cluster(1, KeyValueStateMachine) as (node,):
         await node.propose(KeyValueCommand.put("a", b"1"))

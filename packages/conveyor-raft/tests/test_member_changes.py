@@ -8,7 +8,7 @@ import pytest
 
 from conveyor_raft import NotLeader, ShuttingDown
 from conveyor_raft.core.raft_core import RaftCore
-from conveyor_raft.member_changes import MemberChanges
+from conveyor_raft.requests.member_changes import MemberChanges
 
 
 @pytest.mark.asyncio

@@ -31,14 +31,14 @@ from conveyor_raft import (
     UnknownOutcome,
     WrongIdentity,
 )
+from conveyor_raft.bootstrap.formation import cluster_id_of
 from conveyor_raft.core.loading import first_state
 from conveyor_raft.core.membership import Membership
 from conveyor_raft.core.messages import SnapshotMeta
 from conveyor_raft.core.output import Write
 from conveyor_raft.core.types import Member, NodeId
 from conveyor_raft.errors import Failed
-from conveyor_raft.formation import cluster_id_of
-from conveyor_raft.snapshots import MemorySnapshots, OpenSnapshot
+from conveyor_raft.storage.snapshots import MemorySnapshots, OpenSnapshot
 from conveyor_raft.testing.cluster import memory_cluster, wait_for_leader
 
 pytestmark = pytest.mark.asyncio

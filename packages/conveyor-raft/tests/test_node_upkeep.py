@@ -22,7 +22,7 @@ from conveyor_raft import (
 from conveyor_raft.core.messages import SnapshotMeta
 from conveyor_raft.errors import Failed
 from conveyor_raft.machines.snapshotting import Captured
-from conveyor_raft.snapshots import MemorySnapshots
+from conveyor_raft.storage.snapshots import MemorySnapshots
 from conveyor_raft.testing import memory_cluster, wait_for_leader
 
 pytestmark = pytest.mark.asyncio

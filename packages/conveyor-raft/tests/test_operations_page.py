@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from conveyor_raft import measures
 from conveyor_raft.cli.group import COMMANDS, cli
 from conveyor_raft.config import RaftConfig
 from conveyor_raft.events import RaftEvent
+from conveyor_raft.observability import metrics as measures
 
 PAGE = (Path(__file__).parents[3] / "docs" / "operate-raft.md").read_text()
 ROW = re.compile(r"^\| `(raft\.[a-z_.]+)` \| (\w+) \| (\w+) \| (.+) \|$", re.MULTILINE)

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from conveyor_raft import RaftConfig
 from conveyor_raft.core.frames import LENGTH_BYTES
-from conveyor_raft.proposal_queue import ProposalQueue
+from conveyor_raft.requests.proposal_queue import ProposalQueue
 
 
 @pytest.fixture(scope="module")

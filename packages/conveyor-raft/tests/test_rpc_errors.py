@@ -18,7 +18,7 @@ from conveyor_raft.errors import (
     UnknownOutcome,
     Unreachable,
 )
-from conveyor_raft.rpc_errors import STATUSES, raised, refuse
+from conveyor_raft.transport.rpc_errors import STATUSES, raised, refuse
 from conveyor_raft.wire import admin_pb2, admin_pb2_grpc
 
 # What no call ends with: these concern a node that does not run, or runs no longer.

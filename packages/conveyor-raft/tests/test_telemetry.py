@@ -27,8 +27,8 @@ from conveyor_raft.core.types import (
     Term,
 )
 from conveyor_raft.events import EventLog
-from conveyor_raft.observer import Observer
-from conveyor_raft.telemetry import TraceMarks
+from conveyor_raft.observability.observer import Observer
+from conveyor_raft.observability.telemetry import TraceMarks
 from conveyor_raft.testing.cluster import memory_cluster, wait_for_leader
 from conveyor_raft.transport.base import EntryTrace
 
@@ -61,7 +61,7 @@ def recorder(monkeypatch: pytest.MonkeyPatch) -> Iterator[Recorder]:
     recorder = Recorder()
     provider = sdk.TracerProvider()
     provider.add_span_processor(recorder)
-    monkeypatch.setattr("conveyor_raft.telemetry.tracer", provider.get_tracer("test"))
+    monkeypatch.setattr("conveyor_raft.observability.telemetry.tracer", provider.get_tracer("test"))
     recorder.tracer = provider.get_tracer("caller")  # type: ignore[attr-defined]
     yield recorder
     provider.shutdown()

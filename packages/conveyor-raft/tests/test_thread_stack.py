@@ -7,12 +7,12 @@ import threading
 
 import pytest
 
-from conveyor_raft.loop_stall_tracer import LoopStallTracer
-from conveyor_raft.thread_stack import stack_of
+from conveyor_raft.observability.loop_stall_tracer import LoopStallTracer
+from conveyor_raft.observability.thread_stack import stack_of
 
 COLLECTIONS_DURING_SNAPSHOTS = """
 import asyncio, gc, sys, threading, time
-from conveyor_raft.loop_stall_tracer import where_is
+from conveyor_raft.observability.loop_stall_tracer import where_is
 
 sys.setswitchinterval(1e-5)
 

@@ -9,7 +9,7 @@ import pytest
 from conveyor_raft import UnknownOutcome
 from conveyor_raft.core.frames import Frame
 from conveyor_raft.core.types import Applied, EntryKind, LogIndex, Proposed, Term, Unknown
-from conveyor_raft.waiters import Deadlines, ResultFuture, Waiters
+from conveyor_raft.requests.waiters import Deadlines, ResultFuture, Waiters
 
 pytestmark = pytest.mark.asyncio
 

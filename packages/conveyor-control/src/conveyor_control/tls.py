@@ -38,9 +38,9 @@ from conveyor_control.errors import ClusterTlsError
 from conveyor_control.members import UNASSIGNED, NodeId
 from conveyor_raft.config import TlsConfig
 from conveyor_raft.errors import TlsError
-from conveyor_raft.rpc_errors import refuse_caller
 from conveyor_raft.transport.certificates import NodeCertificate, dns_name_of
 from conveyor_raft.transport.channels import open_channel
+from conveyor_raft.transport.rpc_errors import refuse_caller
 from conveyor_raft.transport.tls_identity import TlsIdentity, load_pair, self_renewing
 
 NODE_ID_HEADER = "conveyor-node-id"

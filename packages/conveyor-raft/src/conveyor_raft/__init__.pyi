@@ -1,6 +1,6 @@
 """A complete Raft library for asyncio: sans-I/O core, durable SQLite log, gRPC transport."""
 
-from .backup_service import BackupServiceImpl
+from .backup.service import BackupServiceImpl
 from .client_session import ClientSession, SessionToken
 from .config import RaftConfig, TlsConfig
 from .core.change import MembershipChange

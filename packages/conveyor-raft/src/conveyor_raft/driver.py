@@ -30,8 +30,6 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from conveyor_raft.alarm import Alarm
-from conveyor_raft.applier import Applier, Work
 from conveyor_raft.config import RaftConfig
 from conveyor_raft.core.change import MembershipChange
 from conveyor_raft.core.incoming import Pieces
@@ -48,31 +46,33 @@ from conveyor_raft.core.types import (
     Proposed,
     RaftRole,
 )
-from conveyor_raft.disk_watch import DiskWatch
 from conveyor_raft.errors import ShuttingDown
 from conveyor_raft.events import EventLog, RaftEvent
 from conveyor_raft.machines.sessions import SessionLayer
-from conveyor_raft.measures import HeartbeatGaps
-from conveyor_raft.member_changes import MemberChanges
-from conveyor_raft.observer import Observer
-from conveyor_raft.pending_requests import PendingRequests
-from conveyor_raft.proposal_queue import ProposalQueue, Proposals
-from conveyor_raft.refusals import Refusals
-from conveyor_raft.snapshot_keeper import SnapshotKeeper
+from conveyor_raft.observability.metrics import HeartbeatGaps
+from conveyor_raft.observability.observer import Observer
+from conveyor_raft.requests.member_changes import MemberChanges
+from conveyor_raft.requests.pending_requests import PendingRequests
+from conveyor_raft.requests.proposal_queue import ProposalQueue, Proposals
+from conveyor_raft.requests.rejections import Rejections
+from conveyor_raft.requests.waiters import ResultFuture, Waiters, fail
+from conveyor_raft.runtime.applier import Applier, Work
+from conveyor_raft.runtime.disk_watch import DiskWatch
+from conveyor_raft.runtime.snapshot_manager import SnapshotManager
+from conveyor_raft.runtime.watchdog import Watchdog
 from conveyor_raft.status import Applied, LeadershipChanged, NodeHealth
 from conveyor_raft.storage.base import LogStorage
-from conveyor_raft.storage.lane import StorageLane
+from conveyor_raft.storage.writer import StorageWriter
+from conveyor_raft.support.deadline_timer import DeadlineTimer
 from conveyor_raft.transport.base import EntryTrace, RaftTransport
-from conveyor_raft.waiters import ResultFuture, Waiters, fail
 from conveyor_raft.watch import Watchers
-from conveyor_raft.watchdog import Watchdog
 
 C = TypeVar("C")
 R = TypeVar("R")
 S = TypeVar("S")
 
 
-class _Chance(random.Random):
+class _FastRandom(random.Random):
     """One with a quicker `randint`: followers draw a number whenever they hear their leader."""
 
     def randint(self, a: int, b: int) -> int:
@@ -110,14 +110,14 @@ class Driver(Generic[C, R, S]):
         self._loop = asyncio.get_running_loop()
         self.connected: set[NodeId] = set()
         self.counters: Counter[str] = Counter()
-        self.core = RaftCore(identity, config.core_options(), _Chance(), loaded, self._now_ms())
+        self.core = RaftCore(identity, config.core_options(), _FastRandom(), loaded, self._now_ms())
         self._config = config
         self._storage = storage
         self._transport = transport
         self._watchers = watchers
         self._meet = meet
         self._contacts: tuple[Member, ...] = ()
-        self._refusals = Refusals(self.core, identity.node_id)
+        self._refusals = Rejections(self.core, identity.node_id)
         self._changes = MemberChanges(self.core, self._refusals.not_leader)
         self._waiters = Waiters()
         self.observer = Observer(identity, events or EventLog(identity.node_id))
@@ -127,7 +127,7 @@ class Driver(Generic[C, R, S]):
         self.pending_requests = PendingRequests(self.core, self._feed, self._refusals.explain)
         self.disk = DiskWatch(self.core, self.pending_requests, self.observer.events)
         stall_seconds = config.disk_stall_timeout_ms / 1000
-        self._lane = StorageLane(storage, self._written, self.disk.see, stall_seconds)
+        self._lane = StorageWriter(storage, self._written, self.disk.see, stall_seconds)
         self._inbox: deque[Callable[[], object]] = deque()
         self._proposals = ProposalQueue(self._loop)
         self.watchdog = Watchdog(
@@ -138,8 +138,8 @@ class Driver(Generic[C, R, S]):
         self._gaps = HeartbeatGaps()
         self._ended: asyncio.Future[None] = self._loop.create_future()
         self._context = copy_context()
-        self._alarm = Alarm(self._loop, self._rouse)
-        self.snapshots = SnapshotKeeper(
+        self._alarm = DeadlineTimer(self._loop, self._rouse)
+        self.snapshots = SnapshotManager(
             self.core,
             self.applier,
             storage,

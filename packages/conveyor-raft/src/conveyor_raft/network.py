@@ -19,10 +19,10 @@ import logging
 import secrets
 from collections.abc import Mapping, Sequence
 
+from conveyor_raft.bootstrap.formation import Answer, Formation, FormationDecision, check_hints
+from conveyor_raft.bootstrap.joining import Joining
 from conveyor_raft.core.types import ClusterId, Identity, Member, NodeId
 from conveyor_raft.errors import FormationError
-from conveyor_raft.formation import Answer, Formation, FormationDecision, check_hints
-from conveyor_raft.joining import Joining
 from conveyor_raft.transport.base import RaftTransport
 
 _logger = logging.getLogger(__name__)
@@ -30,7 +30,7 @@ _logger = logging.getLogger(__name__)
 _ROUND_SECONDS = 0.02
 _ROUND_SECONDS_MAX = 1.0
 _HINT_SECONDS_MAX = 30.0
-_PATIENCE_SECONDS = 2.0
+_TIMEOUT_SECONDS = 2.0
 
 Peers = Sequence[str] | Mapping[int, str] | Sequence[tuple[int, str]] | None
 """Raft addresses of the other nodes: plain, or with their ids. One's own entry is ignored.
@@ -192,7 +192,7 @@ class RaftNetwork:
         )
         pause = _ROUND_SECONDS
         loop = asyncio.get_running_loop()
-        warn_at, told = loop.time() + _PATIENCE_SECONDS, logging.NOTSET
+        warn_at, told = loop.time() + _TIMEOUT_SECONDS, logging.NOTSET
         while (verdict := formation.verdict()) is None:
             version = formation.version
             answers = await _ask(transport, own, formation.addresses, joining=self.joining)

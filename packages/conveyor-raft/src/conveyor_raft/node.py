@@ -29,7 +29,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, Self, TypeVar, get_args
 from weakref import WeakValueDictionary
 
-from conveyor_raft.admin_service import serve_operators
 from conveyor_raft.client_session import ClientSession, SessionToken, client_session
 from conveyor_raft.config import RECONFIGURABLE, RaftConfig
 from conveyor_raft.core.change import MembershipChange
@@ -47,12 +46,14 @@ from conveyor_raft.errors import (
     UnknownOutcome,
 )
 from conveyor_raft.events import EventLog, RaftEvent
-from conveyor_raft.lifecycle import NodeLifecycle
 from conveyor_raft.machines.base import StateMachine
 from conveyor_raft.machines.sessions import SessionLayer
+from conveyor_raft.machines.validation import check_state_machine
 from conveyor_raft.network import Peers, RaftNetwork
-from conveyor_raft.snapshots import OpenSnapshot
-from conveyor_raft.state_machine_check import check_state_machine
+from conveyor_raft.observability.telemetry import propose_span, traceparent_of
+from conveyor_raft.requests.waiters import Deadlines, within
+from conveyor_raft.runtime.admin_service import serve_operators
+from conveyor_raft.runtime.lifecycle import NodeLifecycle
 from conveyor_raft.status import (
     Applied,
     LeadershipChanged,
@@ -61,9 +62,8 @@ from conveyor_raft.status import (
     RaftStatus,
 )
 from conveyor_raft.storage.base import LogStorage
-from conveyor_raft.telemetry import propose_span, traceparent_of
+from conveyor_raft.storage.snapshots import OpenSnapshot
 from conveyor_raft.transport.base import RaftTransport
-from conveyor_raft.waiters import Deadlines, within
 from conveyor_raft.watch import Watcher
 
 _NOBODY = LeadershipChanged(RaftRole.FOLLOWER, Term(0), None)

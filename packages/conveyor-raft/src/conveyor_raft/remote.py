@@ -27,9 +27,9 @@ from conveyor_raft.backup.store import Upload
 from conveyor_raft.config import TlsConfig
 from conveyor_raft.core.types import Member
 from conveyor_raft.errors import BackupFailed, TlsError, Unreachable
-from conveyor_raft.rpc_errors import raised
 from conveyor_raft.transport.channels import open_channel
 from conveyor_raft.transport.codec import encode_member
+from conveyor_raft.transport.rpc_errors import raised
 from conveyor_raft.wire import admin_pb2, admin_pb2_grpc, backup_pb2_grpc
 from conveyor_raft.wire import backup_pb2 as pb
 

@@ -13,11 +13,11 @@ import grpc
 import pytest
 
 from conveyor_raft import BackupServiceImpl, KeyValueCommand, KeyValueStateMachine, RaftNode
-from conveyor_raft.admin_service import AdminService
 from conveyor_raft.backup.backups import Backups
 from conveyor_raft.errors import BackupFailed
-from conveyor_raft.rpc_errors import refuse
+from conveyor_raft.runtime.admin_service import AdminService
 from conveyor_raft.testing.cluster import memory_cluster
+from conveyor_raft.transport.rpc_errors import refuse
 from conveyor_raft.wire import admin_pb2_grpc, backup_pb2_grpc
 from conveyor_raft.wire import backup_pb2 as pb
 

@@ -14,7 +14,7 @@ from conveyor_raft.backup.format import read_backup
 from conveyor_raft.offline.directory import read_directory
 from conveyor_raft.offline.surgery import recover, seed
 from conveyor_raft.offline.verification import verify
-from conveyor_raft.storage import place
+from conveyor_raft.storage import copy_detection
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 NOBODY = 65534
@@ -64,8 +64,8 @@ def test_a_restored_directory_is_no_copy_on_any_disk(
     left: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On FUSE a new owner of the mark would make it one."""
-    monkeypatch.setattr(place, "_birth", lambda _: 0)
-    monkeypatch.setattr(place, "_is_fuse", lambda _: True)
+    monkeypatch.setattr(copy_detection, "_birth", lambda _: 0)
+    monkeypatch.setattr(copy_detection, "_is_fuse", lambda _: True)
     (tmp_path / "volume").mkdir()
     os.chown(tmp_path / "volume", NOBODY, NOBODY)
     (file,) = (left / "backups").iterdir()

@@ -15,7 +15,7 @@ from conveyor_raft.core.messages import SnapshotMeta
 from conveyor_raft.core.output import Write
 from conveyor_raft.core.types import HardState, LogIndex, NodeId, Term
 from conveyor_raft.errors import DiskFull, Failed, StorageError
-from conveyor_raft.storage.room import RESERVE
+from conveyor_raft.storage.disk_space import RESERVE
 from conveyor_raft.storage.sqlite import SQLiteLogStorage
 from conveyor_raft.testing.crash.operations import (
     Create,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from conveyor_raft.bootstrap.formation import Answer
 from conveyor_raft.core import messages as m
 from conveyor_raft.core.frames import Frame
 from conveyor_raft.core.membership import Membership
@@ -19,7 +20,6 @@ from conveyor_raft.core.types import (
     Term,
 )
 from conveyor_raft.errors import Corrupt
-from conveyor_raft.formation import Answer
 from conveyor_raft.transport import codec
 from conveyor_raft.transport.base import EntryTrace
 from conveyor_raft.wire import raft_pb2 as pb

@@ -17,10 +17,10 @@ from conveyor_raft.core.frames import Frame
 from conveyor_raft.core.membership import Membership
 from conveyor_raft.core.messages import AppendEntries, InstallSnapshot, SnapshotMeta
 from conveyor_raft.core.types import ZERO_ID, EntryKind, LogIndex, Member, NodeId, Term
-from conveyor_raft.snapshots import OpenSnapshot
+from conveyor_raft.storage.snapshots import OpenSnapshot
 from conveyor_raft.transport.codec import encode_greeting, encode_message
 from conveyor_raft.transport.grpc import GrpcTransport
-from conveyor_raft.transport.pace import Pace
+from conveyor_raft.transport.rate_limiter import RateLimiter
 from conveyor_raft.wire import raft_pb2 as pb
 from conveyor_raft.wire import raft_pb2_grpc
 
@@ -377,7 +377,7 @@ async def test_snapshots_leave_at_the_pace_that_was_said(
 ) -> None:
     """Each piece asks; whole snapshots queue behind two others."""
     asked: list[int] = []
-    monkeypatch.setattr(Pace, "delay", lambda self, size, now: asked.append(size) or 0.0)
+    monkeypatch.setattr(RateLimiter, "delay", lambda self, size, now: asked.append(size) or 0.0)
     a, b = listener(1), listener(2)
     first, second = GrpcTransport("127.0.0.1:0", chunk_bytes=1_000), GrpcTransport("127.0.0.1:0")
     a.address, b.address = await first.start(a), await second.start(b)

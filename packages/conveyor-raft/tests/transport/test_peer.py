@@ -9,7 +9,7 @@ import pytest
 
 from conveyor_raft.testing.listener import Listener
 from conveyor_raft.transport.outbox import Outbox
-from conveyor_raft.transport.peer import Peer, _Line
+from conveyor_raft.transport.peer import Peer, _Connection
 
 pytestmark = pytest.mark.asyncio
 
@@ -25,8 +25,8 @@ class BreakingStream:
 
 
 class BreakingPeer(Peer):
-    async def _connect(self) -> _Line:
-        return _Line(BreakingStream(), AsyncExitStack())
+    async def _connect(self) -> _Connection:
+        return _Connection(BreakingStream(), AsyncExitStack())
 
 
 class EndedStream:
@@ -41,12 +41,12 @@ class FailingPeer(Peer):
 
     lines = 0
 
-    async def _connect(self) -> _Line:
+    async def _connect(self) -> _Connection:
         await self._pause(0.001)
         self.lines += 1
-        return _Line(EndedStream(), AsyncExitStack())
+        return _Connection(EndedStream(), AsyncExitStack())
 
-    async def _write(self, line: _Line) -> None:
+    async def _write(self, line: _Connection) -> None:
         try:
             await asyncio.Event().wait()
         except asyncio.CancelledError:

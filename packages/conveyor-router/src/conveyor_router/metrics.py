@@ -20,7 +20,7 @@ from conveyor_grpc.errors import ListenError
 from conveyor_grpc.interceptors import CallStatistics
 from conveyor_grpc.standard_error import dropped_lines
 from conveyor_grpc.status_pages import StatusPages
-from conveyor_raft.measures import description_of, is_level
+from conveyor_raft.observability.metrics import description_of, is_level
 from conveyor_router.control_plane import ControlPlane
 
 

@@ -1,6 +1,6 @@
 """The audit log: who changed what, from where, and whether it was done.
 
-One line for each call of a person that changes something; `conveyor_raft.audit_log` writes them,
+One line for each call of a person that changes something; `conveyor_raft.observability.audit_log` writes them,
 and has those of the Raft port. What sidecars and routers do by themselves stands elsewhere in the
 log.
 """
@@ -14,7 +14,7 @@ from typing import Any
 
 from conveyor_grpc.errors import ControlError
 from conveyor_grpc.identity.principals import Principal, Role
-from conveyor_raft import audit_log
+from conveyor_raft.observability import audit_log
 from conveyor_registry.model import DEFAULT_NAMESPACE, DocumentKey
 
 

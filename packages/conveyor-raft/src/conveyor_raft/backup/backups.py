@@ -25,7 +25,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from conveyor_raft.backup.format import (
     BackupFile,
@@ -33,6 +33,7 @@ from conveyor_raft.backup.format import (
     BackupMember,
     BackupState,
 )
+from conveyor_raft.backup.node_protocol import BackupNode
 from conveyor_raft.backup.store import BackupStore, ListedBackup
 from conveyor_raft.core.membership import Membership
 from conveyor_raft.core.messages import SnapshotMeta
@@ -55,14 +56,11 @@ from conveyor_raft.machines.generations import (
     pack_piece,
 )
 from conveyor_raft.machines.sessions import HEAD_BYTES, describe_state
-from conveyor_raft.snapshots import OpenSnapshot
-
-if TYPE_CHECKING:
-    from conveyor_raft.node import RaftNode
+from conveyor_raft.storage.snapshots import OpenSnapshot
 
 _PIECE_BYTES = 256 * 1024
 _PIECES_IN_FLIGHT = 8
-_PATIENCE_SECONDS = 60.0
+_TIMEOUT_SECONDS = 60.0
 _READ_SECONDS = 5.0
 
 
@@ -83,7 +81,7 @@ class Backups:
     `directory` is by default `RaftConfig.backup_dir`, and else `backups` in its data directory.
     """
 
-    def __init__(self, node: RaftNode[Any, Any, Any], directory: Path | None = None) -> None:
+    def __init__(self, node: BackupNode, directory: Path | None = None) -> None:
         directory = directory or node.config.backup_dir
         if directory is None:
             data_dir = node.config.data_dir
@@ -240,7 +238,7 @@ class Backups:
         )
         restore_id: int | None = None
         try:
-            restore_id = await node.propose(begin, timeout=_PATIENCE_SECONDS)
+            restore_id = await node.propose(begin, timeout=_TIMEOUT_SECONDS)
             await self._send(backup, restore_id)
         except RaftError as error:
             if restore_id is not None:
@@ -254,7 +252,7 @@ class Backups:
             raise
         try:
             generation: int = await node.propose(
-                FinishRestore(restore_id), timeout=_PATIENCE_SECONDS
+                FinishRestore(restore_id), timeout=_TIMEOUT_SECONDS
             )
         except CommandRejected as refusal:
             raise BackupUnsuitable(f"{refusal}; nothing has changed") from refusal
@@ -268,7 +266,7 @@ class Backups:
         flying: deque[asyncio.Future[Any]] = deque()
         number = 0
         try:
-            async with asyncio.timeout(_PATIENCE_SECONDS * (1 + backup.size / RESTORE_BYTES_MAX)):
+            async with asyncio.timeout(_TIMEOUT_SECONDS * (1 + backup.size / RESTORE_BYTES_MAX)):
                 while (packed := await asyncio.to_thread(_next_packed, pieces)) is not None:
                     command = RestorePiece(restore_id, number, packed)
                     flying.append(node.propose_nowait(command))
@@ -318,7 +316,7 @@ def members_of(membership: Membership) -> tuple[BackupMember, ...]:
 
 
 def _header(
-    node: RaftNode[Any, Any, Any], meta: SnapshotMeta, snapshot: OpenSnapshot, description: str
+    node: BackupNode, meta: SnapshotMeta, snapshot: OpenSnapshot, description: str
 ) -> BackupHeader:
     head = describe_state(snapshot.file.read(HEAD_BYTES))
     snapshot.file.seek(0)

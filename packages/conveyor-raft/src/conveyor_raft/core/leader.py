@@ -59,7 +59,7 @@ class Leader:
         "contact",
         "deadline_ms",
         "departing",
-        "is_bowing_out",
+        "is_stepping_down",
         "leader_id",
         "progress",
         "reads",
@@ -75,7 +75,7 @@ class Leader:
         self._first_index = LogIndex(replica.log.last_index + 1)
         self.progress: dict[NodeId, Progress] = {}
         self.departing: dict[NodeId, int | None] = {}
-        self.is_bowing_out = False
+        self.is_stepping_down = False
         replica.departing = {}
         self._sessions = 0
         self._settled: Membership | None = None
@@ -148,7 +148,7 @@ class Leader:
         self._meet(replica)
         self.count_copies(replica)
 
-    def stays_in_office(self, replica: Replica) -> bool:
+    def config_is_stable(self, replica: Replica) -> bool:
         """Whether `reconfigure` has nothing to do, and this node is counted.
 
         The membership says it, and is looked at once; most of the time it is the same one.
@@ -421,8 +421,8 @@ class Leader:
             if since > commit:
                 continue
             if give_up_ms is None:
-                patience_ms = replica.options.election_timeout_max_ms * _FAREWELL_ELECTIONS
-                self.departing[peer] = replica.now_ms + patience_ms
+                timeout_ms = replica.options.election_timeout_max_ms * _FAREWELL_ELECTIONS
+                self.departing[peer] = replica.now_ms + timeout_ms
             elif self.progress[peer].match >= since or replica.now_ms >= give_up_ms:
                 del self.departing[peer], self.progress[peer], replica.departing[peer]
 

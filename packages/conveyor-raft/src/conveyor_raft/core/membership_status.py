@@ -49,8 +49,8 @@ def turns_away(replica: Replica, message: Message) -> bool:
         return False
     former = configurations.former.get(sender)
     if former is not None:
-        patience_ms = replica.options.election_timeout_max_ms * _GUEST_ELECTIONS
-        replica.notified_nonmembers[sender] = former, replica.now_ms + patience_ms
+        timeout_ms = replica.options.election_timeout_max_ms * _GUEST_ELECTIONS
+        replica.notified_nonmembers[sender] = former, replica.now_ms + timeout_ms
     replica.counters["strangers_told"] += 1
     replica.reveal_term(sender, NotMember(replica.log.last_id))
     return True

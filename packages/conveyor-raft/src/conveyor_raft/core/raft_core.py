@@ -672,7 +672,7 @@ class RaftCore:
     def _lead(self, role: Leader, out: Output) -> None:
         """Go on with what a leader does by itself."""
         replica = self._replica
-        stays = role.stays_in_office(replica)
+        stays = role.config_is_stable(replica)
         if not stays:
             self._requests.reconfigure(role)
         role.replicate(replica)

@@ -196,8 +196,8 @@ class Requests:
         It goes at the latest when that has not taken over within an election timeout.
         """
         replica = self._replica
-        if self.transfer is None and not leader.is_bowing_out:
-            leader.is_bowing_out = True
+        if self.transfer is None and not leader.is_stepping_down:
+            leader.is_stepping_down = True
             target = choose_target(replica, leader.progress, None)
             if target is not None:
                 leader.say_commit(replica)

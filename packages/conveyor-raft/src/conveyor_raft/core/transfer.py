@@ -43,13 +43,13 @@ class Transfer:
 
     def __init__(self, replica: Replica, target: NodeId, token: int | None) -> None:
         """Begin; without a token nobody waits for the end."""
-        patience_ms = replica.options.election_timeout_max_ms
+        timeout_ms = replica.options.election_timeout_max_ms
         self.target = target
         self.token = token
         self.term = replica.term
         self.asked = False
-        self.deadline_ms = replica.now_ms + patience_ms
-        self.end_ms = self.deadline_ms + patience_ms
+        self.deadline_ms = replica.now_ms + timeout_ms
+        self.end_ms = self.deadline_ms + timeout_ms
         self._ask_again_ms = replica.now_ms
         replica.counters["transfers"] += 1
 

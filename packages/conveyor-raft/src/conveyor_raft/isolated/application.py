@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any, Generic, TypeVar, cast
 
-from conveyor_raft.applier import Applier, Work, capture_state
 from conveyor_raft.core.frames import Frame
 from conveyor_raft.core.messages import SnapshotMeta
 from conveyor_raft.core.types import LogIndex, NodeId
@@ -21,9 +20,10 @@ from conveyor_raft.errors import Failed
 from conveyor_raft.isolated.handover import AppliedPiece, Handed
 from conveyor_raft.machines.sessions import SessionLayer
 from conveyor_raft.machines.snapshotting import Captured, write_snapshot
-from conveyor_raft.snapshots import OpenSnapshot, SnapshotStore
-from conveyor_raft.telemetry import TraceMarks
-from conveyor_raft.waiters import ResultFuture, Waiters, fail
+from conveyor_raft.observability.telemetry import TraceMarks
+from conveyor_raft.requests.waiters import ResultFuture, Waiters, fail
+from conveyor_raft.runtime.applier import Applier, Work, capture_state
+from conveyor_raft.storage.snapshots import OpenSnapshot, SnapshotStore
 
 C = TypeVar("C")
 R = TypeVar("R")

@@ -19,11 +19,11 @@ from conveyor_raft.core.types import LogIndex, Member, NodeId
 from conveyor_raft.errors import Busy
 from conveyor_raft.isolated.application import Application
 from conveyor_raft.isolated.link import Link
-from conveyor_raft.isolated.reports import Clustered
-from conveyor_raft.pending_requests import check_staleness
-from conveyor_raft.snapshots import OpenSnapshot
+from conveyor_raft.isolated.reports import ClusterReport
+from conveyor_raft.requests.pending_requests import check_staleness
+from conveyor_raft.requests.waiters import ResultFuture
 from conveyor_raft.status import LeadershipChanged, NodeHealth
-from conveyor_raft.waiters import ResultFuture
+from conveyor_raft.storage.snapshots import OpenSnapshot
 
 _COMMANDS_MAX = 1_000
 """So many commands go in one message, lest a long one holds up Raft's loop."""
@@ -37,7 +37,7 @@ class IsolatedDriver:
         config: RaftConfig,
         link: Link,
         application: Application[Any, Any, Any],
-        seen: Clustered,
+        seen: ClusterReport,
     ) -> None:
         self.applier = application.applier
         self.pending_requests = _PendingRequests(self, link)
@@ -52,7 +52,7 @@ class IsolatedDriver:
         self._traceparents: list[str | None] = []
         self.see(seen)
 
-    def see(self, seen: Clustered) -> None:
+    def see(self, seen: ClusterReport) -> None:
         """Take a newer report."""
         self.identity = seen.identity
         self.core = seen.core
@@ -189,7 +189,7 @@ class _PendingRequests:
 
 
 class _Snapshots:
-    """What an operator asks of a `SnapshotKeeper`."""
+    """What an operator asks of a `SnapshotManager`."""
 
     def __init__(self, link: Link) -> None:
         self._link = link

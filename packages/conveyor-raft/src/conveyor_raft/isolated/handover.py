@@ -17,14 +17,14 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, cast
 
-from conveyor_raft.applier import Applier, Range, Work
 from conveyor_raft.core.frames import Frame
 from conveyor_raft.core.messages import SnapshotMeta
 from conveyor_raft.core.types import EntryKind
 from conveyor_raft.isolated.link import Link
 from conveyor_raft.machines.snapshotting import Captured
-from conveyor_raft.snapshots import OpenSnapshot, SnapshotStore
-from conveyor_raft.waiters import ResultFuture
+from conveyor_raft.requests.waiters import ResultFuture
+from conveyor_raft.runtime.applier import Applier, Range, Work
+from conveyor_raft.storage.snapshots import OpenSnapshot, SnapshotStore
 
 _PIECE_BYTES = 1024 * 1024
 _numbers = itertools.count(1)
@@ -67,7 +67,7 @@ class AppliedPiece(NamedTuple):
     """Number, whether it is a result or an exception, and which: for those that asked."""
 
 
-class StateElsewhere:
+class StateMachineProxy:
     """The state machine as Raft's process knows it: by its name alone."""
 
     state = None
@@ -85,7 +85,7 @@ class StateElsewhere:
         raise NotImplementedError
 
 
-class HandingApplier(Applier[Any, Any, Any]):
+class ForwardingApplier(Applier[Any, Any, Any]):
     """An `Applier` whose state machine is at the other end of the link."""
 
     def __init__(

@@ -21,15 +21,15 @@ from conveyor_raft.isolated.application import Application
 from conveyor_raft.isolated.driver import IsolatedDriver
 from conveyor_raft.isolated.launch import Launched, launch
 from conveyor_raft.isolated.link import Link
-from conveyor_raft.isolated.reports import Beginning, Clustered, Report
-from conveyor_raft.lifecycle import NodeLifecycle, in_words
-from conveyor_raft.loop_stall_tracer import LoopStallTracer
+from conveyor_raft.isolated.reports import ClusterReport, Report, StartupMessage
 from conveyor_raft.machines.sessions import SessionLayer
-from conveyor_raft.measures import Measures, Observed, record_sample
 from conveyor_raft.network import Peers, RaftNetwork
+from conveyor_raft.observability.loop_stall_tracer import LoopStallTracer
+from conveyor_raft.observability.metrics import NodeMetrics, Observed, record_sample
+from conveyor_raft.observability.telemetry import look_for_tracing, record_span
+from conveyor_raft.runtime.lifecycle import NodeLifecycle, in_words
 from conveyor_raft.status import Applied
 from conveyor_raft.storage.base import LogStorage
-from conveyor_raft.telemetry import look_for_tracing, record_span
 from conveyor_raft.transport.base import RaftTransport
 
 C = TypeVar("C")
@@ -60,7 +60,7 @@ class IsolatedLifecycle(NodeLifecycle[C, R, S]):
         self._application = Application(state_machine, self.own.node_id, self._applied)
         self._process: Launched | None = None
         self._seen: IsolatedDriver | None = None
-        self._measures: Measures | None = None
+        self._measures: NodeMetrics | None = None
         self._link = Link(
             {
                 "report": self._take,
@@ -99,7 +99,7 @@ class IsolatedLifecycle(NodeLifecycle[C, R, S]):
         await self._spawn()
         storage, transport = self._given
         machine = self.state_machine.inner
-        beginning = Beginning(
+        beginning = StartupMessage(
             self.config,
             self._peers,
             self._network.joining,
@@ -158,7 +158,7 @@ class IsolatedLifecycle(NodeLifecycle[C, R, S]):
         if report.clustered is not None:
             self._see(report.clustered)
 
-    def _see(self, seen: Clustered) -> None:
+    def _see(self, seen: ClusterReport) -> None:
         """Show the newest levels, and tell watchers of a change.
 
         The leader may be known before the log says who that is, so its address counts, too.
@@ -167,7 +167,7 @@ class IsolatedLifecycle(NodeLifecycle[C, R, S]):
             self._seen = IsolatedDriver(self.config, self._link, self._application, seen)
             # It has what `RaftNode` uses of a driver, and nothing else looks at this one.
             self.driver = cast("Driver[C, R, S]", self._seen)
-            self._measures = Measures(seen.identity)
+            self._measures = NodeMetrics(seen.identity)
             self._measures.show(cast("Observed", self._seen))
             before = None
         else:

@@ -16,8 +16,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from conveyor_raft.errors import RaftError, ShuttingDown, UnknownOutcome
-from conveyor_raft.forks import disown_descriptor, own_descriptor
-from conveyor_raft.waiters import ResultFuture, fail
+from conveyor_raft.requests.waiters import ResultFuture, fail
+from conveyor_raft.support.forks import disown_descriptor, own_descriptor
 
 _LENGTH = struct.Struct("<Q")
 _CANCEL = ""

@@ -23,7 +23,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn, cast
 
-from conveyor_raft import audit_log, measures, telemetry
 from conveyor_raft.config import RaftConfig
 from conveyor_raft.core.change import MembershipChange
 from conveyor_raft.core.messages import SnapshotMeta
@@ -31,14 +30,15 @@ from conveyor_raft.core.types import LogIndex, NodeId
 from conveyor_raft.driver import Driver
 from conveyor_raft.errors import RaftError
 from conveyor_raft.events import RaftEvent
-from conveyor_raft.isolated.handover import HandingApplier, StateElsewhere, Ticket, as_copy
+from conveyor_raft.isolated.handover import ForwardingApplier, StateMachineProxy, Ticket, as_copy
 from conveyor_raft.isolated.link import Link
-from conveyor_raft.isolated.reports import Beginning, Clustered, CoreLevels, Line, Report
-from conveyor_raft.measures import Sample
+from conveyor_raft.isolated.reports import ClusterReport, CoreView, Line, Report, StartupMessage
 from conveyor_raft.node import RaftNode
+from conveyor_raft.observability import audit_log, metrics, telemetry
+from conveyor_raft.observability.metrics import Sample
+from conveyor_raft.observability.telemetry import FinishedSpan
+from conveyor_raft.requests.waiters import ResultFuture
 from conveyor_raft.status import LeadershipChanged
-from conveyor_raft.telemetry import FinishedSpan
-from conveyor_raft.waiters import ResultFuture
 
 _KEPT_MAX = 10_000
 """Lines, spans and samples that wait for the application; the oldest are dropped."""
@@ -91,11 +91,11 @@ class RaftProcess:
 
     # ------------------------------------------------------------------ life
 
-    async def _start(self, beginning: Beginning) -> None:
+    async def _start(self, beginning: StartupMessage) -> None:
         """Start the node as it was told; what that raises is the answer."""
         _relay_lines(self._lines, beginning.log_level)
         telemetry.relay_spans(self._spans.append)
-        measures.relay_samples(self._samples.append)
+        metrics.relay_samples(self._samples.append)
         config = beginning.config
         names = {
             "machine_name": beginning.machine_name,
@@ -103,14 +103,16 @@ class RaftProcess:
         }
         node = self._node = RaftNode(
             config,
-            type("StateElsewhere", (StateElsewhere,), names)(),
+            type("StateMachineProxy", (StateMachineProxy,), names)(),
             () if beginning.joining else beginning.peers,
             storage=beginning.storage,
             transport=beginning.transport,
         )
         if beginning.joining:
             node._life.list_peers(beginning.peers, joining=True)
-        node._life.applier_type = partial(HandingApplier, self.link, config.data_dir, self._report)
+        node._life.applier_type = partial(
+            ForwardingApplier, self.link, config.data_dir, self._report
+        )
         await node.start()
         for work in (self._report_often(), self._report_leadership(), self._tell_end()):
             task = asyncio.get_running_loop().create_task(work)
@@ -259,10 +261,10 @@ class RaftProcess:
         )
 
 
-def _clustered(driver: Driver[Any, Any, Any]) -> Clustered:
-    return Clustered(
+def _clustered(driver: Driver[Any, Any, Any]) -> ClusterReport:
+    return ClusterReport(
         driver.identity,
-        CoreLevels.of(driver.core),
+        CoreView.of(driver.core),
         frozenset(driver.connected),
         driver.obstacle,
         driver.health,

@@ -27,15 +27,15 @@ from conveyor_raft.core.types import (
     Term,
 )
 from conveyor_raft.events import EventRecord
-from conveyor_raft.measures import Sample
 from conveyor_raft.network import Peers
+from conveyor_raft.observability.metrics import Sample
+from conveyor_raft.observability.telemetry import FinishedSpan
 from conveyor_raft.status import NodeHealth
 from conveyor_raft.storage.base import LogStorage
-from conveyor_raft.telemetry import FinishedSpan
 from conveyor_raft.transport.base import RaftTransport
 
 
-class Beginning(NamedTuple):
+class StartupMessage(NamedTuple):
     """What Raft's process is told first; `storage` and `transport` were not opened yet."""
 
     config: RaftConfig
@@ -49,7 +49,7 @@ class Beginning(NamedTuple):
 
 
 @dataclass(slots=True)
-class CoreLevels:
+class CoreView:
     """What can be seen of a `RaftCore`, under the same names."""
 
     role: RaftRole
@@ -84,11 +84,11 @@ class CoreLevels:
         )
 
 
-class Clustered(NamedTuple):
+class ClusterReport(NamedTuple):
     """The part of a report that there is when the node has a cluster."""
 
     identity: Identity
-    core: CoreLevels
+    core: CoreView
     connected: frozenset[NodeId]
     obstacle: str
     health: NodeHealth
@@ -110,7 +110,7 @@ class Report(NamedTuple):
 
     own: Member
     waiting_for: tuple[str, ...]
-    clustered: Clustered | None
+    clustered: ClusterReport | None
     events: list[EventRecord]
     lines: list[Line]
     spans: list[FinishedSpan]

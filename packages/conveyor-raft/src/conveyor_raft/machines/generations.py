@@ -40,7 +40,7 @@ RESTORE_BYTES_MAX = 256 * 1024 * 1024
 """The largest state that is restored through the log; a larger one is restored offline."""
 INDEX_GAP = 1_000_000_000
 """Indexes left out where the former life may have used some that are not known here."""
-_PATIENCE_MS = 600_000
+_TIMEOUT_MS = 600_000
 BEGIN_TAG, PIECE_TAG, FINISH_TAG, ABANDON_TAG, GENERATION_TAG = range(5, 10)
 
 _BEGIN = struct.Struct("<BQQ?32s")
@@ -197,7 +197,7 @@ class Generations:
     def encode(self, now_ms: int) -> bytes:
         """Return what belongs into a snapshot."""
         staged = self._staged
-        if staged is not None and now_ms - staged.touched_ms > _PATIENCE_MS:
+        if staged is not None and now_ms - staged.touched_ms > _TIMEOUT_MS:
             staged = self._staged = None
         head = _HEAD.pack(self.number, self.shift, staged is not None)
         if staged is None:

@@ -13,8 +13,8 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
+from conveyor_raft.storage.copy_detection import MARK
 from conveyor_raft.storage.directory import refusal
-from conveyor_raft.storage.place import MARK
 
 
 def owner_of(path: Path) -> tuple[int, int]:

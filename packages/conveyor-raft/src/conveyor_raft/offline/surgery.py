@@ -44,7 +44,7 @@ from conveyor_raft.core.types import (
 from conveyor_raft.errors import Failed
 from conveyor_raft.machines.generations import BeginGeneration, encode_generation_command
 from conveyor_raft.offline.directory import DataDirectory, read_directory
-from conveyor_raft.offline.exchange import exchange, number_database, workplace
+from conveyor_raft.offline.directory_swap import exchange, number_database, workplace
 from conveyor_raft.offline.ownership import give, owner_of
 from conveyor_raft.storage.directory import DirectoryLock, make_directory, refusal
 from conveyor_raft.storage.snapshot_files import SnapshotFiles

@@ -15,7 +15,7 @@ from typing import Protocol, runtime_checkable
 from conveyor_raft.core.loading import LoadedState
 from conveyor_raft.core.output import Write
 from conveyor_raft.core.types import ClusterId, Incarnation, LogIndex
-from conveyor_raft.snapshots import SnapshotStore
+from conveyor_raft.storage.snapshots import SnapshotStore
 
 COPIED_REMEDY = (
     "if every node was stopped before its disk was copied, and no original will run again, start"
@@ -99,7 +99,7 @@ class LogStorage(Protocol):
 
 
 @runtime_checkable
-class QuickStorage(Protocol):
+class FastAppendStorage(Protocol):
     """A `LogStorage` that can begin most writes without a task that waits for them."""
 
     @property

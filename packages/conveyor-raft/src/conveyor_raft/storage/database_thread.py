@@ -3,7 +3,8 @@
 What for: a flush blocks, and the event loop must not. What is handed over is done in order; whoever
 handed it over is called back on the loop, in the same round in which the loop hears of it. A future
 and a task would take two more rounds, and a write by itself costs little more than such rounds. The
-thread has a bell of its own (`_Bell`), because `call_soon_threadsafe` costs the loop more than most
+thread has a bell of its own (`_LoopWaker`), because `call_soon_threadsafe` costs the loop more
+than most
 of what it is called for.
 """
 
@@ -36,7 +37,7 @@ class DatabaseThread:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
-        self._bell = _Bell(self._loop)
+        self._bell = _LoopWaker(self._loop)
         self._connection: sqlite3.Connection | None = None
 
     @classmethod
@@ -128,7 +129,7 @@ class DatabaseThread:
         self._bell.close()
 
 
-class _Bell:
+class _LoopWaker:
     """Has the event loop call what a thread has ended. Only that thread rings and closes it."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:

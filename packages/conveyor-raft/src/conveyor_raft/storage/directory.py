@@ -13,8 +13,8 @@ import os
 from pathlib import Path
 
 from conveyor_raft.errors import Failed, Locked
-from conveyor_raft.forks import disown_descriptor, own_descriptor
 from conveyor_raft.storage.hard_state import fsync_directory
+from conveyor_raft.support.forks import disown_descriptor, own_descriptor
 
 _MOVES = {
     errno.EACCES: "run this as the user that owns it, or with sudo",

@@ -41,8 +41,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from conveyor_raft.errors import Corrupt, Failed, WrongIdentity
-from conveyor_raft.storage.place import is_original, note_place
-from conveyor_raft.storage.room import NO_ROOM, no_room
+from conveyor_raft.storage.copy_detection import is_original, note_place
+from conveyor_raft.storage.disk_space import NO_ROOM, no_room
 
 _MAGIC = b"CVHARD01"
 _LAYOUT = struct.Struct("<8sQQQ16sB32sQqQIQB")

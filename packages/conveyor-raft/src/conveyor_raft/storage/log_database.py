@@ -24,8 +24,8 @@ from conveyor_raft.core.types import LogIndex
 from conveyor_raft.errors import DiskFull, Failed
 from conveyor_raft.storage.database import Pragmas, connect
 from conveyor_raft.storage.database_thread import DatabaseThread
+from conveyor_raft.storage.disk_space import found_no_room, is_full, no_room
 from conveyor_raft.storage.hard_state import HardStateFiles
-from conveyor_raft.storage.room import found_no_room, is_full, no_room
 
 Statement = tuple[str, Sequence[object]]
 FREE_PAGES_MAX = 16_384

@@ -15,8 +15,8 @@ from conveyor_raft.core.messages import SnapshotMeta
 from conveyor_raft.core.output import Write
 from conveyor_raft.core.types import ClusterId, HardState, Incarnation, LogIndex, Term
 from conveyor_raft.errors import Locked, WrongIdentity
-from conveyor_raft.snapshots import MemorySnapshots
 from conveyor_raft.storage.base import Stored
+from conveyor_raft.storage.snapshots import MemorySnapshots
 
 
 class MemoryLogStorage:

@@ -22,13 +22,13 @@ from conveyor_raft.core.frames import Frame, decode_frames
 from conveyor_raft.core.messages import SnapshotMeta
 from conveyor_raft.core.types import LogIndex
 from conveyor_raft.errors import Corrupt, WrongIdentity
-from conveyor_raft.snapshots import decode_meta
 from conveyor_raft.storage.database import FORMAT, identity_row
 from conveyor_raft.storage.database_thread import DatabaseThread
+from conveyor_raft.storage.disk_space import found_no_room
 from conveyor_raft.storage.hard_state import HardRecord
 from conveyor_raft.storage.memory import covers
-from conveyor_raft.storage.room import found_no_room
 from conveyor_raft.storage.rows import Row, chain_crc
+from conveyor_raft.storage.snapshots import decode_meta
 from conveyor_raft.storage.wal import WalFrames
 
 DAMAGE = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}

@@ -31,8 +31,8 @@ from conveyor_raft.core.incoming import Pieces
 from conveyor_raft.core.messages import SnapshotMeta
 from conveyor_raft.errors import Corrupt, Failed
 from conveyor_raft.machines.snapshotting import Captured, write_snapshot
-from conveyor_raft.snapshots import OpenSnapshot, encode_meta
 from conveyor_raft.storage.hard_state import fsync_directory
+from conveyor_raft.storage.snapshots import OpenSnapshot, encode_meta
 
 _ABOUT = struct.Struct("<8sIQ32s")
 _MAGIC = b"CVSNAP01"

@@ -44,7 +44,6 @@ from conveyor_raft.core.messages import SnapshotMeta
 from conveyor_raft.core.output import Write
 from conveyor_raft.core.types import ClusterId, HardState, Incarnation, LogIndex, NodeId, Term
 from conveyor_raft.errors import Corrupt, DiskFull, Failed, Locked, WrongIdentity
-from conveyor_raft.snapshots import encode_meta
 from conveyor_raft.storage.base import Stored
 from conveyor_raft.storage.database import (
     DURABLE,
@@ -53,13 +52,14 @@ from conveyor_raft.storage.database import (
     identity_row,
 )
 from conveyor_raft.storage.directory import DirectoryLock, make_directory
+from conveyor_raft.storage.disk_space import Reserve
 from conveyor_raft.storage.hard_state import HardRecord, HardStateFiles, fsync_directory
 from conveyor_raft.storage.log_database import LogDatabase
 from conveyor_raft.storage.memory import covers, keep_before
-from conveyor_raft.storage.room import Reserve
 from conveyor_raft.storage.rows import Row, group_rows, insert_statement
 from conveyor_raft.storage.salvage import Contents, is_damage, read_contents
 from conveyor_raft.storage.snapshot_files import SnapshotFiles
+from conveyor_raft.storage.snapshots import encode_meta
 from conveyor_raft.storage.wal import WalFrames
 
 _WAL_BYTES_IDLE = 1024 * 1024
@@ -147,7 +147,7 @@ class SQLiteLogStorage:
     def append(self, write: Write, done: Callable[[bool], None]) -> bool:
         """Begin a write that only adds entries; tell whether it is one, and nothing is in its way.
 
-        See `QuickStorage`.
+        See `FastAppendStorage`.
         """
         database = self._database
         if (

@@ -59,7 +59,7 @@ from conveyor_raft.core.messages import (
 from conveyor_raft.core.raft_core import RaftCore
 from conveyor_raft.core.types import Incarnation, LogId, LogIndex, NodeId, Term
 from conveyor_raft.errors import Corrupt, RaftError
-from conveyor_raft.snapshots import decode_meta
+from conveyor_raft.storage.snapshots import decode_meta
 from conveyor_raft.testing.chance import Chance
 from conveyor_raft.testing.mutations import FOREIGN, OTHER_LIVES, change_fields, damage
 from conveyor_raft.testing.running import run_seed, run_world

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
+from conveyor_raft.bootstrap.formation import Answer
 from conveyor_raft.core.incoming import MemoryPieces, Pieces
 from conveyor_raft.core.messages import Body, Heartbeat, Message
 from conveyor_raft.core.types import (
@@ -17,7 +18,6 @@ from conveyor_raft.core.types import (
     Term,
 )
 from conveyor_raft.errors import Corrupt
-from conveyor_raft.formation import Answer
 from conveyor_raft.transport.base import EntryTrace
 
 

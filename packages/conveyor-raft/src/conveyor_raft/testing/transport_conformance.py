@@ -22,7 +22,7 @@ from conveyor_raft.core.membership import Membership
 from conveyor_raft.core.messages import AppendEntries, InstallSnapshot, SnapshotMeta
 from conveyor_raft.core.types import ZERO_ID, EntryKind, LogIndex, Member, NodeId, Term
 from conveyor_raft.errors import ListenError
-from conveyor_raft.snapshots import OpenSnapshot
+from conveyor_raft.storage.snapshots import OpenSnapshot
 from conveyor_raft.testing.expectations import expect, refusing
 from conveyor_raft.testing.listener import Listener
 from conveyor_raft.transport.base import EntryTrace, RaftTransport

@@ -12,11 +12,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from conveyor_raft.bootstrap.formation import Answer
 from conveyor_raft.core.incoming import Pieces
 from conveyor_raft.core.messages import Message
 from conveyor_raft.core.types import Identity, LogIndex, Member, NodeId
-from conveyor_raft.formation import Answer
-from conveyor_raft.snapshots import OpenSnapshot
+from conveyor_raft.storage.snapshots import OpenSnapshot
 
 
 class EntryTrace(NamedTuple):

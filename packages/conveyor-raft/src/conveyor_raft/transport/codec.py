@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from conveyor_raft.bootstrap.formation import Answer
 from conveyor_raft.core import messages as m
 from conveyor_raft.core.frames import decode_frames, encode_frames
 from conveyor_raft.core.types import (
@@ -22,8 +23,7 @@ from conveyor_raft.core.types import (
     Term,
 )
 from conveyor_raft.errors import Corrupt
-from conveyor_raft.formation import Answer
-from conveyor_raft.snapshots import decode_meta, encode_meta
+from conveyor_raft.storage.snapshots import decode_meta, encode_meta
 from conveyor_raft.transport.base import EntryTrace
 from conveyor_raft.wire import raft_pb2 as pb
 

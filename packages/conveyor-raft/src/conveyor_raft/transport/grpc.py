@@ -27,13 +27,13 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
+from conveyor_raft.bootstrap.formation import Answer
 from conveyor_raft.core.messages import Message
 from conveyor_raft.core.types import Identity, Member, NodeId
 from conveyor_raft.errors import ListenError
-from conveyor_raft.forks import disown_port, own_port
-from conveyor_raft.formation import Answer
-from conveyor_raft.snapshots import OpenSnapshot
-from conveyor_raft.spared_tasks import spare_grpc_servers
+from conveyor_raft.storage.snapshots import OpenSnapshot
+from conveyor_raft.support.forks import disown_port, own_port
+from conveyor_raft.support.shielded_tasks import spare_grpc_servers
 from conveyor_raft.transport.base import EntryTrace, Receiver
 from conveyor_raft.transport.channels import make_server, open_channel
 from conveyor_raft.transport.codec import (
@@ -43,8 +43,8 @@ from conveyor_raft.transport.codec import (
     encode_message,
 )
 from conveyor_raft.transport.outbox import Outbox
-from conveyor_raft.transport.pace import Pace
 from conveyor_raft.transport.peer import Peer, reason_of
+from conveyor_raft.transport.rate_limiter import RateLimiter
 from conveyor_raft.transport.service import RaftTransportService
 from conveyor_raft.transport.tcp import Secured, TcpListener
 from conveyor_raft.wire import raft_pb2 as pb
@@ -109,7 +109,7 @@ class GrpcTransport:
         self._advertise = advertise
         self._outbox_bytes_max = outbox_bytes_max
         self._chunk_bytes = chunk_bytes
-        self._pace = Pace(snapshot_rate_bytes)
+        self._pace = RateLimiter(snapshot_rate_bytes)
         self._sending = asyncio.Semaphore(_SNAPSHOTS_AT_ONCE)
         self._server: grpc.aio.Server | None = None
         self._service: RaftTransportService | None = None
@@ -206,13 +206,13 @@ class GrpcTransport:
             size=snapshot.size,
             digest=snapshot.digest,
         )
-        patience = _SNAPSHOT_SECONDS + snapshot.size / _SNAPSHOT_BYTES_PER_SECOND_MIN
+        timeout = _SNAPSHOT_SECONDS + snapshot.size / _SNAPSHOT_BYTES_PER_SECOND_MIN
         async with self._sending, self._dial(peer.place) as channel:
             stub = raft_pb2_grpc.RaftStub(channel)
             try:
                 receipt = await stub.AskSnapshotOffset(header, timeout=_HELLO_SECONDS)
                 header.offset = min(receipt.offset, snapshot.size)
-                await stub.SendSnapshot(self._chunks(header, snapshot), timeout=patience)
+                await stub.SendSnapshot(self._chunks(header, snapshot), timeout=timeout)
             except grpc.aio.AioRpcError as error:
                 raise ConnectionError(reason_of(error)) from error
         self._counters["snapshots_sent"] += 1

@@ -12,11 +12,11 @@ from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from conveyor_raft.bootstrap.formation import Answer
 from conveyor_raft.core.messages import Message
 from conveyor_raft.core.types import Identity, Member, NodeId
 from conveyor_raft.errors import ListenError
-from conveyor_raft.formation import Answer
-from conveyor_raft.snapshots import OpenSnapshot
+from conveyor_raft.storage.snapshots import OpenSnapshot
 from conveyor_raft.transport.base import EntryTrace, Receiver
 
 _OUTBOX_MESSAGES_MAX = 10_000

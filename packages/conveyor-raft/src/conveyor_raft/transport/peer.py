@@ -43,7 +43,7 @@ class _RefusedError(Exception):
     """The line could not be made, or somebody else answers there; try again later."""
 
 
-class _Line:
+class _Connection:
     """One channel with its stream; `retired`: write nothing more to it.
 
     `tcp`: the connection beside the stream, while there is one.
@@ -101,8 +101,8 @@ class Peer:
         self._told: dict[str, str] = {}
         self._no_way = False
         """Whether the last attempt to connect by TCP was in vain; the next line waits for none."""
-        self._line: _Line | None = None
-        self._next: _Line | None = None
+        self._line: _Connection | None = None
+        self._next: _Connection | None = None
         self._stopping = False
         self._nudged = asyncio.Event()
         self._renewal = asyncio.Event()
@@ -154,7 +154,7 @@ class Peer:
     async def _run(self) -> None:
         node_id = self.member.node_id
         while not self._stopping:
-            line: _Line | None = await self._connect()
+            line: _Connection | None = await self._connect()
             self.outbox.connected = True
             self._receiver.peer_changed(node_id, up=True)
             try:
@@ -168,7 +168,7 @@ class Peer:
                 if self._next is not None:
                     await self._next.close()
 
-    async def _use(self, line: _Line) -> None:
+    async def _use(self, line: _Connection) -> None:
         """Write to the line until it ends or its successor stands."""
         self._line = line
         try:
@@ -206,7 +206,7 @@ class Peer:
         while task is not None and task.cancelling() and not self._stopping:
             task.uncancel()
 
-    async def _keep_tcp(self, line: _Line) -> None:
+    async def _keep_tcp(self, line: _Connection) -> None:
         """Have a TCP connection beside the stream for as long as there is a way for one."""
         while True:
             if line.tcp is not None:
@@ -220,7 +220,7 @@ class Peer:
         await self._renewal.wait()
         self._next = await self._connect()
 
-    async def _connect(self) -> _Line:
+    async def _connect(self) -> _Connection:
         """Return a line whose other end is the member; try until there is one."""
         async for attempt in tenacity.AsyncRetrying(
             retry=tenacity.retry_if_exception_type(_RefusedError),
@@ -243,7 +243,7 @@ class Peer:
                         self._no_way = tcp is None
                     self.place, self._refused_at = place, ""
                     self._told.clear()
-                    return _Line(stream, resources.pop_all(), offer, tcp)
+                    return _Connection(stream, resources.pop_all(), offer, tcp)
         raise AssertionError("unreachable: the attempts never end")
 
     def _choose(self) -> Member:
@@ -289,7 +289,7 @@ class Peer:
             )
         return _RefusedError(reason)
 
-    async def _write(self, line: _Line) -> None:
+    async def _write(self, line: _Connection) -> None:
         """Write what the outbox holds until the line is retired."""
         outbox, stream = self.outbox, line.stream
         while not line.retired:

@@ -22,7 +22,6 @@ from conveyor_raft.core.incoming import Incoming, Pieces, SnapshotName
 from conveyor_raft.core.messages import InstallSnapshot, Message
 from conveyor_raft.core.types import Identity, Incarnation, Member, NodeId
 from conveyor_raft.errors import Corrupt, RaftError
-from conveyor_raft.rpc_errors import refuse_caller
 from conveyor_raft.transport.base import EntryTrace, Receiver
 from conveyor_raft.transport.codec import (
     PROTOCOL_VERSION,
@@ -31,6 +30,7 @@ from conveyor_raft.transport.codec import (
     decode_traces,
     encode_answer,
 )
+from conveyor_raft.transport.rpc_errors import refuse_caller
 from conveyor_raft.transport.tcp import Admission, TcpListener
 from conveyor_raft.wire import raft_pb2 as pb
 from conveyor_raft.wire import raft_pb2_grpc

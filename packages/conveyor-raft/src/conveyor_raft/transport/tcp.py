@@ -26,7 +26,7 @@ from collections.abc import Callable, Sequence
 
 from conveyor_raft.core.messages import Message
 from conveyor_raft.errors import Corrupt
-from conveyor_raft.forks import disown_descriptor, disown_port, own_descriptor, own_port
+from conveyor_raft.support.forks import disown_descriptor, disown_port, own_descriptor, own_port
 from conveyor_raft.transport.base import EntryTrace
 from conveyor_raft.transport.packing import END, Unpacker, pack
 from conveyor_raft.wire import raft_pb2 as pb
@@ -204,7 +204,7 @@ class ReceivingConnection(asyncio.Protocol):
         self._admission: Admission | None = None
         self._transport: asyncio.Transport | None = None
         self._head = b""
-        self._patience: asyncio.TimerHandle | None = None
+        self._greeting_timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the key, but not for ever; where none is out, not at all."""
@@ -215,7 +215,7 @@ class ReceivingConnection(asyncio.Protocol):
             transport.abort()
             return
         loop = asyncio.get_running_loop()
-        self._patience = loop.call_later(_GREETING_SECONDS, transport.abort)
+        self._greeting_timer = loop.call_later(_GREETING_SECONDS, transport.abort)
 
     def data_received(self, data: bytes) -> None:
         """Take what has come."""
@@ -246,9 +246,9 @@ class ReceivingConnection(asyncio.Protocol):
             self._connected.discard(self._transport)
 
     def _stop_waiting(self) -> None:
-        if self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
+        if self._greeting_timer is not None:
+            self._greeting_timer.cancel()
+            self._greeting_timer = None
 
 
 class TcpListener:

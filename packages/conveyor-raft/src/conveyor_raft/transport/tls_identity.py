@@ -26,7 +26,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from conveyor_raft.errors import TlsError
-from conveyor_raft.rpc_errors import NotANodeError
 from conveyor_raft.transport.certificates import (
     NodeCertificate,
     PeerCertificate,
@@ -36,6 +35,7 @@ from conveyor_raft.transport.certificates import (
     uri_of,
 )
 from conveyor_raft.transport.channels import open_channel
+from conveyor_raft.transport.rpc_errors import NotANodeError
 
 if TYPE_CHECKING:  # commands of people need none, and pydantic takes a third of their time
     from conveyor_raft.config import TlsConfig

@@ -1,0 +1,1 @@
+"""How a node without stored state forms a new cluster or joins an existing one."""

@@ -1,0 +1,1 @@
+"""Pending proposals, reads and membership changes, from submission to result."""

@@ -1,0 +1,1 @@
+"""Helpers for asyncio and processes that do not depend on Raft."""
