@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from conveyor_raft.testing.script import Script
+from raft_harness.script import Script
 
 RESTARTS = 1_000
 

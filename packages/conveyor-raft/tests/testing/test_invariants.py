@@ -13,10 +13,10 @@ from conveyor_raft.core.types import EntryKind, HardState, LogIndex, NodeId, Raf
 from conveyor_raft.machines.sessions import _Session
 from conveyor_raft.testing.agreed import Agreed
 from conveyor_raft.testing.clients import Clients
+from conveyor_raft.testing.omissions import CALM, Without
 from conveyor_raft.testing.reach import ReachRules
 from conveyor_raft.testing.running import run_seed
 from conveyor_raft.testing.violated import Violated
-from conveyor_raft.testing.without import CALM, Without
 from conveyor_raft.testing.world import World
 
 QUIET = Without(knobs=frozenset(CALM) - {"client_every_ms", "session_clients", "options"})

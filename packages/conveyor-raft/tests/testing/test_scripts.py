@@ -2,7 +2,7 @@ from pathlib import Path
 
 import pytest
 
-from conveyor_raft.testing.scripts import Script, ScriptError, main, run_script
+from raft_harness.scripts import Script, ScriptError, main, run_script
 
 FOLDER = Path(__file__).parents[1] / "scripts"
 SCRIPTS = sorted(FOLDER.rglob("*.txt"))

@@ -7,11 +7,11 @@ import re
 import pytest
 
 from conveyor_raft.machines.key_value import KeyValueOperation, KeyValueStateMachine
+from conveyor_raft.testing.omissions import CALM, Without
 from conveyor_raft.testing.running import run_seed
 from conveyor_raft.testing.shrinking import Shrinker
 from conveyor_raft.testing.simulator import main
 from conveyor_raft.testing.swarm import Knobs
-from conveyor_raft.testing.without import CALM, Without
 from conveyor_raft.testing.workload import KeyValueWorkload
 
 

@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 from conveyor_raft.testing.clients import Clients
 from conveyor_raft.testing.faults import Faults
+from conveyor_raft.testing.omissions import Without
 from conveyor_raft.testing.readers import Readers
 from conveyor_raft.testing.settling import Settling
 from conveyor_raft.testing.violated import Violated
-from conveyor_raft.testing.without import Without
 from conveyor_raft.testing.workload import Workload
 from conveyor_raft.testing.world import World
 

@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from conveyor_raft.testing.omissions import CALM, Without
 from conveyor_raft.testing.running import Result, run_seed
-from conveyor_raft.testing.without import CALM, Without
 from conveyor_raft.testing.workload import Workload
 from conveyor_raft.testing.world import World
 

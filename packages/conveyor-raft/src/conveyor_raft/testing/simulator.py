@@ -27,10 +27,10 @@ from typing import get_args
 
 from conveyor_raft.core.messages import Body
 from conveyor_raft.core.types import RaftRole
+from conveyor_raft.testing.omissions import Without
 from conveyor_raft.testing.running import Result, replay_command, run_seed, run_world
 from conveyor_raft.testing.shrinking import RUNS_MAX, Shrinker
 from conveyor_raft.testing.swarm import Knobs
-from conveyor_raft.testing.without import Without
 from conveyor_raft.testing.workload import Workload, load_workload
 from conveyor_raft.testing.world import World
 

@@ -32,13 +32,13 @@ from conveyor_raft.testing.founding import found_node, incarnation_of
 from conveyor_raft.testing.hosted import Account
 from conveyor_raft.testing.invariants import Invariants
 from conveyor_raft.testing.network import SimulatedNetwork
+from conveyor_raft.testing.omissions import Without
 from conveyor_raft.testing.promises import Promises
 from conveyor_raft.testing.reach import ReachRules
 from conveyor_raft.testing.simulated_node import SimulatedNode
 from conveyor_raft.testing.streams import SnapshotStream
 from conveyor_raft.testing.swarm import draw_knobs
 from conveyor_raft.testing.trace import Event, Trace
-from conveyor_raft.testing.without import Without
 from conveyor_raft.testing.workload import KeyValueWorkload, Workload
 
 _RARE = frozenset((NotMember, ReadReply, TermNotice, TimeoutNow))

@@ -16,9 +16,9 @@ from conveyor_raft.core.options import CoreOptions
 from conveyor_raft.core.types import ClusterId, EntryKind, Identity, Incarnation, NodeId
 from conveyor_raft.testing.agreed import States
 from conveyor_raft.testing.hosted import RunningChecksum
-from conveyor_raft.testing.script_words import NoChance, describe_entries
 from conveyor_raft.testing.simulated_node import SimulatedNode
 from conveyor_raft.testing.violated import Violated
+from raft_harness.script_words import NoChance, describe_entries
 
 _CLUSTER = ClusterId(b"script")
 

@@ -12,18 +12,18 @@ from conveyor_raft.core.output import Output
 from conveyor_raft.core.types import Member, NodeId, Proposed, RaftRole, Refused
 from conveyor_raft.errors import InvalidChange, InvariantViolation
 from conveyor_raft.testing.agreed import States
-from conveyor_raft.testing.script_members import describe_membership, parse_change
-from conveyor_raft.testing.script_network import Offer, Offers, pick, send_rest
-from conveyor_raft.testing.script_nodes import apply_next, found_node
-from conveyor_raft.testing.script_words import (
+from conveyor_raft.testing.simulated_node import SimulatedNode
+from conveyor_raft.testing.wording import describe_message, describe_output, describe_wire
+from raft_harness.script_members import describe_membership, parse_change
+from raft_harness.script_network import Offer, Offers, pick, send_rest
+from raft_harness.script_nodes import apply_next, found_node
+from raft_harness.script_words import (
     describe_node,
     describe_refusal,
     forge_message,
     paper_options,
     unmet_expectations,
 )
-from conveyor_raft.testing.simulated_node import SimulatedNode
-from conveyor_raft.testing.wording import describe_message, describe_output, describe_wire
 
 _NEWS = re.compile(r"  (node \d+ is|(token|read|transfer) \d+) ")
 

@@ -1,0 +1,1 @@
+"""The script engine: Raft scenarios written as text, with their expected transcripts."""
