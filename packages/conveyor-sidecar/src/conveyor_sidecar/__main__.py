@@ -1,4 +1,4 @@
-"""``python -m conveyor_sidecar`` is ``conveyor-sidecar``."""
+"""Entry point for `python -m conveyor_sidecar`."""
 
 from conveyor_sidecar.main import main
 

@@ -1,4 +1,4 @@
-"""``Accounts``: tells what this sidecar has counted, as its heartbeats tell the routers."""
+"""The `Accounts` service: reports this sidecar's record counters on demand."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SERVICE = "conveyor.control.v1.Accounts"
 
 
 class AccountsServicer(_Servicer):
-    """Answers with what a heartbeat of this moment would say."""
+    """Responds with the counters that a heartbeat would carry right now."""
 
     def __init__(self, heartbeat: Callable[[], SidecarHeartbeatRequest]) -> None:
         self._heartbeat = heartbeat
@@ -21,7 +21,7 @@ class AccountsServicer(_Servicer):
     async def ReadAccounts(  # noqa: N802
         self, request: wire.ReadAccountsRequest, context: Context
     ) -> wire.ReadAccountsResponse:
-        """Return the accounts."""
+        """Return the stage, edge and dead-letter counters."""
         now = self._heartbeat()
         return wire.ReadAccountsResponse(
             sidecar_id=now.sidecar_id,

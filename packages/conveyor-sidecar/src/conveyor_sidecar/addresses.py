@@ -1,16 +1,16 @@
-"""How far a sidecar opens itself, and where it is reached.
+"""Chooses the addresses that a sidecar listens on and advertises.
 
-Whoever reaches a port without certificates can read and change records, so there is a rule:
+Any client that can reach a plaintext port can read and modify records, so these rules apply:
 
-* What the sidecar's own `LISTEN_HOST` or `CONVEYOR_INSECURE` says holds. With `false` it keeps to
-  loopback, whatever routers say.
-* What they leave open the routers decide, once for the cluster: if their operator trusts the
-  network (`CONVEYOR_INSECURE=true`), they say so. The sidecar then listens on loopback and at its
-  own address on the way to them, and nowhere else.
-* One with a certificate listens there too, and lets nobody in from outside who has none.
-* A sidecar whose routers are on loopback stays there, and asks nobody.
+- The sidecar's own `LISTEN_HOST` or `CONVEYOR_INSECURE` takes precedence. With
+  `CONVEYOR_INSECURE=false` it stays on loopback regardless of the routers.
+- Otherwise the routers decide for the whole cluster. If they run with `CONVEYOR_INSECURE=true`, the
+  sidecar listens on loopback and on the local address that routes to them, and nowhere else.
+- A sidecar with a certificate listens on the same addresses and requires mutual TLS from remote
+  clients.
+- A sidecar whose routers are on loopback stays on loopback without asking them.
 
-What a router says here is not authenticated. It counts only for those who have not asked for more.
+The routers' response is not authenticated, so it never overrides an explicit setting.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ _RETRY_MIN_S, _RETRY_MAX_S = 0.2, 3.0
 
 
 class OwnAddresses:
-    """The addresses of this sidecar's port.
+    """The listen and advertise addresses of the data plane.
 
     Attributes:
-        port: Of the data plane, once it is bound.
+        port: The data plane's port, once it is bound.
     """
 
     def __init__(self, settings: SidecarSettings) -> None:
         self.secured = False
-        """Whether this sidecar has a certificate: then it need not ask whom it may trust."""
+        """Whether this sidecar has a certificate, and so need not ask if the network is trusted."""
         self._settings = settings
         self._network_host = ""
         self._stays_on_loopback = False
@@ -48,9 +48,9 @@ class OwnAddresses:
         self.port = 0
 
     async def settle(self, client: SidecarClient) -> None:
-        """Have the routers decide what the settings leave to them.
+        """Ask the routers whether to listen beyond loopback, unless the settings decide.
 
-        Returns when one has answered, however long that takes.
+        Retries indefinitely until a router responds.
         """
         given = self._settings.listen_host
         if self.secured and given and not is_wildcard(_joined(given, 0)):
@@ -70,10 +70,10 @@ class OwnAddresses:
             except (ControlError, OSError) as error:
                 if trouble != str(error):
                     logger.warning(
-                        "no router answers, and this sidecar waits for one: %s. Routers take calls "
-                        "from other machines when they have a --listen-addr such as 0.0.0.0:50051, "
-                        "and then want a certificate: set CONVEYOR_JOIN to a token of `conveyor "
-                        "token create --sidecar`, or CONVEYOR_INSECURE=true at the routers",
+                        "waiting for a router: %s. To accept remote sidecars, routers need a "
+                        "--listen-addr such as 0.0.0.0:50051. They then require a certificate: "
+                        "set CONVEYOR_JOIN to a token from `conveyor token create --sidecar`, or "
+                        "start the routers with CONVEYOR_INSECURE=true",
                         error,
                     )
                 trouble = str(error)
@@ -82,43 +82,44 @@ class OwnAddresses:
             self._network_host = host
         else:
             logger.warning(
-                "other machines cannot reach this sidecar: the routers at %s do not say that the "
-                "network is trusted, so it listens on loopback only. Start the routers with "
+                "other machines cannot reach this sidecar: it listens on loopback only, because "
+                "the routers at %s do not trust the network. Start the routers with "
                 "CONVEYOR_INSECURE=true, or give this sidecar a certificate (CONVEYOR_JOIN)",
                 ", ".join(self._settings.cluster_endpoint),
             )
 
     def compare(self, routers: Iterable[str]) -> None:
-        """Warn if the routers are reached over a network by others, and on loopback from here."""
+        """Warn if the routers have network addresses but this sidecar uses loopback."""
         elsewhere = [address for address in routers if not is_loopback(address)]
         if self._stays_on_loopback and elsewhere:
             logger.warning(
-                "other machines cannot reach this sidecar: it listens on loopback only, where its "
-                "CLUSTER_ENDPOINT is. Set that to what others call the routers: %s",
+                "other machines cannot reach this sidecar: it listens on loopback only, because "
+                "CLUSTER_ENDPOINT is a loopback address. Set it to the routers' network "
+                "addresses: %s",
                 ",".join(elsewhere),
             )
 
     @property
     def on_network(self) -> bool:
-        """Whether it listens at an address of its own, besides loopback."""
+        """Whether the sidecar listens on a network address in addition to loopback."""
         return bool(self._network_host)
 
     @property
     def hosts(self) -> Sequence[str]:
-        """What to listen on; first the one that is reached from farthest."""
+        """The hosts to listen on, starting with the most widely reachable."""
         own = LOOPBACK if self.secured else self._settings.bind_host
         return (self._network_host, own) if self._network_host else (own,)
 
     @property
     def listen_address(self) -> str:
-        """`host:port` of the first of `hosts`, with the port that the settings name."""
+        """The first of `hosts` with the configured port, as `host:port`."""
         return _joined(self.hosts[0], self._settings.grpc_port)
 
     async def advertised(self) -> str:
-        """Where other sidecars reach this one.
+        """Return the address at which other sidecars reach this one.
 
         Raises:
-            OSError: There is no way to the routers, which would tell.
+            OSError: The address depends on the route to the routers, and there is no route.
         """
         if not self._advertised:
             host = self._settings.advertise_address or self.hosts[0]
@@ -129,16 +130,16 @@ class OwnAddresses:
 
     @property
     def local(self) -> str:
-        """Where the processes beside this sidecar reach it."""
+        """The address at which local processes reach this sidecar."""
         own = LOOPBACK if self.secured else self._settings.bind_host
         return _joined(LOOPBACK if is_wildcard(_joined(own, 0)) else own, self.port)
 
 
 async def address_towards(routers: Iterable[str]) -> str:
-    """Return the address of this machine on the way to one of the routers, if need be loopback.
+    """Return the local address that routes to a router, preferring a non-loopback one.
 
     Raises:
-        OSError: No name can be resolved, or there is no way to any.
+        OSError: None of the routers can be resolved and routed to.
     """
     found: list[str] = []
     problems: list[str] = []
@@ -157,7 +158,7 @@ async def _address_towards(router: str) -> str:
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_DGRAM)
     family, kind, protocol, _, address = found[0]
-    # Connecting a datagram socket sends nothing; it only chooses the route.
+    # Connecting a datagram socket sends nothing; it only selects the route.
     with socket.socket(family, kind, protocol) as probe:
         probe.connect(address)
         name: str = probe.getsockname()[0]

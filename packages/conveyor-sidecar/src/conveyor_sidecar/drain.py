@@ -1,12 +1,12 @@
-"""The last work of a sidecar that is told to stop: it ends what was begun, then leaves.
+"""Graceful shutdown: waits for a stopping sidecar's in-flight work to finish.
 
-Others begin with its stages meanwhile; its own instances are taken away only afterwards, or calls
-would be cut off and made again elsewhere. What no service here has begun need not be waited for:
-its senders have it.
+Other sidecars start its stages in the meantime. Its own instances are removed only after the drain,
+because otherwise running calls would be cancelled and repeated elsewhere. Records that have not
+reached a local service need no waiting, since their senders retain them.
 
-The wait ends when nothing is open any more; or when all that is left waits for somebody who is not
-there, as it does when everything is stopped at once, or when a later stage has lost its services;
-or when its time is over. What is left then is said, stage by stage, together with where it is.
+The wait ends when nothing is in flight, when the timeout expires, or when all remaining records
+depend on an unavailable peer. The last case arises when a whole cluster stops at once or a
+downstream stage has lost its services. Any remaining records are logged by stage.
 """
 
 from __future__ import annotations
@@ -22,24 +22,26 @@ from conveyor_sidecar.core.engine import Engine
 logger = logging.getLogger(__name__)
 
 _LOOK_S = 0.1
-"""Between two looks. No service may have been called meanwhile, or something may be unsaid yet."""
+"""The poll interval. An interval with a call does not end the drain, as its results may be
+unsent.
+"""
 _ALONE_S = 2.0
-"""So long nobody may have had any of the records that are left."""
+"""How long the remaining records may go without progress before the drain is abandoned."""
 
 
 async def end_with_others(
     engine: Engine, sources_ended: Callable[[], Awaitable[None]], bound_s: float
 ) -> None:
-    """Wait until what the processes of one sidecar have read has ended, here and at the others.
+    """Wait until the records read by all workers of this sidecar are acknowledged.
 
     Args:
-        engine: Reads no more.
-        sources_ended: Tells the others, and returns when they are as far.
-        bound_s: How long at most.
+        engine: An engine that has stopped reading.
+        sources_ended: Notifies the other workers, and returns once they have reached this point.
+        bound_s: The timeout in seconds.
     """
     with suppress(TimeoutError):
         async with asyncio.timeout(bound_s):
-            while not engine.sources_ended:  # noqa: ASYNC110 - pure, so it is looked at
+            while not engine.sources_ended:  # noqa: ASYNC110 - the engine is pure, so poll it
                 await asyncio.sleep(_LOOK_S / 4)
             await sources_ended()
 
@@ -47,13 +49,13 @@ async def end_with_others(
 async def end_what_was_begun(
     engine: Engine, drained: asyncio.Event, services: Callable[[], Iterable[str]], bound_s: float
 ) -> None:
-    """Wait until a draining engine has ended its work, or cannot.
+    """Wait until a draining engine has finished its work or can make no progress.
 
     Args:
-        engine: Told to drain.
-        drained: Set when it has nothing at all any more.
-        services: Ids of the services beside this sidecar.
-        bound_s: How long at most.
+        engine: An engine that has received `Drain`.
+        drained: Set when the engine holds no more records.
+        services: Returns the IDs of the local services.
+        bound_s: The timeout in seconds.
     """
     time = asyncio.get_running_loop().time
     end, alone_since, called, records = time() + bound_s, time(), -1, -1
@@ -67,24 +69,26 @@ async def end_what_was_begun(
             if any(one.records or one.uncommitted for one in _of_sources(seen)):
                 reason = "not drained in time"
                 break
-            logger.info("drained: nothing is open and every position is committed")
+            logger.info("drained: no records are in flight and all positions are committed")
             return
         called_before, called = called, sum(stage.called for stage in seen.stages.values())
         if called_before == called and not any(map(engine.service_in_use, services())):
-            logger.info("drained: all that was begun has ended; senders keep the rest")
+            logger.info(
+                "drained: all started work is acknowledged; senders retain the remaining records"
+            )
             return
         records_before, records = records, sum(one.records for one in seen.open.values())
         if records_before != records or _others_work(engine, seen):
             alone_since = time()
         elif time() - alone_since > _ALONE_S:
-            reason = "not drained, and nobody is there to take what is left"
+            reason = "not drained: no consumer is available for the remaining records"
             break
     for line in _left(engine.statistics()):
         logger.warning("%s: %s", reason, line)
 
 
 def _others_work(engine: Engine, seen: EngineStatistics) -> bool:
-    """Whether somebody may be at work on what is left: a call, a router, or another sidecar."""
+    """Return whether a call, a commit or another sidecar may still make progress."""
     pipelines = engine.table.pipelines
     return bool(seen.calls or seen.uncommitted) or any(
         lane.ready and lane.retained_frames and not pipelines[lane.pipeline].interrupted
@@ -94,7 +98,7 @@ def _others_work(engine: Engine, seen: EngineStatistics) -> bool:
 
 
 def _of_sources(seen: EngineStatistics) -> Iterator[OpenRecords]:
-    """What readers have open: nobody else has it."""
+    """Yield the in-flight records of source stages, which no sender retains."""
     return (held for stage, held in seen.open.items() if _reads(seen, stage))
 
 
@@ -104,7 +108,7 @@ def _reads(seen: EngineStatistics, stage: tuple[str, str]) -> bool:
 
 
 def _left(seen: EngineStatistics) -> Iterator[str]:
-    """What is open, by stage, and where it is."""
+    """Yield one description per stage that still has in-flight records."""
     for (pipeline, stage), held in seen.open.items():
         is_source = _reads(seen, (pipeline, stage))
         found = ", ".join(_parts(held, seen.now_ms, is_source=is_source))
@@ -116,16 +120,16 @@ def _parts(held: OpenRecords, now_ms: int, *, is_source: bool) -> Iterator[str]:
     if held.calls:
         since_s = (now_ms - (held.call_since_ms or now_ms)) / 1000
         yield (
-            f"{held.calls} calls that its service has not answered for up to {since_s:.0f} s; "
-            "their records are delivered again"
+            f"{held.calls} calls without a response for up to {since_s:.0f} s; their records will "
+            "be redelivered"
         )
     if held.refused:
         yield f"{held.refused} records whose dead letters could not be stored"
     if held.uncommitted:
         yield (
-            f"{held.uncommitted} records that have ended and whose position no router has "
-            "recorded; they are read again"
+            f"{held.uncommitted} acknowledged records whose position is not committed; they will "
+            "be read again"
         )
     if held.records and not held.calls:
-        place = "they are read again" if is_source else "their senders still have them"
-        yield f"{held.records} records that have not ended; {place}"
+        place = "they will be read again" if is_source else "their senders retain them"
+        yield f"{held.records} unacknowledged records; {place}"

@@ -1,7 +1,7 @@
-"""Which part of the shell performs which effect: one literal table.
+"""Maps each effect of the engine to the component that performs it.
 
-What is missing here and in the pump's own part of the table (sends, links let go, notes) cannot be
-performed; a test holds both together equal to the union of effects.
+The pump adds the entries for `SendLaneMessage`, `CloseLink` and `Note`. A test checks that both
+tables together cover every effect.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def effect_table(
     released: Callable[[effects.PartitionReleased | effects.InstanceReleased], None],
     drained: Callable[[effects.Drained], None],
 ) -> Performers:
-    """The table, for these parts."""
+    """Build the table from the given components."""
     start, look = local.calls.start, taps.look
 
     def call_service(effect: effects.CallService) -> None:

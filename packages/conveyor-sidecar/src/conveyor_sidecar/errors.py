@@ -1,56 +1,55 @@
-"""What can go wrong in the sidecar's shell, one tree.
+"""Exceptions of the process around the engine.
 
-The engine has no exceptions of its own: whatever happens to a record is an event. What stands here
-are the failures of the process around it: its directory, its port, its settings and its disk. Each
-message says what is wrong, where, and what the operator does next; ``exit_code`` is what the
-process leaves with when the error ends it.
+The engine reports what happens to records as events. These exceptions cover the process itself: its
+data directory, ports, settings and disk. `exit_code` is the exit status if the error terminates the
+process.
 """
 
 from __future__ import annotations
 
 
 class SidecarError(Exception):
-    """Base of everything that the sidecar raises itself."""
+    """Base class of the sidecar's exceptions."""
 
     exit_code = 1
 
 
 class DataDirectoryError(SidecarError):
-    """The data directory cannot be used: locked by another sidecar, unwritable, or damaged."""
+    """The data directory is locked by another sidecar, not writable, or corrupt."""
 
     exit_code = 4
 
 
 class LocalTokenError(SidecarError):
-    """`CONVEYOR_LOCAL_TOKEN` gives no token."""
+    """`CONVEYOR_LOCAL_TOKEN` does not yield a valid token."""
 
     exit_code = 2
 
 
 class BindError(SidecarError):
-    """The data plane's address cannot be bound, or may not be bound without certificates."""
+    """An address cannot be bound, or must not be bound without a certificate."""
 
     exit_code = 3
 
 
 class DeadLetterError(SidecarError):
-    """Dead letters could not be stored; the records stay un-ended and are offered again."""
+    """Dead letters could not be stored; the records stay unacknowledged and are retried."""
 
 
 class DeadLettersFullError(DeadLetterError):
-    """The bound on a pipeline's dead letters is reached, and nothing in it is old enough to go."""
+    """A pipeline's dead letters are at their size limit, and none has expired."""
 
 
 class SpoolError(SidecarError):
-    """A spilled frame cannot be read back; the process ends, and its records are sent again."""
+    """A spilled frame is unreadable; the process exits and its records are redelivered."""
 
 
 class SetBackError(SidecarError):
-    """The routers have forgotten what this sidecar works on; the next process begins with them."""
+    """The routers' state was rolled back; the sidecar must restart to match it."""
 
 
 class ProbeError(SidecarError):
-    """A port answers, but not as a service of ours; ``str`` says why."""
+    """A port accepts connections but is not a Conveyor service."""
 
 
 class ProbeBusyError(ProbeError):
@@ -58,8 +57,8 @@ class ProbeBusyError(ProbeError):
 
 
 class ProbeRefusedError(ProbeError):
-    """A port answers, and does not say what it is for want of the right token."""
+    """A port rejected a probe because the local token is missing or wrong."""
 
 
 class ProtocolError(SidecarError):
-    """A peer or a service sent something that its protocol does not allow."""
+    """A peer or a service violated its protocol."""

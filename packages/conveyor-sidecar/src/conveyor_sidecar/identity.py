@@ -1,11 +1,11 @@
-"""Who this sidecar is: its id, kept on disk, and the lock that keeps others out of its directory.
+"""The sidecar's data directory, its lock, and the persistent sidecar ID.
 
-A sidecar's identity outlives its process. Router and peers know it by ``sidecar_id``; what tells
-one life from the next is the boot id, drawn anew at each start and never written down. Terms, lanes
-and position commits of an earlier boot are refused by it.
+Routers and peers identify a sidecar by `sidecar_id`, which survives restarts. The boot ID
+distinguishes one run from the next: it is generated at each start and never stored. It is used to
+reject terms, lanes and position commits from an earlier run.
 
-The directory belongs to one process at a time. The lock is ``flock`` on a file that is never
-removed: the kernel releases it when the process ends, however it ends, so no stale lock can remain.
+One process at a time owns the directory. The lock is an `flock` on a file that is never removed.
+The kernel releases it however the process exits, so it cannot go stale.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _LOCK_FILE = "lock"
 
 
 class DataDirectory:
-    """The sidecar's own directory: opened, locked, and asked for the identity kept in it."""
+    """The sidecar's data directory, locked while it is open."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -37,36 +37,36 @@ class DataDirectory:
 
     @property
     def dead_letters(self) -> Path:
-        """Where the dead letters live, one folder per pipeline."""
+        """The directory of dead letters, with one subdirectory per pipeline."""
         return self.path / "dead-letters"
 
     @property
     def identity(self) -> Path:
-        """Where the certificate lives, if this sidecar has one."""
+        """The directory of the sidecar's certificate, if it has one."""
         return self.path / "identity"
 
     def worker(self, number: int) -> DataDirectory:
-        """The directory of a further process of this sidecar."""
+        """Return the data directory of an additional worker process."""
         return DataDirectory(self.path / f"worker-{number}")
 
     @property
     def spill(self) -> Path:
-        """Where records wait that found no room in memory; worthless after a restart."""
+        """The directory of spilled records, which are discarded on restart."""
         return self.path / "spill"
 
     def open(self) -> None:
-        """Create the directory if need be and take its lock.
+        """Create the directory if necessary and lock it.
 
         Raises:
-            DataDirectoryError: it cannot be written, or another process holds it.
+            DataDirectoryError: The directory is not writable, or another process holds the lock.
         """
         try:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
             handle = (self.path / _LOCK_FILE).open("a+")
         except OSError as error:
             raise DataDirectoryError(
-                f"data directory {self.path} cannot be used: {error.strerror or error}; "
-                "set CONVEYOR_DATA_DIR to a directory that this user may write"
+                f"cannot use data directory {self.path}: {error.strerror or error}; set "
+                "CONVEYOR_DATA_DIR to a writable directory"
             ) from error
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -74,17 +74,17 @@ class DataDirectory:
             holder = _holder(handle)
             handle.close()
             raise DataDirectoryError(
-                f"data directory {self.path} is in use by another sidecar{holder}; "
-                "give this one its own CONVEYOR_DATA_DIR, or stop the other"
+                f"data directory {self.path} is in use by another sidecar{holder}; stop that "
+                "sidecar, or set a different CONVEYOR_DATA_DIR"
             ) from error
         except OSError as error:
             handle.close()
             raise DataDirectoryError(
-                f"data directory {self.path} cannot be locked: {error.strerror or error}; set "
+                f"cannot lock data directory {self.path}: {error.strerror or error}; set "
                 "CONVEYOR_DATA_DIR to a directory on a local disk"
             ) from error
         self._lock = handle
-        with contextlib.suppress(OSError):  # the disk is full: the lock holds without the number
+        with contextlib.suppress(OSError):  # On a full disk the lock works without the PID.
             os.ftruncate(handle.fileno(), 0)
             os.write(handle.fileno(), b"%d\n" % os.getpid())
 
@@ -96,16 +96,16 @@ class DataDirectory:
         self.close()
 
     def close(self) -> None:
-        """Give the lock back. Safe to call twice."""
+        """Release the lock. Idempotent."""
         if self._lock is not None:
             self._lock.close()
             self._lock = None
 
     def sidecar_id(self, configured: str | None) -> str:
-        """The configured id, else the one kept here, else a fresh UUID that is kept from now on.
+        """Return the configured ID, else the stored one, else a newly stored UUID.
 
         Raises:
-            DataDirectoryError: the kept id is damaged or cannot be written.
+            DataDirectoryError: The stored ID is corrupt, or a new one cannot be written.
         """
         if configured:
             return configured
@@ -115,16 +115,16 @@ class DataDirectory:
         except FileNotFoundError:
             return self._keep(path, str(uuid.uuid4()))
         except (OSError, UnicodeDecodeError) as error:
-            raise DataDirectoryError(f"{path} cannot be read: {error}") from error
+            raise DataDirectoryError(f"cannot read {path}: {error}") from error
         if not _ID_GRAMMAR.fullmatch(kept):
             raise DataDirectoryError(
-                f"{path} does not hold a sidecar id; set SIDECAR_ID, or remove the file to be "
-                "given a new identity"
+                f"{path} does not contain a valid sidecar ID; set SIDECAR_ID, or delete the file "
+                "to generate a new ID"
             )
         return kept
 
     def _keep(self, path: Path, sidecar_id: str) -> str:
-        """Write the id so that a crash leaves the whole of it or nothing."""
+        """Write the ID atomically and durably."""
         temporary = path.with_suffix(".new")
         try:
             with temporary.open("w", encoding="utf-8") as handle:
@@ -135,14 +135,14 @@ class DataDirectory:
             sync_directory(self.path)
         except OSError as error:
             raise DataDirectoryError(
-                f"{path} cannot be written: {error.strerror or error}; make room there, or set "
+                f"cannot write {path}: {error.strerror or error}; free up disk space, or set "
                 "CONVEYOR_DATA_DIR to a directory on another disk"
             ) from error
         return sidecar_id
 
 
 def configured_id(settings: SidecarSettings) -> str | None:
-    """The id that the settings give: by name, or by the pod whose token proves who this is."""
+    """Return `SIDECAR_ID`, or the ID derived from a pod that authenticates by token."""
     security = settings.security
     by_pod = security.service_account_token and not (settings.join or security.certificate)
     if settings.sidecar_id or not by_pod:
@@ -151,12 +151,12 @@ def configured_id(settings: SidecarSettings) -> str | None:
 
 
 def new_boot_id() -> int:
-    """A number that no other start of any sidecar has: 63 random bits, never 0."""
+    """Return a unique ID for this run: a random, nonzero 63-bit number."""
     return secrets.randbits(63) | 1
 
 
 def sync_directory(path: Path) -> None:
-    """Make the directory's own entries (new, renamed, removed files) durable."""
+    """Make file creations, renames and deletions in a directory durable."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)
@@ -165,7 +165,7 @@ def sync_directory(path: Path) -> None:
 
 
 def _holder(handle: IO[str]) -> str:
-    """Best effort: the process id that the present holder wrote into the lock file."""
+    """Format the PID that the lock's holder wrote to the lock file, if it is readable."""
     with contextlib.suppress(OSError, ValueError):
         handle.seek(0)
         return f" (process {int(handle.read(32))})"

@@ -1,7 +1,7 @@
-"""The command ``conveyor-sidecar``: settings from the environment, one process, a clean end.
+"""The `conveyor-sidecar` command.
 
-Nothing is required. The exit code says what kind of trouble ended the process: 2 settings, 3
-address, 4 data directory, 1 anything else.
+All settings are optional. The exit code is 2 for invalid settings, 3 for an unusable address, 4 for
+an unusable data directory, and 1 for any other failure.
 """
 
 from __future__ import annotations
@@ -16,8 +16,7 @@ from pathlib import Path
 
 import click
 
-# The C core of gRPC writes lines of its own between ours, unless it is told not to before it is
-# loaded.
+# gRPC's C core writes its own lines into our log unless this is set before it is loaded.
 os.environ["GRPC_VERBOSITY"] = os.environ.get("GRPC_VERBOSITY", "NONE")
 
 from conveyor_config import ConfigError, LiveSettings, SidecarSettings
@@ -35,52 +34,54 @@ from conveyor_sidecar.node import SidecarNode
 
 logger = logging.getLogger(__name__)
 
-_HELP = """Run the data plane beside your services.
+_HELP = """Run the data plane next to your services.
 
-The sidecar looks for gRPC services (Source, Transform, Sink, Lookup) on local ports, registers them
-with the router cluster, takes its assignments from there, and moves records between the services
-and other sidecars. It is configured by environment variables:
+The sidecar discovers gRPC services (Source, Transform, Sink, Lookup) on local ports, registers them
+with the routers, receives its assignments, and moves records between the services and other
+sidecars. Configure it with environment variables:
 
 \b
-SIDECAR_ID                 Unique id. Default: a UUID, made once and kept in
-                           the data directory. With a service-account token it
-                           follows from the pod's name, and is not to be set.
+SIDECAR_ID                 Unique ID. Default: a UUID, generated once and stored
+                           in the data directory. Do not set it with a service
+                           account token: it is then derived from the pod name.
 POD_NAME                   Kubernetes pod name. Default: unknown
 NAMESPACE                  Kubernetes namespace. Default: default
 CLUSTER_ENDPOINT           Router addresses, host:port[,host:port...].
                            Default: localhost:50051
-GRPC_PORT                  Port of the data plane, for other sidecars; 0 takes
-                           a free one. Default: 9091
-DISCOVERY_START_PORT       First local port to look for services on.
+GRPC_PORT                  Data plane port for other sidecars; 0 picks a free
+                           port. Default: 9091
+DISCOVERY_START_PORT       First local port to scan for services.
                            Default: 50051
-DISCOVERY_END_PORT         Last one. Default: 50060
+DISCOVERY_END_PORT         Last local port to scan. Default: 50060
 HEARTBEAT_INTERVAL_SECS    Seconds between heartbeats. Default: 5
-ADVERTISE_ADDRESS          Host under which other sidecars reach this one.
-                           Default: the local address on the way to a router.
-WORKERS                    Processes, for that many processors. Default: 1
-METRICS_PORT               Prometheus metrics, /healthz and /readyz. Default:
-                           none.
-LISTEN_HOST                Address to bind. Default: as CONVEYOR_INSECURE says.
+ADVERTISE_ADDRESS          Host at which other sidecars reach this one.
+                           Default: the local address that routes to a router.
+WORKERS                    Number of processes; each can use one CPU core.
+                           Default: 1
+METRICS_PORT               Port for Prometheus metrics, /healthz and /readyz.
+                           Default: none
+LISTEN_HOST                Address to bind. Default: see CONVEYOR_INSECURE.
 
 \b
-CONVEYOR_DATA_DIR          Identity and dead letters; one sidecar at a time.
+CONVEYOR_DATA_DIR          Directory for the identity and dead letters; each
+                           sidecar needs its own.
                            Default: ./data/sidecar-<GRPC_PORT>
-CONVEYOR_HEALTH_PORT       Probes by gRPC, in the clear. Default: none
-CONVEYOR_SECRETS_DIR       Folder of the files that manifests may name, as
-                           ${file:NAME}. Default: none
-CONVEYOR_INSECURE          true: listen on every address, without certificates.
-                           false: on loopback only, unless this sidecar has a
-                           certificate. Default: as the routers say; if the
-                           network is trusted there, also at the address on
-                           the way to them.
+CONVEYOR_HEALTH_PORT       Port for plaintext gRPC health checks. Default: none
+CONVEYOR_SECRETS_DIR       Directory of the files that manifests may reference
+                           as ${file:NAME}. Default: none
+CONVEYOR_INSECURE          true: listen on all addresses, in plaintext.
+                           false: listen on loopback only, unless this sidecar
+                           has a certificate. Default: loopback and, if the
+                           routers trust the network, the local address that
+                           routes to them.
 CONVEYOR_JOIN              A join token (conveyor token create --sidecar), or
-                           @FILE that has it: the sidecar gets a certificate,
-                           and proves who it is. Needed once. Default: none
-CONVEYOR_LOCAL_TOKEN       A token, or @FILE that has it: services are shown
-                           it, and callers on loopback must show it. Default:
-                           none
+                           @FILE to read it from a file. Needed once, to obtain
+                           a certificate for mutual TLS. Default: none
+CONVEYOR_LOCAL_TOKEN       A token, or @FILE to read it from a file. The sidecar
+                           sends it to services and requires it from callers on
+                           loopback. Default: none
 CONVEYOR_DISCOVERY__INTERVAL_MS
-                           Between scans. Default: 5000
+                           Interval between scans. Default: 5000
 CONVEYOR_DISCOVERY__PROBE_TIMEOUT_MS
                            How long a scan waits for one port. A later
                            response counts in the next scan. Default: 500
@@ -88,53 +89,58 @@ CONVEYOR_DISCOVERY__UNRESPONSIVE_AFTER_MS
                            A connected service that does not respond for this
                            long is withdrawn as frozen. Default: 30000
 CONVEYOR_DISCOVERY__SOCKETS
-                           A directory whose unix sockets are looked at like
+                           Directory of Unix sockets to scan in addition to the
                            ports. Default: none
 CONVEYOR_DATA_PLANE__RETAINED_BYTES_MAX
-                           Records held for others. Default: 32MiB
+                           Limit on the records retained until they are
+                           acknowledged. Default: 32MiB
 CONVEYOR_DATA_PLANE__MAX_MESSAGE_SIZE
-                           Largest message, in bytes. Default: 16777216
+                           Maximum message size in bytes. Default: 16777216
 CONVEYOR_DATA_PLANE__CONNECTIONS_MAX
-                           Lane streams accepted. Default: 1024
+                           Maximum number of incoming streams. Default: 1024
 CONVEYOR_DATA_PLANE__STREAM_CARRIER
-                           false: everything travels over gRPC. Default: true
+                           false: disable the stream transport and send
+                           everything over gRPC. Default: true
 CONVEYOR_DATA_PLANE__HTTP2_CLIENT
-                           false: streams to services and sidecars on this host
-                           take the gRPC library, too. Default: true
+                           false: use the gRPC library instead of the built-in
+                           HTTP/2 client for streams to services and sidecars
+                           on this host. Default: true
 CONVEYOR_DATA_PLANE__FAST_PATH
-                           false: a record that comes alone waits until the
-                           sidecar has kept its accounts. Default: true
+                           false: forward a single record only after the
+                           sidecar has done its bookkeeping. Default: true
 CONVEYOR_DATA_PLANE__RESUME_TIMEOUT_MS
-                           How long a broken lane may be resumed. Default: 15000
+                           How long a disconnected lane can be resumed.
+                           Default: 15000
 CONVEYOR_DATA_PLANE__DRAIN_TIMEOUT_MS
-                           How long a stop waits for open records. Default:
-                           25000
+                           How long a shutdown waits for in-flight records.
+                           Default: 25000
 CONVEYOR_SECURITY__SERVICE_ACCOUNT_TOKEN
-                           In Kubernetes, instead of a join token: the file with
-                           the pod's own one, for the audience conveyor
-CONVEYOR_SECURITY__CA      PEM file with the authorities that are believed;
-                           needed with the next two, and with the last one
+                           File with the pod's service account token for the
+                           audience conveyor; replaces a join token in Kubernetes
+CONVEYOR_SECURITY__CA      PEM file of trusted certificate authorities; required
+                           with a service account token or an external
+                           certificate
 CONVEYOR_SECURITY__CERTIFICATE
-                           PEM file with a certificate from elsewhere
-CONVEYOR_SECURITY__KEY     PEM file with its key
+                           PEM file with an externally issued certificate
+CONVEYOR_SECURITY__KEY     PEM file with that certificate's private key
 CONVEYOR_SECURITY__TRUST_DOMAIN
                            The cluster's name in certificates. Default: conveyor
 CONVEYOR_TELEMETRY__OTLP_ENDPOINT
-                           Where traces go, http://host:4317. All variables of
-                           OpenTelemetry (OTEL_...) work, too. Default: nowhere
+                           OTLP endpoint for traces, http://host:4317. The
+                           standard OTEL_... variables also work. Default: none
 CONVEYOR_TELEMETRY__SERVICE_NAME
-                           Name in traces and the log. Default:
+                           Service name in traces and logs. Default:
                            OTEL_SERVICE_NAME, else conveyor-sidecar
 CONVEYOR_LOG__LEVEL        debug, info, warning or error. Default: info
 CONVEYOR_LOG__FORMAT       json or text. Default: json
-CONVEYOR_CORE_DUMPS        true: a crash may leave a core dump, in which are
-                           keys and records. Default: false
-CONVEYOR_NATIVE            false: loops over records run in plain Python, not
-                           compiled; --version says which do. Default: true
+CONVEYOR_CORE_DUMPS        true: allow core dumps, which contain keys and
+                           records. Default: false
+CONVEYOR_NATIVE            false: use pure Python instead of the compiled record
+                           loops; --version shows which is in use. Default: true
 
-SIGTERM and Ctrl-C drain: sources stop, open records end, positions are committed, the sidecar
-deregisters. Ctrl-C a second time, or SIGTERM more than a second after the first signal, ends the
-process at once.
+On SIGTERM or Ctrl-C the sidecar drains: it stops its sources, finishes in-flight records, commits
+positions and deregisters. A second Ctrl-C, or a SIGTERM more than a second after the first signal,
+exits immediately.
 """
 
 
@@ -143,7 +149,7 @@ process at once.
     "-c",
     "--config",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="A YAML file with the same settings; the environment outweighs it.",
+    help="YAML file with the same settings. Environment variables take precedence.",
 )
 @click.version_option(
     package_name="conveyor-sidecar",
@@ -151,7 +157,7 @@ process at once.
     message=f"%(prog)s, version %(version)s ({native.description()})",
 )
 def main(config: Path | None) -> None:
-    """Load the settings and run until a signal comes."""
+    """Load the settings and run until a stop signal arrives."""
     forbid_core_dumps()
     take_standard_error()
     try:
@@ -167,11 +173,11 @@ def main(config: Path | None) -> None:
 
 Settings = LiveSettings[SidecarSettings]
 Work = Callable[[Settings, DataDirectory, asyncio.Event], Awaitable[None]]
-"""What a process does until the event is set."""
+"""The body of a process; it runs until the event is set."""
 
 
 def run(live: Settings, work: Work | None = None) -> int:
-    """Run one process of a sidecar to its end; returns the exit code."""
+    """Run one sidecar process and return its exit code."""
     settings = live.present
     name = settings.telemetry.service_name or process_name("conveyor-sidecar", os.environ)
     fields = {"service": name}
@@ -213,7 +219,7 @@ async def _until_stopped(work: Work, live: Settings, directory: DataDirectory) -
 
 
 async def _work(live: Settings, directory: DataDirectory, stopping: asyncio.Event) -> None:
-    """Be the first process of the sidecar, and mostly the only one."""
+    """Run the sidecar's first process and, with `WORKERS` above 1, supervise the others."""
     settings = live.present
     if settings.workers == 1:
         await SidecarNode(settings, directory, live=live).run(stopping)

@@ -1,7 +1,7 @@
-"""The numbers of a sidecar for Prometheus.
+"""The sidecar's Prometheus metrics.
 
-The engine's and the shell's own statistics are read at the moment of the scrape: nothing is counted
-twice, and nothing for Prometheus alone.
+Values are read from the existing statistics of the engine and its surrounding components at scrape
+time, so metrics add no counting to the data path.
 """
 
 from __future__ import annotations
@@ -20,79 +20,86 @@ from conveyor_sidecar.worker_pages import merged
 
 _STAGE_COUNTERS = {
     "read": "Records read from the source.",
-    "received": "Records received on lanes, repeated frames not counted.",
-    "called": "Records handed to the service, retries included.",
-    "emitted": "Records given to out-edges.",
+    "received": "Records received on lanes, excluding duplicate frames.",
+    "called": "Records passed to the service, including retries.",
+    "emitted": "Records emitted to outgoing edges.",
     "written": "Records accepted by the sink.",
-    "filtered": "Records that a transform ended without an output.",
+    "filtered": "Records for which a transform emitted no output.",
     "dead": "Records stored as dead letters.",
-    "dropped": "Records that a slow consumer did not take, on edges that may lose them.",
-    "spilled": "Records put on disk because an out-edge had no room.",
-    "unrouted": "Outputs that no out-edge took.",
-    "retried": "Deliveries that were put off.",
-    "duplicates": "Records recognised as already written or under way.",
-    "superseded": "Records of an older owner of their partition.",
-    "calls_failed": "Calls without a usable answer.",
-    "calls_late": "Calls that were given up because no answer came in time.",
+    "dropped": "Records dropped by an edge's policy because the consumer was too slow.",
+    "spilled": "Records spilled to disk because an outgoing edge was full.",
+    "unrouted": "Outputs that matched no outgoing edge.",
+    "retried": "Deliveries that were scheduled for a retry.",
+    "duplicates": "Records recognized as already written or in flight.",
+    "superseded": "Records from a previous owner of their partition.",
+    "calls_failed": "Calls that returned no usable response.",
+    "calls_late": "Calls that timed out.",
 }
 _EDGE_COUNTERS = {
-    "sent": "Records put on lanes; what travels again counts again.",
-    "confirmed": "Records that consumers received, as the accounts of both ends agree.",
-    "returned": "Records on lanes that ended before that; sent again.",
-    "missing": "Records that a path lost; sent again.",
-    "surplus": "Records that consumers received and nobody sent.",
-    "disagreements": "How often the accounts of a lane did not agree: more than 0 is an alarm.",
+    "sent": "Records sent on lanes, including resends.",
+    "confirmed": "Records whose receipt the producer's and consumer's counts both confirm.",
+    "returned": "Records that were resent because their lane closed before receipt was confirmed.",
+    "missing": "Records that were lost in transit and resent.",
+    "surplus": "Records that a consumer counted but the producer did not send.",
+    "disagreements": "Mismatches between the counts at the two ends of a lane. Alert if above 0.",
 }
 _GAUGES = {
-    "records": "Un-ended records held, those ended above a low mark included.",
-    "bytes": "Bytes of frames retained.",
-    "calls": "Calls to services under way.",
-    "waiting_records": "Received records that wait for a service.",
-    "uncommitted": "Ended records whose position is not committed.",
-    "dead_letters_pending": "Dead letters on their way to the disk.",
-    "table_revision": "Revision of the table in force.",
+    "records": "Unacknowledged records, plus acknowledged ones above a partition's low mark.",
+    "bytes": "Bytes of frames retained until they are acknowledged.",
+    "calls": "Service calls in flight.",
+    "waiting_records": "Received records that are queued for a service.",
+    "uncommitted": "Acknowledged records whose position is not yet committed.",
+    "dead_letters_pending": "Dead letters waiting to be written to disk.",
+    "table_revision": "Revision of the current routing table.",
 }
 
 _SHELL = {
-    "ready": "Whether the sidecar has a table and does not drain.",
-    "table_age_seconds": "Seconds since a router confirmed the table that the sidecar runs on.",
-    "registered": "Whether the routers know the sidecar.",
-    "registrations_total": "How often it has registered itself or its services.",
-    "log_lines_dropped_total": "Lines of the log that nobody read in time.",
-    "conflicting_services": "Services here that another sidecar had registered before.",
-    "processes_found": "Processes that offer services.",
-    "links_out": "Connections to sidecars that take records from this one.",
-    "links_out_streamed": "Those of them over the quicker carrier, without gRPC.",
-    "links_out_fallbacks_total": "How often one went over to gRPC.",
-    "links_out_returns_total": "How often one went back to the quicker carrier.",
-    "links_in": "Connections of sidecars that send records here.",
-    "links_in_streamed": "Those of them over the quicker carrier.",
-    "services_up": "Processes with services that answer.",
-    "services_streamed": "Those of them that are called over the quicker carrier.",
-    "services_fallbacks_total": "How often one went over to gRPC.",
-    "source_streams": "Partitions of sources that are read.",
-    "lookup_cache_bytes": "Memory of what lookups have found.",
-    "push_streams": "Applications that push records.",
-    "events_total": "What the delivery engine was told.",
-    "effects_total": "What it has had done.",
-    "positions_committed_total": "Source positions that the routers have written down.",
-    "position_commits_failed_total": "Attempts at that without success; they are repeated.",
+    "ready": "1 if the sidecar has a routing table and is not draining.",
+    "table_age_seconds": "Seconds since a router last confirmed the sidecar's routing table.",
+    "registered": "1 if the sidecar is registered with the routers.",
+    "registrations_total": "Registrations of the sidecar and its services with the routers.",
+    "log_lines_dropped_total": "Log lines dropped because the log's reader was too slow.",
+    "conflicting_services": "Local services that another sidecar registered first.",
+    "processes_found": "Discovered processes that offer services.",
+    "links_out": "Connections to downstream sidecars.",
+    "links_out_streamed": "Connections to downstream sidecars that use the stream transport.",
+    "links_out_fallbacks_total": (
+        "Fallbacks of downstream connections from the stream transport to gRPC."
+    ),
+    "links_out_returns_total": (
+        "Returns of downstream connections from gRPC to the stream transport."
+    ),
+    "links_in": "Connections from upstream sidecars.",
+    "links_in_streamed": "Connections from upstream sidecars that use the stream transport.",
+    "services_up": "Service processes that are responding.",
+    "services_streamed": "Service processes that are called over the stream transport.",
+    "services_fallbacks_total": (
+        "Fallbacks of service connections from the stream transport to gRPC."
+    ),
+    "source_streams": "Open read streams to sources.",
+    "lookup_cache_bytes": "Memory used by cached lookup results, in bytes.",
+    "push_streams": "Open streams from applications that push records.",
+    "events_total": "Events handled by the delivery engine.",
+    "effects_total": "Effects performed for the delivery engine.",
+    "positions_committed_total": "Source positions committed by the routers.",
+    "position_commits_failed_total": "Position commits that failed and will be retried.",
     "dead_letters_stored_total": "Dead letters written to disk.",
-    "dead_letters_bytes": "Disk that dead letters take.",
-    "dead_letter_segments_expired_total": "Files of dead letters that were removed for their age.",
+    "dead_letters_bytes": "Disk space used by dead letters, in bytes.",
+    "dead_letter_segments_expired_total": "Dead-letter segment files deleted because they expired.",
 }
 
 
 class EngineCollector(Collector):
-    """Turns statistics into metrics when somebody scrapes.
+    """Converts statistics to metrics on each scrape.
 
-    The engine remembers what it has counted for pipelines that it no longer runs, because they may
-    have completed, or run elsewhere. Their series end when the routers say that they are gone.
+    The engine keeps the counters of pipelines that it no longer runs, because they may have
+    completed or moved elsewhere. Their series disappear once the routers report them as deleted.
 
     Args:
-        engine: The engine's statistics; None while there is no engine.
-        shell: The sidecar's own numbers, by the names of their metrics.
-        gone: The (pipeline, stage) and (pipeline, "producer->consumer") that no pipeline has.
+        engine: Returns the engine's statistics, or None before the engine exists.
+        shell: Returns the values counted outside the engine, by metric name.
+        gone: Returns the `(pipeline, stage)` and `(pipeline, "producer->consumer")` pairs that no
+            longer exist.
     """
 
     def __init__(
@@ -106,7 +113,7 @@ class EngineCollector(Collector):
         self._gone = gone
 
     def collect(self) -> Iterable[Metric]:
-        """The metrics of this moment."""
+        """Yield the current metrics."""
         for name, value in self._shell().items():
             kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
             yield kind(f"conveyor_sidecar_{name}", _SHELL.get(name, ""), value=value)
@@ -128,7 +135,7 @@ class EngineCollector(Collector):
         yield from _counters("edge", "edge", _EDGE_COUNTERS, edges)
         watermarks = GaugeMetricFamily(
             "conveyor_stage_watermark_seconds",
-            "Event time up to which everything has ended, in Unix time.",
+            "Event time up to which all records are acknowledged, as Unix time.",
             labels=("pipeline", "stage"),
         )
         for place, found in statistics.watermarks.items():
@@ -137,7 +144,7 @@ class EngineCollector(Collector):
         yield watermarks
         lanes = GaugeMetricFamily(
             "conveyor_lane_retained_bytes",
-            "Bytes of frames on an outgoing lane that are not done.",
+            "Bytes of unacknowledged frames on an outgoing lane.",
             labels=("pipeline", "edge", "consumer", "peer"),
         )
         for lane in statistics.lanes:
@@ -150,7 +157,7 @@ class EngineCollector(Collector):
 def _counters(
     label: str, prefix: str, texts: Mapping[str, str], counted: Mapping[tuple[str, str], object]
 ) -> Iterable[Metric]:
-    """One family for each counter, with a value for each (pipeline, place)."""
+    """Yield one metric family per counter, labelled by pipeline and stage or edge."""
     for name, text in texts.items():
         family = CounterMetricFamily(f"conveyor_{prefix}_{name}", text, labels=("pipeline", label))
         for place, counters in counted.items():
@@ -159,7 +166,7 @@ def _counters(
 
 
 def metrics_text(collector: Collector) -> bytes:
-    """Return the metrics of this moment, for Prometheus."""
+    """Return the current metrics in the Prometheus text format."""
     registry = CollectorRegistry()
     registry.register(collector)
     return generate_latest(registry)
@@ -172,17 +179,17 @@ async def serve_status_pages(
     port: int,
     further: Callable[[], Awaitable[Mapping[int, bytes]]] | None = None,
 ) -> tuple[StatusPages, int]:
-    """Start the pages of a sidecar; return them and their port.
+    """Start the HTTP server for metrics and probes, and return it with its port.
 
     Args:
-        collector: This process's numbers.
-        ready: Whether the sidecar can do its work.
-        host: Where to listen, on one host or several.
-        port: 0 takes a free one.
-        further: Returns the metrics of the sidecar's further processes, by their numbers.
+        collector: This process's metrics.
+        ready: Returns whether the sidecar is ready.
+        host: The host or hosts to listen on.
+        port: The port; 0 picks a free one.
+        further: Returns the metrics of the other workers, by worker number.
 
     Raises:
-        BindError: The address is taken, or not ours.
+        BindError: The address is in use or does not belong to this machine.
     """
 
     async def all_metrics() -> bytes:
@@ -192,12 +199,12 @@ async def serve_status_pages(
     pages = StatusPages(
         all_metrics,
         CONTENT_TYPE_LATEST,
-        lambda: "" if ready() else "no table yet, or draining",
+        lambda: "" if ready() else "no routing table yet, or draining",
     )
     try:
         return pages, await pages.start(host, port)
     except OSError as error:
         raise BindError(
-            f"metrics cannot be served on port {port}: {error.strerror}; set METRICS_PORT to a "
-            "free port"
+            f"cannot serve metrics on port {port}: {error.strerror}; set METRICS_PORT to a free "
+            "port"
         ) from error

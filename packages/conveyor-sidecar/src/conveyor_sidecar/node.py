@@ -1,13 +1,14 @@
-"""One sidecar: its parts put together, and its life from start to deregistration.
+"""Assembles a sidecar's components and runs its lifecycle.
 
-Startup (bind the port, scan) → register → take the table → route records and
-send heartbeats → drain → deregister. Everything here may fail to reach a router for as long as it
-likes: records move, positions wait, the sidecar keeps trying.
+The sidecar binds its port, scans for services, registers, receives its routing table, and then
+routes records and sends heartbeats until it drains and deregisters. It tolerates router outages of
+any length: records keep flowing, position commits wait, and the sidecar retries.
 
-The engine is made at the first registration, because the answer carries the cluster's buffer
-limits; until then the data plane refuses lanes as "not yet". SIGTERM drains: producers get no more
-credit, sources stop, what was begun ends, positions are committed, all within a bound (`drain.py`).
-The routers have others begin at once, and take the work away here when that is over.
+The engine is created at the first registration, because the response carries the cluster's buffer
+limits. Until then the data plane rejects lanes as not ready. On SIGTERM producers get no more
+credit, sources stop, started work finishes and positions are committed, all within a timeout
+(`drain.py`). The routers start replacement instances immediately and remove the local ones after
+the drain.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ from conveyor_sidecar.stage_states import StageStates
 from conveyor_sidecar.tracing import table_span
 from conveyor_sidecar.worker import ALONE, Worker
 
-if TYPE_CHECKING:  # who speaks in the clear needs no cryptography
+if TYPE_CHECKING:  # A plaintext sidecar does not need to import cryptography.
     from conveyor_sidecar.routing.peers.security import PeerSecurity
 
 logger = logging.getLogger(__name__)
@@ -84,23 +85,24 @@ logger = logging.getLogger(__name__)
 _LAST_CALLS_S = 2.0
 _STOP_GRACE_S = 1.0
 _LAST_PART = 0.7
-"""Of the time for a drain: after it calls only end, and none begins."""
+"""The fraction of the drain timeout after which no new call starts."""
 _FIRST_PART = 0.5
-"""Of the time for a drain: the processes of a sidecar wait for each other no longer."""
+"""The fraction of the drain timeout for which the workers wait for each other."""
 _CONFLICT_HEARTBEATS = 3
 
 
 class SidecarNode:
-    """A sidecar in this process. ``run`` is its whole life.
+    """One sidecar process. Call `run` to start it.
 
     Args:
-        settings: Checked; addresses that may not be bound were refused.
-        directory: Open, so that nobody else has this identity.
-        live: The same settings, if they can change.
-        worker: Which process of the sidecar this is, if it has several.
-        further_metrics: Returns the metrics of the others, by their numbers.
-        sources_ended: Called when this process stops and all that it has read has ended; returns
-            when the others are as far, which may have to deal with its records and it with theirs.
+        settings: Validated settings, including the check of the bind addresses.
+        directory: The open data directory, whose lock guarantees a unique identity.
+        live: The same settings, if they can change at run time.
+        worker: Which worker this process is, if the sidecar has several.
+        further_metrics: Returns the metrics of the other workers, by worker number.
+        sources_ended: Called during shutdown once all records that this worker read are
+            acknowledged. Returns when the other workers have reached the same point, because
+            workers may process each other's records.
     """
 
     def __init__(
@@ -141,7 +143,7 @@ class SidecarNode:
         self._security: PeerSecurity | None = None
         self._token = _local_token(settings)
         self.proved = asyncio.Event()
-        """Set as soon as the processes of this sidecar have their certificates, or need none."""
+        """Set once all workers have their certificates, or need none."""
         self.port = 0
         self.metrics_port: int | None = None
         self._health_port: int | None = None
@@ -149,14 +151,14 @@ class SidecarNode:
     async def run(
         self, stopping: asyncio.Event, on_started: Callable[[], None] = lambda: None
     ) -> None:
-        """Live until ``stopping`` is set, then drain and leave.
+        """Run until `stopping` is set, then drain and deregister.
 
         Args:
-            stopping: Set by whoever wants the sidecar to end.
-            on_started: Called once its ports are bound.
+            stopping: Set this to shut the sidecar down.
+            on_started: Called once the ports are bound.
 
         Raises:
-            SidecarError: it could not start, or it had to stop by itself.
+            SidecarError: The sidecar could not start, or stopped because of a fatal error.
         """
         async with AsyncExitStack() as stack:
             self._security = await self._prove(stopping)
@@ -179,7 +181,7 @@ class SidecarNode:
                 security.on_network = self._addresses.on_network
             await self._assemble(stack, channel)
             logger.info(
-                "sidecar %s listens on %s, port %d, and looks for services on ports %d to %d",
+                "sidecar %s listens on %s, port %d, and scans ports %d to %d for services",
                 self._identity.sidecar_id,
                 " and ".join(self._addresses.hosts),
                 self.port,
@@ -208,12 +210,14 @@ class SidecarNode:
                 if task.done() and not task.cancelled() and task.exception() is not None:
                     self._fatal = self._fatal or task.exception()
         if self._fatal is not None:
-            ours = isinstance(self._fatal, SidecarError)  # a sentence; what is not may be a word
+            ours = isinstance(self._fatal, SidecarError)  # Other errors need their type name.
             reason = str(self._fatal) if ours else repr(self._fatal)
-            raise SidecarError(f"the sidecar had to stop: {reason}") from self._fatal
+            raise SidecarError(
+                f"the sidecar stopped after a fatal error: {reason}"
+            ) from self._fatal
 
     async def _prove(self, stopping: asyncio.Event) -> PeerSecurity | None:
-        """Get this sidecar's certificate, if it shall have one."""
+        """Obtain this sidecar's certificate, if it is configured to have one."""
         if not (self._settings.wants_certificate or self._directory.identity.is_dir()):
             return None
         finding = asyncio.create_task(self._find_identity())
@@ -236,7 +240,7 @@ class SidecarNode:
         return {number: self._directory.worker(number).identity for number in others}
 
     async def _find_identity(self) -> PeerSecurity | None:
-        """See that this process and the further ones have certificates that are valid."""
+        """Ensure that this process and the other workers have valid certificates."""
         from conveyor_sidecar.own_identity import own_identity  # noqa: PLC0415 - cryptography
 
         others = self._worker_identities()
@@ -245,7 +249,7 @@ class SidecarNode:
         )
 
     async def _assemble(self, stack: AsyncExitStack, channel: LeaderChannel) -> None:
-        """Make the parts and bind the ports; what can refuse to start does so here."""
+        """Create the components and bind the ports; startup errors surface here."""
         settings, sidecar_id = self._settings, self._identity.sidecar_id
         limits, security = settings.data_plane, self._security
         streams = StreamLimits(limits.max_message_size) if limits.stream_carrier else None
@@ -307,7 +311,7 @@ class SidecarNode:
         self._live.on_change(self._on_settings)
 
     def _add_services(self, server: DataPlane) -> None:
-        """Serve applications that push, and operators."""
+        """Register the gRPC services for push clients and operators."""
         server.add(INGRESS_SERVICE, self._ingress, add_ingress)
         accounts = AccountsServicer(lambda: self._heartbeat(revision_applied=0))
         server.add(ACCOUNTS_SERVICE, accounts, add_AccountsServicer_to_server)
@@ -318,9 +322,10 @@ class SidecarNode:
         server.add(SETTINGS_SERVICE, live, add_SettingsServicer_to_server)
 
     def _open_pools(self, stack: AsyncExitStack) -> None:
-        """The connections to the services beside this sidecar, and to its peers."""
+        """Create the connection pools for local services and for peers."""
         limits, security = self._settings.data_plane, self._security
-        # Foreign servers may hang up on those who ping them; beside us, a dead process is noticed.
+        # No keepalive: third-party servers may disconnect clients that ping, and the death of a
+        # local process is detected without it.
         self._services = ClientPool(
             message_bytes_max=limits.max_message_size,
             keepalive_ms=None,
@@ -338,12 +343,12 @@ class SidecarNode:
         stack.push_async_callback(self._peers.close)
 
     def _token_for_peer(self, endpoint: str) -> str:
-        """A sidecar that is called in the clear on this machine wants the token, too."""
+        """Return the local token for a plaintext peer on this machine, which requires it."""
         secured = self._security is not None and self._security.calls(endpoint) is not None
         return "" if secured else token_for(endpoint, self._token)
 
     def _join_cluster(self, stack: AsyncExitStack, channel: LeaderChannel) -> None:
-        """The clients of the routers, and the session over them."""
+        """Create the router clients and the session that uses them."""
         settings = self._settings
         client, sidecar_id = SidecarClient(channel), self._identity.sidecar_id
         self._committer = PositionCommitter(
@@ -372,13 +377,13 @@ class SidecarNode:
         )
 
     def _vitals(self) -> sidecar_pb2.Vitals:
-        """Look at disk, certificate and settings; any thread may."""
+        """Report on the disk, the certificate and the settings. Thread-safe."""
         credentials = None if self._security is None else self._security.credentials
         settings = setting_texts(self._live.present, TOLD_SETTINGS)
         return own_vitals(self._directory.path, credentials, settings)
 
     def _on_revoked(self, identities: Iterable[sidecar_pb2.RevokedIdentity]) -> None:
-        """Believe no certificate that these had before."""
+        """Reject the certificates issued to these identities before their revocation."""
         if self._security is not None:
             self._security.credentials.revoke(
                 {one.identity: one.issued_before.ToMilliseconds() / 1000 for one in identities}
@@ -407,22 +412,22 @@ class SidecarNode:
         return EngineCollector(self._statistics, self._shell_statistics, lambda: self._session.gone)
 
     def metrics(self) -> bytes:
-        """Return the metrics of this process; none before its ports are bound."""
+        """Return this process's metrics, which are empty until its ports are bound."""
         return metrics_text(self._collector()) if self.port else b"\n"
 
     @property
     def is_ready(self) -> bool:
-        """Whether the sidecar has a table and is not about to leave."""
+        """Whether the sidecar has a routing table and is not draining."""
         return not self._draining and self._session.assignments.has_table
 
     async def _wait(self, stopping: asyncio.Event, tasks: Sequence[asyncio.Task[Any]]) -> None:
-        """Until somebody wants the sidecar to stop, or it cannot go on."""
+        """Wait for a stop request, a fatal error, or the end of one of the tasks."""
         waiting = [asyncio.create_task(event.wait()) for event in (stopping, self._over)]
         await asyncio.wait([*waiting, *tasks], return_when=asyncio.FIRST_COMPLETED)
         await _end(waiting)
 
     async def _leave(self) -> None:
-        """Drain within the bound, then deregister."""
+        """Drain within the timeout, then deregister."""
         self._draining = True
         self._ingress.leave()
         await self._data_plane.set_serving(False)
@@ -446,7 +451,7 @@ class SidecarNode:
         await self._session.leave(_LAST_CALLS_S)
 
     def _look_around(self) -> LocalProcesses:
-        """The discovery of services on the configured ports, but for our own."""
+        """Set up service discovery on the configured ports, excluding the sidecar's own."""
         settings = self._settings
         scanner = self._scanner = PortScanner(
             settings.discovery_start_port,
@@ -468,7 +473,7 @@ class SidecarNode:
         )
 
     def _on_settings(self, settings: SidecarSettings) -> None:
-        """Tell the parts what has changed."""
+        """Apply changed settings to the components."""
         limits, discovery = settings.data_plane, settings.discovery
         self._data_plane.allow(limits.connections_max)
         self._ingress.streams_max = limits.connections_max
@@ -482,7 +487,7 @@ class SidecarNode:
         return self._table.routes.services
 
     def _in_use(self, process: FoundProcess) -> bool:
-        """Whether a process has calls of ours, or what came of them is still held here."""
+        """Return whether a process has calls in flight or outputs still retained here."""
         engine, sidecar_id = self._engine, self._identity.sidecar_id
         return engine is not None and any(
             engine.service_in_use(service.service_id)
@@ -490,7 +495,7 @@ class SidecarNode:
         )
 
     def _answers(self, process: FoundProcess) -> int:
-        """How many of our calls a process has answered."""
+        """Return how many calls a process has responded to."""
         engine, sidecar_id = self._engine, self._identity.sidecar_id
         if engine is None:
             return 0
@@ -498,20 +503,20 @@ class SidecarNode:
         return sum(engine.answers_of(service.service_id) for service in services)
 
     def _on_surroundings(self, others: tuple[FoundProcess, ...]) -> None:
-        """Processes came or went: tell the routers, and give services of theirs a chance."""
+        """Re-register after processes appeared or exited, and restore withdrawn services."""
         sidecar_id = self._identity.sidecar_id
         self._restore(s.service_id for one in others for s in local_services(sidecar_id, one))
         self._session.register_soon()
 
     def _restore(self, service_ids: Iterable[str]) -> None:
-        """Forget why services were withdrawn, if they were."""
+        """Restore any of these services that were withdrawn."""
         for service_id in service_ids:
             if self._registrar.restore(service_id):
                 self._local.restore(service_id)
                 self._session.register_soon()
 
     async def _after_scan(self) -> None:
-        """Close connections that the table no longer names; ask again for what others hold."""
+        """Close unused connections, and retry registrations that conflicted."""
         await self._local.look_again()
         await self._services.retain(self._table.routes.service_endpoints)
         await self._peers.retain(self._table.routes.peer_endpoints)
@@ -522,10 +527,10 @@ class SidecarNode:
             self._session.register_soon()
         lacking = self._registrar.conflicts or self._registrar.is_incomplete
         if lacking and self._registrar.age_s > patience_s:
-            self._session.register_soon()  # what was in the way may be gone
+            self._session.register_soon()  # The conflict may have been resolved.
 
     def _on_registered(self, response: sidecar_pb2.RegisterSidecarResponse) -> None:
-        """The first time: make the engine, with the limits that the cluster hands out."""
+        """Create the engine on the first registration, using the cluster's limits."""
         if self._engine is not None:
             return
         self._addresses.compare(response.member_addresses)
@@ -553,7 +558,7 @@ class SidecarNode:
         self._data_plane.open()
 
     def _on_table(self, table: table_pb2.SidecarTable) -> None:
-        """Put a table in force, in one step."""
+        """Apply a routing table atomically."""
         with table_span(table.revision):
             new = translate(table, self._table.routes)
             self._table.swap(new)
@@ -562,13 +567,13 @@ class SidecarNode:
         if not self._draining:
             self._tasks.start(self._data_plane.set_serving(True), "serving")
         logger.info(
-            "table of revision %d is in force: %s",
+            "applied routing table revision %d: %s",
             table.revision,
             ", ".join(new.table.pipelines) or "no pipelines",
         )
 
     def _stop_pump(self) -> None:
-        """Nothing that still comes in while the parts close starts anything new."""
+        """Stop the pump, so that events arriving during shutdown start no new work."""
         if self._pump is not None:
             self._pump.stop()
 
@@ -581,7 +586,10 @@ class SidecarNode:
         self._session.register_soon()
 
     def _on_partition_completed(self, effect: effects.PartitionCompleted) -> None:
-        logger.info("partition %s is finished and all of it has ended", "/".join(effect.partition))
+        logger.info(
+            "partition %s is finished and all its records are acknowledged",
+            "/".join(effect.partition),
+        )
         self._session.heartbeat_soon()
 
     def _on_fatal(self, error: BaseException) -> None:
@@ -593,7 +601,7 @@ class SidecarNode:
         return None if self._engine is None else self._engine.statistics(now_ms)
 
     def _shell_statistics(self) -> dict[str, float]:
-        """What the shell counts itself, under the names of its metrics."""
+        """Return the values counted outside the engine, by metric name."""
         pump = self._pump
         return {
             "ready": float(self.is_ready),
@@ -629,10 +637,10 @@ class SidecarNode:
 
 
 def _local_token(settings: SidecarSettings) -> str:
-    """The token of this sidecar and the processes beside it; empty if there is none.
+    """Return the token shared with local processes, or an empty string if unset.
 
     Raises:
-        LocalTokenError: The setting gives none.
+        LocalTokenError: The setting does not yield a valid token.
     """
     given = settings.local_token
     try:
@@ -642,7 +650,7 @@ def _local_token(settings: SidecarSettings) -> str:
 
 
 async def _end(tasks: list[asyncio.Task[Any]]) -> None:
-    """Cancel and wait until they are gone."""
+    """Cancel the tasks and wait for them to finish."""
     for task in tasks:
         task.cancel()
     await asyncio.wait(tasks)

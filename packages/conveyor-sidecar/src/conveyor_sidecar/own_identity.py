@@ -1,14 +1,15 @@
-"""A sidecar's own certificate: from where it is, and how it stays new.
+"""Obtains the sidecar's certificate.
 
-It is taken from the first of these that there is: files of another authority
-(`security.certificate`), the data directory, a join token (`join`), the pod's service-account
-token. One that never had any speaks in the clear, which routers allow on loopback and where their
-network is trusted.
+The first available source is used: externally issued files (`security.certificate`), the data
+directory, a join token (`join`), or the pod's service account token. A sidecar that has never had a
+certificate uses plaintext, which routers accept on loopback and on trusted networks.
 
-Rules kept: the certificate names this sidecar and its namespace, so one that has been given another
-name joins anew. Who had a certificate never speaks in the clear because it has expired. It is
-renewed after a third of its life, by any router; while none answers it is good for the rest. The
-first process of a sidecar gets those of the others, which the routers give it by its own word.
+Invariants:
+
+- The certificate names the sidecar and its namespace, so a renamed sidecar joins again.
+- A sidecar never falls back to plaintext because its certificate has expired.
+- Any router renews the certificate after a third of its lifetime. The remainder covers outages.
+- The first worker requests the certificates of the other workers with its own credentials.
 """
 
 from __future__ import annotations
@@ -49,11 +50,11 @@ _log = logging.getLogger(__name__)
 
 JOIN_TIMEOUT_S = 10.0
 RETRY_S, RETRY_MAX_S = 2.0, 8.0
-"""A thousand pods that wait for their names cost routers a TLS handshake each time."""
+"""Retries are slow because each costs a router a TLS handshake, and many pods may be waiting."""
 BEGINNING_S = 30.0
-"""A router that begins knows no tokens yet, and cannot say so: that is waited for."""
+"""How long rejections are retried if they may come from a router that has not loaded its tokens."""
 USED_TOKEN = "used-token"  # noqa: S105
-"""Beside the certificate: the ID of the join token that cannot replace it (see `rejoin`)."""
+"""The file next to the certificate with the ID of the join token already used (see `rejoin`)."""
 NOBODY: Mapping[int, Path] = MappingProxyType({})
 
 Answer = TypeVar("Answer", JoinResponse, RenewResponse)
@@ -64,18 +65,19 @@ _REFUSALS = (UnauthenticatedError, DeniedError, InvalidRequestError)
 async def own_identity(
     settings: SidecarSettings, folder: Path, sidecar_id: str, others: Mapping[int, Path] = NOBODY
 ) -> PeerSecurity | None:
-    """Return as whom this sidecar speaks; None: it proves nothing to anybody.
+    """Return this sidecar's TLS identity, or None if it uses plaintext.
 
-    Joining goes on until a router answers, as everything does that needs one.
+    Joining is retried until a router responds.
 
     Args:
-        settings: Of the sidecar.
-        folder: Where its certificate is kept.
-        sidecar_id: Its id.
-        others: By number where the certificates of its further processes are, which get theirs.
+        settings: The sidecar's settings.
+        folder: The directory of its certificate.
+        sidecar_id: Its ID.
+        others: The certificate directories of the other workers, by worker number. Missing
+            certificates are requested.
 
     Raises:
-        SidecarError: the certificate or the token cannot be used.
+        SidecarError: The certificate or the token cannot be used.
     """
     try:
         security = await _found(settings, folder, sidecar_id)
@@ -87,7 +89,7 @@ async def own_identity(
 
 
 async def _found(settings: SidecarSettings, folder: Path, sidecar_id: str) -> PeerSecurity | None:
-    """Return this process's own identity, from the first place that has one."""
+    """Return this process's identity from the first source that has one."""
     security = settings.security
     principal = Principal(Role.SIDECAR, sidecar_id, settings.namespace)
     if security.certificate and security.key and security.ca:
@@ -108,7 +110,7 @@ async def _found(settings: SidecarSettings, folder: Path, sidecar_id: str) -> Pe
 async def _vouch(
     settings: SidecarSettings, security: PeerSecurity, others: Mapping[int, Path]
 ) -> None:
-    """Get certificates for the further processes of this sidecar that have none."""
+    """Request certificates for the other workers that lack a valid one."""
     own = security.credentials
     async with LeaderChannel(settings.cluster_endpoint, security=security.routers) as channel:
         client = IdentityClient(channel, timeout_s=JOIN_TIMEOUT_S)
@@ -121,12 +123,12 @@ async def _vouch(
             try:
                 answer = await _answered(partial(client.renew, request, worker=number))
             except IdentityError as error:
-                raise IdentityError(f"process {number} gets none: {error}") from error
+                raise IdentityError(f"cannot obtain one for worker {number}: {error}") from error
             _keep(files, answer)
 
 
 def _is_kept(files: IdentityFiles, trust_domain: str, principal: Principal) -> bool:
-    """Whether the identity of the last life can still be used."""
+    """Return whether the identity stored by a previous run is still usable."""
     if not files.complete:
         return False
     try:
@@ -137,13 +139,13 @@ def _is_kept(files: IdentityFiles, trust_domain: str, principal: Principal) -> b
 
 
 def _kept(files: IdentityFiles, trust_domain: str, principal: Principal) -> Credentials:
-    """Return the identity of the last life, of a sidecar that has no way to another one."""
+    """Load the stored identity of a sidecar that has no token to request another."""
     try:
         return _checked(files, trust_domain, principal)
     except IdentityError as error:
         raise IdentityError(
-            f"{error}. Set CONVEYOR_JOIN to a token of `conveyor token create --sidecar`; if the"
-            f" routers want no certificates any more, remove {files.certificate.parent}"
+            f"{error}. Set CONVEYOR_JOIN to a token from `conveyor token create --sidecar`; if "
+            f"the routers no longer require certificates, delete {files.certificate.parent}"
         ) from error
 
 
@@ -154,16 +156,16 @@ def _checked(files: IdentityFiles, trust_domain: str, principal: Principal) -> C
 
 
 async def _join(settings: SidecarSettings, files: IdentityFiles, sidecar_id: str) -> None:
-    """Get the first certificate."""
+    """Join the cluster and store the issued certificate."""
     request = JoinRequest(
         request=request_for(own_key(files)), name=sidecar_id, namespace=settings.namespace
     )
     _keep(files, await _answered(partial(request_certificate, settings, request)))
     if settings.join is not None:
-        with contextlib.suppress(OSError, ValueError):  # its file may be gone by now
+        with contextlib.suppress(OSError, ValueError):  # The token file may have been deleted.
             used = read_token(settings.join.get_secret_value()).token_id
             write_whole(files.certificate.with_name(USED_TOKEN), used.encode())
-    _log.info("this sidecar has a certificate from the routers")
+    _log.info("obtained a certificate from the routers")
 
 
 def _keep(files: IdentityFiles, answer: JoinResponse | RenewResponse) -> None:
@@ -172,10 +174,10 @@ def _keep(files: IdentityFiles, answer: JoinResponse | RenewResponse) -> None:
 
 
 async def _answered(ask: Callable[[], Awaitable[Answer]]) -> Answer:
-    """Ask the routers until they answer, or refuse for good.
+    """Retry a request until the routers accept it or reject it permanently.
 
     Raises:
-        IdentityError: they have refused.
+        IdentityError: The routers rejected the request.
     """
     said, began_s, pause_s = "", time.monotonic(), RETRY_S
     while True:
@@ -188,15 +190,13 @@ async def _answered(ask: Callable[[], Awaitable[Answer]]) -> Answer:
                 raise IdentityError(str(error)) from error
             if said != str(error):
                 said = str(error)
-                _log.warning(
-                    "this sidecar waits for a router that gives it a certificate: %s", said
-                )
+                _log.warning("waiting for a router to issue a certificate: %s", said)
         await asyncio.sleep(pause_s * random.uniform(0.5, 1.5))
         pause_s = min(pause_s * 1.5, RETRY_MAX_S)
 
 
 async def request_certificate(settings: SidecarSettings, request: JoinRequest) -> JoinResponse:
-    """Ask the routers once, with what this sidecar was given."""
+    """Request a certificate once, with the join token or the service account token."""
     routers: Sequence[str] = settings.cluster_endpoint
     if settings.join is not None:
         token = read_token(settings.join.get_secret_value())
@@ -204,7 +204,9 @@ async def request_certificate(settings: SidecarSettings, request: JoinRequest) -
     security = settings.security
     assert security.service_account_token is not None
     if security.ca is None:
-        raise IdentityError("security.service_account_token needs security.ca: whom to believe")
+        raise IdentityError(
+            "security.service_account_token requires security.ca to verify the routers"
+        )
     return await join_as_pod(
         routers,
         request,

@@ -1,4 +1,4 @@
-"""Tasks with an owner: counted while they run, cancelled and awaited when the owner closes."""
+"""A group of background tasks that are cancelled when their owner closes."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ class OwnedTasks:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def start(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        """Run ``work``, which handles its own errors."""
+        """Run `work` as a task. It must handle its own errors."""
         task = asyncio.create_task(work, name=name)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
 
     async def close(self) -> None:
-        """Cancel all and wait until they are gone."""
+        """Cancel all tasks and wait for them to finish."""
         for task in self._tasks:
             task.cancel()
         if self._tasks:

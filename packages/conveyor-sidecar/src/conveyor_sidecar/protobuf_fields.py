@@ -1,4 +1,4 @@
-"""The fields of a serialized protobuf message whose type is not known, or not wanted."""
+"""Iterates over the fields of a serialized protobuf message without its schema."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 B = TypeVar("B", bytes, memoryview)
-"""What a message is given as; its fields are parts of that, so those of a view are not copied."""
+"""The message's buffer type. Fields are slices of it, so a `memoryview` avoids copies."""
 
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
 _VARINT_BYTES_MAX = 10
@@ -15,12 +15,12 @@ _VARINT_BYTES_MAX = 10
 
 @dataclass(frozen=True, slots=True)
 class Field(Generic[B]):
-    """One field as it was written.
+    """One field in wire format.
 
     Attributes:
-        number: In its message.
-        value: The bytes of a string, bytes or message, or of a fixed number; else the varint.
-        raw: All of it, tag and length included.
+        number: The field number.
+        value: The integer of a varint field, or the bytes of any other field.
+        raw: The whole field, including its tag and length.
     """
 
     number: int
@@ -29,10 +29,10 @@ class Field(Generic[B]):
 
 
 def fields_of(message: B) -> Iterator[Field[B]]:
-    """Yield the fields in the order in which they were written.
+    """Yield the fields in wire order.
 
     Raises:
-        ValueError: It is no protobuf message, or has groups, which proto3 does not know.
+        ValueError: The message is malformed or contains groups, which proto3 does not support.
     """
     start = 0
     while start < len(message):
@@ -51,16 +51,16 @@ def fields_of(message: B) -> Iterator[Field[B]]:
             end = at + size
             value = message[at:end]
         if number == 0 or end > len(message):
-            raise ValueError(f"the field at byte {start} is cut off, or none")
+            raise ValueError(f"the field at byte {start} is truncated or invalid")
         yield Field(number, value, message[start:end])
         start = end
 
 
 def _varint(data: bytes | memoryview, at: int) -> tuple[int, int]:
-    """The number at a place, and the place after it."""
+    """Decode the varint at an offset, and return it with the offset that follows it."""
     value = 0
     for place, byte in enumerate(data[at : at + _VARINT_BYTES_MAX]):
         value |= (byte & 0x7F) << (7 * place)
         if byte < 0x80:
             return value, at + place + 1
-    raise ValueError(f"the number at byte {at} has no end")
+    raise ValueError(f"the varint at byte {at} is not terminated")

@@ -1,21 +1,21 @@
-"""The one loop of the data plane: events into the engine, its effects out, in order.
+"""The data plane's loop: feeds events to the engine and performs its effects in order.
 
-Everything that happens to records passes through ``post``: what peers send, what services answer,
-what the disk and the routers confirm, the passing of time. The engine is pure and takes one event
-at a time; its effects are performed right away, in their order, before the next event is looked at,
-and those that move records before the engine has done all that the event asks of it.
-Performing never waits: an effect is queued on a stream, or begun as a task that posts its outcome
-later. So the loop needs no task and no queue of its own: the caller's turn of the event loop is the
-turn of the engine, and an event that is posted while effects are performed waits for its turn in
-``_inbox``.
+Every event passes through `post`: messages from peers, service responses, confirmations from the
+disk and the routers, and timer ticks. The engine is pure and handles one event at a time. Its
+effects are performed in order before the next event, and effects that move records may be performed
+before the engine has finished the event.
 
-The order in which effects are performed is the engine's. What the pump adds is only:
+Performing an effect never blocks: it is queued on a stream, or started as a task that posts its
+result later. The pump therefore needs no task of its own and runs the engine in the caller's event
+loop iteration. An event posted while effects are being performed waits in `_inbox`.
 
-* sends go to the side that owns the link (asked for here, or accepted by the data plane); on a link
-  that has just gone they are dropped, and its ``LinkDown`` is on the way;
-* one timer, set to the engine's next deadline after every turn;
-* an exception inside the engine is a mistake of ours, and fatal: the process ends rather than going
-  on with a state that nobody understands. Whatever was not done is still with its senders.
+The engine determines the order of effects. The pump adds only the following:
+
+- It routes each send to the owner of the link, outgoing or accepted. Sends on a link that has just
+  closed are dropped; its `LinkDown` event follows.
+- It sets a single timer to the engine's next deadline.
+- It treats an exception in the engine as a fatal bug. The process exits instead of continuing in an
+  unknown state, and senders still retain all unacknowledged records.
 """
 
 from __future__ import annotations
@@ -35,37 +35,37 @@ logger = logging.getLogger(__name__)
 
 
 class Machine(Protocol):
-    """The engine, as far as the pump sees it."""
+    """The part of the engine's interface that the pump uses."""
 
     processor_is_short: bool
-    """Whether the process wants most of a processor; see `ProcessorDemand`."""
+    """Whether the process needs most of a CPU core; see `ProcessorDemand`."""
     perform_now: Callable[[list[effects.Effect]], None] | None
     """See `Engine.perform_now`."""
 
     @property
     def next_deadline(self) -> int | None:
-        """When a ``Tick`` is due; None: only when something happens."""
+        """When the next `Tick` is due, or None if no timer is pending."""
         ...
 
     def handle(self, event: Event, now_ms: int) -> list[effects.Effect]:
-        """Take one event; the effects are to be performed in their order."""
+        """Handle one event and return the effects to perform, in order."""
         ...
 
 
 class Links(Protocol):
-    """One owner of links: those asked for here, or those accepted from peers."""
+    """An owner of links: either the outgoing links or those accepted from peers."""
 
     def send(self, link: str, message: LaneMessage) -> bool:
-        """Queue a bundle; False if the link is not this owner's."""
+        """Queue a bundle. Return False if the link belongs to another owner."""
         ...
 
     def close_link(self, link: str) -> bool:
-        """Let a link go; False if it is not this owner's."""
+        """Close a link. Return False if it belongs to another owner."""
         ...
 
 
 class Pump:
-    """Runs an engine. ``perform`` maps each kind of effect to what does it."""
+    """Runs an engine. `perform` maps each effect type to the function that performs it."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Pump:
         self.effects_total = 0
 
     def post(self, event: Event) -> None:
-        """Let the engine have an event and perform what it wants done."""
+        """Pass an event to the engine and perform the resulting effects."""
         if self._stopped:
             return
         self._inbox.append(event)
@@ -109,14 +109,14 @@ class Pump:
                 self._turn(self._inbox.popleft())
             self._set_timer()
         except Exception as error:
-            logger.exception("the engine failed; the sidecar stops")
+            logger.exception("internal error in the delivery engine; stopping the sidecar")
             self.stop()
             self._on_fatal(error)
         finally:
             self._turning = False
 
     def stop(self) -> None:
-        """Take no more events."""
+        """Discard queued events and ignore further ones."""
         self._stopped = True
         self._inbox.clear()
         if self._timer is not None:
@@ -125,7 +125,8 @@ class Pump:
     def _turn(self, event: Event) -> None:
         now_ms = int(self._loop.time() * 1000)
         self._perform_all(self._engine.handle(event, now_ms))
-        self._engine.processor_is_short = self._demand.look(now_ms)  # the event's records have left
+        # Measured last, so that it does not delay the event's records.
+        self._engine.processor_is_short = self._demand.look(now_ms)
         self.events_total += 1
 
     def _perform_all(self, wanted: list[effects.Effect]) -> None:
@@ -142,7 +143,7 @@ class Pump:
             self._timer = None
         self._timer_ms = deadline
         if deadline is not None:
-            # The next whole millisecond: a timer that fires early would only be set again.
+            # Round up to the next millisecond, because a timer that fires early must be set again.
             self._timer = self._loop.call_at((deadline + 1) / 1000, self._tick)
 
     def _tick(self) -> None:
@@ -162,7 +163,7 @@ class Pump:
 
 
 LOG_NAMES = {"service": "service_id", "sidecar": "peer", "consumer": "peer"}
-"""The engine's fields in the log, where `service` and `sidecar` are this process."""
+"""Renames the engine's log fields, because in the log `service` and `sidecar` mean this process."""
 
 
 def _note(effect: effects.Note) -> None:

@@ -1,8 +1,8 @@
-"""``Taps``: shows whoever asks what the services beside this sidecar get.
+"""The `Taps` service: streams samples of the records that local services receive.
 
-Rules kept: while nobody looks, a call costs one look at an empty set. Whoever looks sees up to
-`SHOWN_PER_S` records a second, the first of each call; opening records takes time that the flow
-needs. Nothing is kept for somebody who does not read.
+Without an open tap, the cost per call is one check of an empty set. Decoding records takes CPU time
+from the data path, so a tap samples at most `SHOWN_PER_S` records per second, from the start of
+each call. A tap stops sampling while its client does not read.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ TAPS_MAX = 8
 SHOWN_PER_S = 500
 WAITING_BYTES_MAX = 4 * 1024 * 1024
 TOGETHER_S = 0.1
-"""Records that come so soon after each other are told together."""
+"""Records sampled within this interval are sent in one message."""
 SAYS_NOTHING_S = 1.0
-"""So often a count is told while no record is."""
+"""The interval at which counts are sent while no record is sampled."""
 
 
 class _Tap:
-    """What one caller looks at."""
+    """The filter and the pending samples of one client."""
 
     def __init__(self, asked: wire.TapRequest) -> None:
         try:
             predicate = parse_predicate(asked.filter) if asked.filter else None
         except PredicateError as error:
-            raise InvalidRequestError(f"the filter is not valid: {error}") from error
+            raise InvalidRequestError(f"invalid filter: {error}") from error
         self._matches = None if predicate is None else predicate.matches
         self._pipeline = asked.pipeline
         self._stages = frozenset(asked.stages)
@@ -51,7 +51,7 @@ class _Tap:
         self.failed = False
 
     def look(self, call: CallService) -> None:
-        """Take what there is time for of the records of a call."""
+        """Sample the records of a call, up to the rate limit."""
         pipeline, stage, _ = call.instance
         if pipeline != self._pipeline or (self._stages and stage not in self._stages):
             return
@@ -74,7 +74,7 @@ class _Tap:
             self.seen.set()
 
     def take(self) -> wire.TappedRecords:
-        """Return what has come since the last time."""
+        """Return and clear the pending samples."""
         taken, self._next = self._next, wire.TappedRecords()
         self._bytes = 0
         self.seen.clear()
@@ -88,20 +88,20 @@ class _Tap:
 
 
 class RecordTaps(TapsServicer):
-    """All who look; for the event loop of the sidecar."""
+    """The open taps. Must be used from the sidecar's event loop."""
 
     def __init__(self) -> None:
         self._taps: set[_Tap] = set()
 
     def look(self, call: CallService) -> None:
-        """Show a call that is about to begin to whoever looks."""
+        """Offer a call that is about to start to each open tap."""
         if not self._taps:
             return
         for tap in tuple(self._taps):
             try:
                 tap.look(call)
-            except Exception:  # the record goes its way, whatever is wrong with the look
-                _log.exception("nothing more is shown of %s", "/".join(call.instance[:2]))
+            except Exception:  # A failing tap must not affect delivery.
+                _log.exception("closing the tap on %s after an error", "/".join(call.instance[:2]))
                 self._taps.discard(tap)
                 tap.failed = True
                 tap.seen.set()
@@ -109,16 +109,18 @@ class RecordTaps(TapsServicer):
     async def Tap(  # noqa: N802
         self, request: wire.TapRequest, context: Context
     ) -> AsyncIterator[wire.TappedRecords]:
-        """Send records until the caller has seen enough."""
+        """Stream sampled records until the client cancels."""
         if not request.pipeline:
-            raise InvalidRequestError("name a pipeline: namespace/name")
+            raise InvalidRequestError("a pipeline is required, as namespace/name")
         if len(self._taps) >= TAPS_MAX:
-            raise BusyError(f"{TAPS_MAX} callers look at this sidecar's records", retry_after_s=5)
+            raise BusyError(
+                f"this sidecar already has the maximum of {TAPS_MAX} open taps", retry_after_s=5
+            )
         tap = _Tap(request)
         self._taps.add(tap)
         try:
             while not tap.failed:
-                yield tap.take()  # the first says that from now on nothing is missed
+                yield tap.take()  # The first message confirms that the tap is active.
                 await asyncio.sleep(TOGETHER_S)
                 try:
                     async with asyncio.timeout(SAYS_NOTHING_S):
@@ -127,4 +129,4 @@ class RecordTaps(TapsServicer):
                     pass
         finally:
             self._taps.discard(tap)
-        raise InternalError("a record cannot be shown; the sidecar's log says why")
+        raise InternalError("cannot sample a record; see the sidecar's log")

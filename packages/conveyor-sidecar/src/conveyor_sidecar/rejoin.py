@@ -1,13 +1,13 @@
-"""Replace a certificate that the routers reject, if the sidecar was given the means to.
+"""Replaces a certificate that the routers reject, if the sidecar has a token to do so.
 
-A certificate is rejected when it was revoked, or when the routers have another authority, as after
-a restore without the original one.
+A certificate is rejected after it was revoked, or when the routers have a different certificate
+authority, as after a restore without the original one.
 
-* The certificate is replaced only once the routers have issued another. A stale token or an outage
-  never costs a sidecar its identity.
-* A revoked sidecar asks only with a token that it did not have while its certificate was accepted.
-  The leader has the last word: it rejects every token that was created before the revocation.
-* The new certificate has a new key, because the old one may be why it was revoked.
+- The certificate is replaced only once the routers have issued another, so a stale token or an
+  outage never costs a sidecar its identity.
+- A revoked sidecar only uses a token that it did not have while its certificate was accepted. The
+  leader enforces this too: it rejects every token created before the revocation.
+- The new certificate has a new key, because the old key may be the reason for the revocation.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ _log = logging.getLogger(__name__)
 
 
 class Rejoin:
-    """Watches the join token, or the trusted authorities of a pod, for a reason to join again.
+    """Watches the join token, or a pod's trusted authorities, for a reason to join again.
 
     Args:
-        settings: Of the sidecar.
-        credentials: Of its first process.
-        channel: To the routers, with these credentials.
-        workers: The identity directories of its other processes, by number.
+        settings: The sidecar's settings.
+        credentials: The credentials of its first worker.
+        channel: A channel to the routers that uses these credentials.
+        workers: The identity directories of the other workers, by worker number.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class Rejoin:
         self._workers_outdated = False
 
     async def run(self) -> None:
-        """Check at once and then periodically, until cancelled."""
+        """Check immediately and then periodically, until cancelled."""
         logged = ""
         while True:
             try:
@@ -74,11 +74,11 @@ class Rejoin:
             except (ControlError, OSError, ValueError) as error:
                 if logged != str(error):
                     logged = str(error)
-                    _log.warning("this sidecar keeps its certificate for now: %s", error)
+                    _log.warning("keeping the current certificate for now: %s", error)
             await asyncio.sleep(INTERVAL_S * random.uniform(0.5, 1.5))
 
     async def check(self) -> None:
-        """Join again if that is both possible and necessary; calls no router unless possible."""
+        """Join again if necessary. Calls the routers only if joining is possible."""
         token, other_authority = await asyncio.to_thread(self._means)
         if token is not None or other_authority:
             try:
@@ -109,7 +109,7 @@ class Rejoin:
         if settings.join is not None:
             try:
                 token = read_token(settings.join.get_secret_value())
-            except FileNotFoundError:  # it is needed only to join, so it is often deleted
+            except FileNotFoundError:  # The token is needed only to join, so it is often deleted.
                 return None, False
             trusted = token.authorities_pem(time.time())
             if self._used_token.is_file() and self._used_token.read_text() == token.token_id:
@@ -131,7 +131,9 @@ class Rejoin:
         await asyncio.to_thread(_replace, self._credentials.files, key_pem(self._key), answer)
         self._credentials.refresh()
         self._key, self._workers_outdated = new_key(), True
-        _log.warning("the routers rejected the certificate of this sidecar; it has joined again")
+        _log.warning(
+            "the routers rejected this sidecar's certificate; it has joined the cluster again"
+        )
 
     async def _replace_workers(self) -> None:
         for number, directory in self._workers.items():
@@ -141,7 +143,7 @@ class Rejoin:
 
 
 def _replace(files: IdentityFiles, key: bytes, answer: JoinResponse | RenewResponse) -> None:
-    """Write an identity. After a crash in between it is invalid, so the next start joins."""
+    """Write an identity. A crash midway leaves it invalid, so the next start joins again."""
     write_whole(files.key, key, private=True)
     write_whole(files.authorities, answer.authorities)
     write_whole(files.certificate, answer.certificate)

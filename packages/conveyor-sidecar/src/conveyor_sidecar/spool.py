@@ -1,15 +1,16 @@
-"""Spilled frames on disk: an overflow of memory, not a store.
+"""Temporary disk storage for the frames of edges with `slow: spill`.
 
-An edge with ``slow: spill`` keeps what its consumers do not take yet outside of the process. Nobody
-upstream has been told that these records ended, so nothing here has to survive: no ``fsync``, and
-what a former life left is deleted at start. One file per frame, because a frame is large and comes
-back once; then its space is free again::
+Spilled records are not yet acknowledged upstream, so they need not be durable: there is no `fsync`,
+and files from a previous run are deleted at startup. Frames are large and are read back once, so
+each has its own file:
 
-    <data dir>/spill/<number>.frame = crc32 u32, little endian | the frame as it travels on a lane
+```text
+<data dir>/spill/<number>.frame = CRC-32 (u32, little endian) | the frame in wire format
+```
 
-A disk that takes no more is a ``SpillFailed``: the frame stays in memory, and the edge blocks. A
-frame that does not come back as it was written leaves records here that nobody can send, while
-those who sent them still wait: the process ends, and they are delivered again.
+A failed write produces `SpillFailed`; the frame stays in memory and the edge blocks. A frame that
+cannot be read back is fatal, because its senders would wait forever. The process exits, and the
+records are redelivered.
 """
 
 from __future__ import annotations
@@ -34,15 +35,15 @@ _CRC_BYTES = 4
 
 
 class Spool:
-    """Performs ``SpillFrame``, ``ReadSpilled`` and ``ForgetSpilled``, in their order.
+    """Performs `SpillFrame`, `ReadSpilled` and `ForgetSpilled` in order.
 
     Args:
-        directory: For these files alone; made when it is first needed.
-        post: Where the answers go.
+        directory: A directory used only for spilled frames, created on first use.
+        post: Receives the resulting events.
         on_fatal: Called when a frame cannot be read back.
 
     Raises:
-        DataDirectoryError: What a former life left cannot be deleted.
+        DataDirectoryError: Files from a previous run cannot be deleted.
     """
 
     def __init__(
@@ -59,21 +60,21 @@ class Spool:
         self._clear()
 
     def spill(self, effect: SpillFrame) -> None:
-        """Begin to write a frame; ``FrameSpilled`` or ``SpillFailed`` follows."""
+        """Start writing a frame; `FrameSpilled` or `SpillFailed` follows."""
         writing = self._thread.submit(self._write, effect.number, effect.frame)
         self._tasks.start(self._written(effect.number, writing), f"spill {effect.number}")
 
     def read(self, effect: ReadSpilled) -> None:
-        """Begin to read a frame; ``SpilledRead`` follows."""
+        """Start reading a frame; `SpilledRead` follows."""
         reading = self._thread.submit(_load, self._path(effect.number))
         self._tasks.start(self._back(effect.number, reading), f"read spilled {effect.number}")
 
     def forget(self, effect: ForgetSpilled) -> None:
-        """Delete a frame, after whatever was asked before."""
+        """Delete a frame after all earlier operations have finished."""
         self._thread.submit(self._path(effect.number).unlink, missing_ok=True)
 
     async def close(self) -> None:
-        """Stop, and leave nothing behind."""
+        """Stop and delete all spilled frames."""
         await self._tasks.close()
         await asyncio.to_thread(self._thread.shutdown)
         try:
@@ -95,7 +96,9 @@ class Spool:
         except (OSError, MalformedFrame) as error:
             path = self._path(number)
             self._on_fatal(
-                SpoolError(f"{path} cannot be read back ({error}); its records are sent again")
+                SpoolError(
+                    f"cannot read spilled frame {path} ({error}); its records will be redelivered"
+                )
             )
         else:
             self._post(SpilledRead(number, frame))
@@ -121,13 +124,13 @@ class Spool:
                 path.unlink()
         except OSError as error:
             raise DataDirectoryError(
-                f"old spilled records in {self._directory} cannot be deleted: {error.strerror}; "
-                "delete them, nothing needs them"
+                f"cannot delete old spilled records in {self._directory}: {error.strerror}; they "
+                "are no longer needed, so delete them manually"
             ) from error
 
 
 def _load(path: Path) -> Frame:
     data = path.read_bytes()
     if zlib.crc32(data[_CRC_BYTES:]) != int.from_bytes(data[:_CRC_BYTES], "little"):
-        raise MalformedFrame("its checksum is wrong")
+        raise MalformedFrame("checksum mismatch")
     return Frame.from_wire(data[_CRC_BYTES:])

@@ -1,4 +1,4 @@
-"""``StageState`` of the services beside this sidecar: passed on for checkpoints."""
+"""Proxies `StageState` calls to local services, for checkpoints."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ Request = (
 
 
 class StageStates(StageStateServicer):
-    """Asks the transform that a request names.
+    """Forwards each request to the service that it names.
 
     Args:
-        processes: Returns the services' processes.
-        token: What they are shown; empty: nothing.
+        processes: Returns the discovered service processes.
+        token: The local token to send to them, or an empty string for none.
     """
 
     def __init__(self, processes: Callable[[], Iterable[FoundProcess]], token: str = "") -> None:
@@ -43,21 +43,21 @@ class StageStates(StageStateServicer):
     async def ReadState(  # noqa: N802
         self, request: wire.ReadStateRequest, context: Context
     ) -> wire.ReadStateResponse:
-        """Return some of what a transform remembers of a stage."""
+        """Read part of a transform's state for a stage."""
         async with self._asked(request) as service:
             return await service.ReadState(request, timeout=READ_S)
 
     async def WriteState(  # noqa: N802
         self, request: wire.WriteStateRequest, context: Context
     ) -> wire.WriteStateResponse:
-        """Give a transform something to remember."""
+        """Write entries to a transform's state."""
         async with self._asked(request) as service:
             return await service.WriteState(request, timeout=WRITE_S)
 
     async def MarkState(  # noqa: N802
         self, request: wire.MarkStateRequest, context: Context
     ) -> wire.MarkStateResponse:
-        """Name a moment of what a transform remembers."""
+        """Mark a point in time in a transform's state."""
         async with self._asked(request) as service:
             return await service.MarkState(request, timeout=READ_S)
 
@@ -72,11 +72,11 @@ class StageStates(StageStateServicer):
     async def _asked(
         self, request: Request, kinds: Sequence[str] = ("transform",)
     ) -> AsyncIterator[StageStateAsyncStub]:
-        """Call the transform that a request names.
+        """Yield a stub for the service that a request names.
 
         Raises:
-            NotReadyError: It does not run beside this sidecar.
-            NotFoundError: It has no state.
+            NotReadyError: This sidecar has no such service.
+            NotFoundError: The service has no state.
         """
         name = request.service
         for process in self._processes():
@@ -85,7 +85,7 @@ class StageStates(StageStateServicer):
             ):
                 break
         else:
-            raise NotReadyError(f"no {' or '.join(kinds)} {name!r} runs beside this sidecar")
+            raise NotReadyError(f"this sidecar has no {' or '.join(kinds)} named {name!r}")
         channel = open_channel(process.endpoint)
         try:
             yield StageStateStub(with_token(channel, lambda: self._token))

@@ -1,8 +1,8 @@
-"""Trace context on the data plane: one span per batch, never one per record.
+"""Trace propagation on the data plane, with one span per batch instead of per record.
 
-Frames carry a W3C ``traceparent`` and so do calls to services. A span begins with the context that
-came with the batch and hands on its own. Only the OpenTelemetry API is used: until the process
-configures the SDK, nothing is recorded, and a context that came in goes out as it was.
+Frames and service calls carry a W3C `traceparent`. A span is a child of the batch's incoming
+context and passes its own context on. Only the OpenTelemetry API is used: until the process
+configures the SDK, nothing is recorded and incoming contexts pass through unchanged.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _tracer = trace.get_tracer("conveyor.sidecar")
 _ROOT = Context()
 _NO_SPAN = nullcontext(INVALID_SPAN)
 _NONE_NAMED = OTEL_PYTHON_TRACER_PROVIDER not in os.environ
-"""The environment names no provider that would be made when it is first asked for."""
+"""Whether the environment names no tracer provider that would be created on first use."""
 
 
 def batch_span(
@@ -31,14 +31,14 @@ def batch_span(
     kind: SpanKind,
     attributes: Mapping[str, str | int],
 ) -> AbstractContextManager[Span]:
-    """A span of one batch, child of the context in ``traceparent``, or a new trace without one."""
+    """Open a span for a batch, as a child of `traceparent` or as a new trace."""
     if not traceparent and _nobody_records():
         return _NO_SPAN
     return _batch_span(begin_batch_span(name, traceparent, kind, attributes))
 
 
 def is_traced(traceparent: str = "") -> bool:
-    """Whether a batch that came with this context, or begins here, has spans."""
+    """Return whether a batch with this incoming context, if any, has spans."""
     return bool(traceparent) or not _nobody_records()
 
 
@@ -49,8 +49,8 @@ def _batch_span(span: Span) -> Iterator[Span]:
 
 
 def _nobody_records() -> bool:
-    """Whether the process has not configured the SDK."""
-    # Asked for each batch; `get_tracer_provider` looks into the environment each time.
+    """Return whether the OpenTelemetry SDK is unconfigured."""
+    # This runs for each batch, and `get_tracer_provider` reads the environment on each call.
     if _NONE_NAMED and getattr(trace, "_TRACER_PROVIDER", trace) is None:
         return True
     return isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
@@ -62,7 +62,7 @@ def begin_batch_span(
     kind: SpanKind,
     attributes: Mapping[str, str | int],
 ) -> Span:
-    """The same for work that ends in another turn: whoever ends it calls its ``end``."""
+    """Start a span like `batch_span`, for work that finishes later. The caller ends it."""
     if not traceparent and _nobody_records():
         return INVALID_SPAN
     parent = _propagator.extract({"traceparent": traceparent}, _ROOT) if traceparent else _ROOT
@@ -71,7 +71,7 @@ def begin_batch_span(
 
 @contextmanager
 def table_span(revision: int) -> Iterator[Span]:
-    """A span of a table being put in force."""
+    """Open a span for applying a routing table."""
     with _tracer.start_as_current_span(
         "conveyor.table", kind=SpanKind.CONSUMER, attributes={"conveyor.revision": revision}
     ) as span:
@@ -79,7 +79,7 @@ def table_span(revision: int) -> Iterator[Span]:
 
 
 def traceparent_of(span: Span) -> str:
-    """The header that stands for the span; empty where there is no trace."""
+    """Return the span's `traceparent` header, or an empty string without a trace."""
     if span is INVALID_SPAN:
         return ""
     context = span.get_span_context()
@@ -89,5 +89,5 @@ def traceparent_of(span: Span) -> str:
 
 
 def mark_failed(span: Span, reason: str) -> None:
-    """Let the span end as an error."""
+    """Set the span's status to error."""
     span.set_status(Status(StatusCode.ERROR, reason[:256]))

@@ -1,13 +1,12 @@
-"""A sidecar of several processes: which of them this one is, and what of the services is its part.
+"""Identifies a worker of a multi-process sidecar and its share of the local services.
 
-What for: one process has one processor. With `WORKERS=4` a sidecar consists of four, which share
-the services beside it. Each is a whole data plane with a port, a directory and an id of its own
-(`pod-a`, `pod-a-2`, …), gets instances and source partitions from the routers like any sidecar, and
-moves their records by itself.
+One process can use one CPU core. With `WORKERS=4` a sidecar runs four processes that share the
+local services. Each is a complete data plane with its own port, directory and ID (`pod-a`,
+`pod-a-2`, ...). The routers assign it instances and source partitions like any other sidecar.
 
-Rules kept: all of them read from a source, each its partitions. Any other service is called by one
-alone: it never gets more calls than it takes, and what it has in hand when it dies is known in one
-place (`core.stage.service_process`).
+All workers read from a source, each its own partitions. Any other service is called by exactly one
+worker. That keeps calls within the service's concurrency limit, and one worker knows which records
+the service held if it crashes (`core.stage.service_process`).
 """
 
 from __future__ import annotations
@@ -24,9 +23,9 @@ class Worker:
     """One process of a sidecar.
 
     Attributes:
-        number: From 1; the first one is the process that was started, and starts the others.
-        count: How many there are.
-        sidecar_id: The id of the first one.
+        number: The worker's number, from 1. Worker 1 starts the others.
+        count: The total number of workers.
+        sidecar_id: The ID of worker 1.
     """
 
     number: int = 1
@@ -35,12 +34,12 @@ class Worker:
 
     @property
     def others(self) -> range:
-        """The numbers of the further processes, as the first one has them; none for another one."""
+        """The numbers of the workers that this one supervises; empty except for worker 1."""
         return range(2, self.count + 1) if self.number == 1 else range(0)
 
     @property
     def worker_of(self) -> str:
-        """What a registration says: the sidecar to which this process was added."""
+        """The ID of worker 1, as sent in registrations; empty for worker 1 itself."""
         return "" if self.number == 1 else self.sidecar_id
 
     def part_of(self, services: list[wire.LocalService]) -> list[wire.LocalService]:
@@ -52,17 +51,17 @@ class Worker:
     def _takes_part(self, service: wire.LocalService) -> bool:
         description = service.description
         if description.kind == info_pb2.KIND_SOURCE:
-            return not description.push or self.number == 1  # applications push to the first one
-        # Services mostly have ports side by side, and then processes of their own.
+            return not description.push or self.number == 1  # Applications push to worker 1.
+        # Services usually have consecutive ports, which this spreads across the workers.
         port = service.endpoint.rpartition(":")[2]
         place = int(port) if port.isdigit() else crc32(port.encode())
         return place % self.count == self.number % self.count
 
 
 def worker_id(sidecar_id: str, number: int) -> str:
-    """Return the id of a further process of a sidecar."""
+    """Return the sidecar ID of an additional worker."""
     return f"{sidecar_id}-{number}"
 
 
 ALONE = Worker()
-"""The process of a sidecar that has no other."""
+"""The only worker of a single-process sidecar."""

@@ -1,4 +1,4 @@
-"""The metrics of all processes of a sidecar on one page: each series says of which it is."""
+"""Merges the metrics of all workers into one page, adding a `worker` label."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 
 def merged(pages: Mapping[int, bytes]) -> bytes:
-    """Return the text for Prometheus of several processes, by their numbers, as one text."""
+    """Merge pages in the Prometheus text format, given by worker number."""
     heads: dict[str, list[str]] = {}
     series: dict[str, list[str]] = {}
     for number, page in sorted(pages.items()):

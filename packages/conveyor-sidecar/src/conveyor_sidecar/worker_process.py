@@ -1,4 +1,4 @@
-"""A further process of a sidecar: `further_workers` starts it, and tells it what it is."""
+"""Entry point of an additional worker, which the first worker starts and configures."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from conveyor_sidecar.node import SidecarNode
 
 
 def main() -> None:
-    """Live as long as the first process does, or until a signal comes."""
+    """Run until the first worker exits or a stop signal arrives."""
     forbid_core_dumps()
     take_standard_error()
     link = socket.socket(fileno=int(sys.argv[1]))
@@ -37,7 +37,7 @@ def main() -> None:
             await may_leave.wait()
 
         async def listen() -> None:
-            with suppress(ConnectionError):  # it was killed before it had read what we said
+            with suppress(ConnectionError):  # The first worker was killed with unread data.
                 while said := await reader.readline():
                     if said == METRICS:
                         text = node.metrics()
@@ -46,7 +46,7 @@ def main() -> None:
                         may_leave.set()
                     elif said.startswith(SETTINGS):
                         live.change(json.loads(said.removeprefix(SETTINGS)), by="the first process")
-            os._exit(1)  # The first process has ended.
+            os._exit(1)  # The first worker has exited.
 
         node = SidecarNode(
             settings, directory, live=live, worker=worker, sources_ended=sources_ended
