@@ -265,7 +265,7 @@ async def test_a_sidecar_begins_anew_when_the_routers_were_set_back(
         router.revision = 1
         with pytest.raises(SidecarError, match="a past that they do not share") as caught:
             await asyncio.wait_for(before.task, 10)
-        assert "SetBackError" not in str(caught.value), "it is the last line of the log"
+        assert "ClusterRollbackError" not in str(caught.value), "it is the last line of the log"
         assert router.left == ["a"]
         await sidecar("a", server.port)
         await router.until(lambda: router.heartbeats["a"].revision_applied == router.revision)

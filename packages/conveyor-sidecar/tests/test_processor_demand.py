@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from conveyor_sidecar import processor_demand
-from conveyor_sidecar.processor_demand import ProcessorDemand
+from conveyor_sidecar.processor_demand import CpuDemand
 
 
 @pytest.fixture
@@ -20,7 +20,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
 
 
 def test_work_is_seen_and_rest_is_seen(clock: SimpleNamespace) -> None:
-    demand = ProcessorDemand()
+    demand = CpuDemand()
     assert not demand.look(0)
     for now_ms in (100, 200, 300):
         clock.now += 0.1
@@ -38,7 +38,7 @@ def test_waiting_for_a_core_counts_as_demand(
     statistics = tmp_path / "schedstat"
     statistics.write_text("0 0 0\n")
     monkeypatch.setattr(processor_demand, "_COUNTS", str(statistics))
-    demand = ProcessorDemand()
+    demand = CpuDemand()
     demand.look(0)
     clock.now += 1
     statistics.write_text("300000000 400000000 9\n")
@@ -47,14 +47,14 @@ def test_waiting_for_a_core_counts_as_demand(
 
 
 def test_the_counters_of_this_system_can_be_read() -> None:
-    demand = ProcessorDemand()
+    demand = CpuDemand()
     demand.look(0)
     demand.look(50)
     assert 0 <= demand.share <= 1
 
 
 def test_it_is_counted_at_intervals_only(clock: SimpleNamespace) -> None:
-    demand = ProcessorDemand()
+    demand = CpuDemand()
     demand.look(0)
     clock.now += 0.25
     demand.share = 1.0

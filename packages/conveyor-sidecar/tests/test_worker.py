@@ -15,7 +15,7 @@ import pytest
 from conveyor_config import LiveSettings, SidecarSettings
 from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_sdk.wire import info_pb2
-from conveyor_sidecar.further_workers import METRICS, FurtherWorkers
+from conveyor_sidecar.further_workers import METRICS, WorkerSupervisor
 from conveyor_sidecar.identity import DataDirectory
 from conveyor_sidecar.worker import ALONE, Worker
 from conveyor_sidecar.worker_pages import merged
@@ -101,7 +101,7 @@ async def test_a_further_process_has_the_token_from_nowhere_but_its_settings(
     monkeypatch.setenv("PGPASSWORD", "named")
     settings = SidecarSettings(cluster_endpoint="127.0.0.1:1", data_dir=tmp_path, workers=2)
     with DataDirectory(tmp_path) as directory:
-        process, connection = await FurtherWorkers(LiveSettings(settings), directory)._start(2)
+        process, connection = await WorkerSupervisor(LiveSettings(settings), directory)._start(2)
     seen = b"".join(
         Path(f"/proc/{process.pid}/{file}").read_bytes() for file in ("environ", "cmdline")
     )

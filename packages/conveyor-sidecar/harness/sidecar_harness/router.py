@@ -87,7 +87,7 @@ class Router:
                 order=self._scenario.orders.get(f"{stage.name}>{target}", Order.NONE),
                 slow=self._scenario.slow.get(f"{stage.name}>{target}", Slow.BLOCK),
                 spill_bytes=20_000,
-                patience_ms=300,
+                timeout_ms=300,
                 condition=_condition(f"{stage.name}>{target}") if target in stage.picky else None,
             )
             for stage in self._scenario.stages.values()

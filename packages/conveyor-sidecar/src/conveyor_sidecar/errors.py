@@ -44,7 +44,7 @@ class SpoolError(SidecarError):
     """A spilled frame is unreadable; the process exits and its records are redelivered."""
 
 
-class SetBackError(SidecarError):
+class ClusterRollbackError(SidecarError):
     """The routers' state was rolled back; the sidecar must restart to match it."""
 
 
@@ -56,7 +56,7 @@ class ProbeBusyError(ProbeError):
     """A port accepts connections, but its process is too busy to respond to a probe."""
 
 
-class ProbeRefusedError(ProbeError):
+class ProbeRejectedError(ProbeError):
     """A port rejected a probe because the local token is missing or wrong."""
 
 

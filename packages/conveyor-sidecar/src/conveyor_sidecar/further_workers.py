@@ -72,7 +72,7 @@ class _Link:
         return asked.result()
 
 
-class FurtherWorkers:
+class WorkerSupervisor:
     """All but the first process of one sidecar; ``run`` is their whole life."""
 
     def __init__(self, live: LiveSettings[SidecarSettings], directory: DataDirectory) -> None:

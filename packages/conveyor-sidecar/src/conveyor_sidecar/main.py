@@ -28,7 +28,7 @@ from conveyor_grpc.telemetry import configure_telemetry, process_name
 from conveyor_sdk.allocator import keep_freed_memory
 from conveyor_sdk.carrier import native
 from conveyor_sidecar.errors import SidecarError
-from conveyor_sidecar.further_workers import FurtherWorkers
+from conveyor_sidecar.further_workers import WorkerSupervisor
 from conveyor_sidecar.identity import DataDirectory, configured_id
 from conveyor_sidecar.node import SidecarNode
 
@@ -224,7 +224,7 @@ async def _work(live: Settings, directory: DataDirectory, stopping: asyncio.Even
     if settings.workers == 1:
         await SidecarNode(settings, directory, live=live).run(stopping)
         return
-    others = FurtherWorkers(live, directory)
+    others = WorkerSupervisor(live, directory)
     node = SidecarNode(
         settings,
         directory,

@@ -65,7 +65,7 @@ from conveyor_sidecar.errors import BindError, LocalTokenError, SidecarError
 from conveyor_sidecar.identity import DataDirectory, configured_id, new_boot_id
 from conveyor_sidecar.metrics import EngineCollector, metrics_text, serve_status_pages
 from conveyor_sidecar.owned_tasks import OwnedTasks
-from conveyor_sidecar.processor_demand import ProcessorDemand
+from conveyor_sidecar.processor_demand import CpuDemand
 from conveyor_sidecar.pump import Pump
 from conveyor_sidecar.record_taps import SERVICE as TAPS_SERVICE
 from conveyor_sidecar.record_taps import RecordTaps
@@ -129,7 +129,7 @@ class SidecarNode:
         self._further_metrics = further_metrics
         self._sources_ended = sources_ended
         self._table = RoutingTable()
-        self._demand = ProcessorDemand()
+        self._demand = CpuDemand()
         self._taps = RecordTaps()
         self._engine: Engine | None = None
         self._pump: Pump | None = None
@@ -522,11 +522,11 @@ class SidecarNode:
         await self._peers.retain(self._table.routes.peer_endpoints)
         self._local.found(self._local_processes.processes)
         self._restore(self._registrar.second_chances)
-        patience_s = _CONFLICT_HEARTBEATS * self._settings.heartbeat_interval_secs
+        timeout_s = _CONFLICT_HEARTBEATS * self._settings.heartbeat_interval_secs
         if self._local.pushed.forget_unwanted(self._ingress.connected):
             self._session.register_soon()
         lacking = self._registrar.conflicts or self._registrar.is_incomplete
-        if lacking and self._registrar.age_s > patience_s:
+        if lacking and self._registrar.age_s > timeout_s:
             self._session.register_soon()  # The conflict may have been resolved.
 
     def _on_registered(self, response: sidecar_pb2.RegisterSidecarResponse) -> None:

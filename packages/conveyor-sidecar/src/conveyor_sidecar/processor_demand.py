@@ -16,7 +16,7 @@ _INTERVAL_MS = 50
 _WEIGHT = 0.5
 
 
-class ProcessorDemand:
+class CpuDemand:
     """The demand of the thread that asks for it, which is always the same one.
 
     Attributes:

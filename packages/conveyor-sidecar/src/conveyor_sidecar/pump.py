@@ -29,7 +29,7 @@ from typing import Protocol
 from conveyor_sidecar.core import effects
 from conveyor_sidecar.core.events import Event, Tick
 from conveyor_sidecar.core.messages import LaneMessage
-from conveyor_sidecar.processor_demand import ProcessorDemand
+from conveyor_sidecar.processor_demand import CpuDemand
 
 logger = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ class Machine(Protocol):
     """The part of the engine's interface that the pump uses."""
 
     processor_is_short: bool
-    """Whether the process needs most of a CPU core; see `ProcessorDemand`."""
+    """Whether the process needs most of a CPU core; see `CpuDemand`."""
     perform_now: Callable[[list[effects.Effect]], None] | None
     """See `Engine.perform_now`."""
 
@@ -74,10 +74,10 @@ class Pump:
         links: tuple[Links, ...],
         perform: dict[type[effects.Effect], Callable[..., None]],
         on_fatal: Callable[[BaseException], None],
-        demand: ProcessorDemand | None = None,
+        demand: CpuDemand | None = None,
     ) -> None:
         self._engine = engine
-        self._demand = demand or ProcessorDemand()
+        self._demand = demand or CpuDemand()
         self._links = links
         self._on_fatal = on_fatal
         self._loop = asyncio.get_running_loop()

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_grpc.wire import table_pb2
-from conveyor_sidecar.cluster_client import Assignments, BeginAnew, Register, Rewatch, SwapTable
+from conveyor_sidecar.cluster_client import (
+    Assignments,
+    Register,
+    RestartProcess,
+    Rewatch,
+    SwapTable,
+)
 
 
 def update(revision: int, *, boot: str = "b1", registered: bool = True, table: bool = True):
@@ -66,7 +72,7 @@ def test_routers_that_stay_behind_the_table_in_force_were_set_back() -> None:
     assert [known.on_heartbeat(behind, now_s) for now_s in (1, 15)] == [watch, watch]
     assert known.on_heartbeat(equal, 16) == []
     assert [known.on_heartbeat(behind, now_s) for now_s in (17, 31)] == [watch, watch]
-    assert known.on_heartbeat(behind, 32) == [BeginAnew("ahead")]
+    assert known.on_heartbeat(behind, 32) == [RestartProcess("ahead")]
 
 
 def test_routers_of_another_cluster_are_not_followed() -> None:
@@ -77,7 +83,7 @@ def test_routers_of_another_cluster_are_not_followed() -> None:
     assert known.on_heartbeat(wire.SidecarHeartbeatResponse(revision=9), 1) == []
     assert known.on_heartbeat(wire.SidecarHeartbeatResponse(cluster_id="one"), 2) == []
     (action,) = known.on_heartbeat(wire.SidecarHeartbeatResponse(cluster_id="two"), 3)
-    assert action == BeginAnew("they are cluster two, not one")
+    assert action == RestartProcess("they are cluster two, not one")
 
 
 def test_a_lagging_router_is_left_after_three_heartbeats() -> None:

@@ -47,7 +47,7 @@ def reader(
     """A source with one edge; its consumer accepts the lane with so much credit."""
     bench = Harness(linger_ms=0, **options)
     bench.services_up("src")
-    edge = {"slow": slow, "patience_ms": 5_000, "order": order}
+    edge = {"slow": slow, "timeout_ms": 5_000, "order": order}
     bench.table("src>k", {"src": "me", "k": "other"}, partitions=(MINE,), edge=edge)
     bench.open_source()
     return bench, bench.link_up(records=records)
@@ -296,7 +296,7 @@ def test_a_stuck_branch_stops_the_others_only_where_it_blocks(slow: Slow) -> Non
     """For a minute the source sends what it may; what the process holds stays within its bound."""
     bench = Fed(linger_ms=0, stage_records_max=50, records_max=200)
     bench.services_up("src")
-    edge = {"slow": slow, "patience_ms": 5_000}
+    edge = {"slow": slow, "timeout_ms": 5_000}
     runs = {"src": "me", "k": "stuck", "fast": "other"}
     bench.table("src>k,src>fast", runs, partitions=(MINE,), edge=edge)
     bench.open_source()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from conveyor_sidecar.core.context import LeftWrongError
+from conveyor_sidecar.core.context import FastPathMismatchError
 from conveyor_sidecar.core.effects import CallService, Effect, SendLaneMessage
 from conveyor_sidecar.core.events import CallFinished
 from conveyor_sidecar.core.fast_path import FastPath
@@ -140,5 +140,5 @@ def test_a_record_that_has_left_on_a_wrong_way_ends_the_engine(
     bench.read("x")
     (wrong,) = bench.early
     monkeypatch.setattr(FastPath, "look", lambda self, event: wrong)
-    with pytest.raises(LeftWrongError, match="has left early"):
+    with pytest.raises(FastPathMismatchError, match="has left early"):
         bench.read(*names)

@@ -9,7 +9,7 @@ import pytest
 
 from conveyor_sdk.carrier.columns import write_u32, write_u64
 from conveyor_sdk.carrier.lineage import Origin
-from conveyor_sidecar.core.lanes.partial_ends import EndedRecords, ranges_of
+from conveyor_sidecar.core.lanes.partial_ends import AckedRecords, ranges_of
 from conveyor_sidecar.core.lanes.record_index import RecordIndex
 
 ORIGIN = Origin("p", "numbers", "0")
@@ -27,7 +27,7 @@ def test_runs_are_told_like_single_records(seed: int) -> None:
     """Whether neighbours end together, in whatever order, or one of them apart from the others."""
     chance = random.Random(seed)
     frame = index(range(100, 140))
-    ended, expected = EndedRecords(), set()
+    ended, expected = AckedRecords(), set()
     for _ in range(chance.randrange(1, 6)):
         first = chance.randrange(90, 145)
         run = range(first, first + chance.randrange(1, 20))
@@ -61,7 +61,7 @@ def test_frames_of_several_partitions_with_gaps_are_told_by_runs(seed: int) -> N
         indexes, offsets = zip(*some, strict=True)
         return RecordIndex(len(some), origins, write_u32(indexes), write_u64(offsets), b"")
 
-    frame, ended, places = merged(records), EndedRecords(), set()
+    frame, ended, places = merged(records), AckedRecords(), set()
     assert frame.runs()
     for _ in range(4):
         first = chance.randrange(len(records))

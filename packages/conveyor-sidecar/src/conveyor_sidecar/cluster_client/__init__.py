@@ -2,8 +2,8 @@
 
 from conveyor_sidecar.cluster_client.assignments import (
     Assignments,
-    BeginAnew,
     Register,
+    RestartProcess,
     Rewatch,
     SwapTable,
 )
@@ -14,7 +14,7 @@ from conveyor_sidecar.cluster_client.registration import Registrar, SidecarIdent
 
 __all__ = [
     "Assignments",
-    "BeginAnew",
+    "RestartProcess",
     "PositionCommitter",
     "QuarantineReporter",
     "Register",

@@ -52,13 +52,13 @@ class Rewatch:
 
 
 @dataclass(frozen=True, slots=True)
-class BeginAnew:
+class RestartProcess:
     """End this process, so that another one takes its place."""
 
     reason: str
 
 
-Action = SwapTable | Register | Rewatch | BeginAnew
+Action = SwapTable | Register | Rewatch | RestartProcess
 
 
 class Assignments:
@@ -104,7 +104,9 @@ class Assignments:
     def on_heartbeat(self, response: wire.SidecarHeartbeatResponse, now_s: float) -> list[Action]:
         """The leader's answer to a heartbeat, at a time on any even clock."""
         if self.cluster_id and response.cluster_id not in ("", self.cluster_id):
-            return [BeginAnew(f"they are cluster {response.cluster_id}, not {self.cluster_id}")]
+            return [
+                RestartProcess(f"they are cluster {response.cluster_id}, not {self.cluster_id}")
+            ]
         actions: list[Action] = []
         if not any(command.HasField("resync") for command in response.commands):
             self._behind_since_s = None
@@ -117,7 +119,7 @@ class Assignments:
                 reason = command.resync.reason
                 since_s = self._behind_since_s
                 lasts = since_s is not None and now_s - since_s >= BEHIND_MAX_S
-                actions.append(BeginAnew(reason) if lasts else Rewatch(reason, forget=True))
+                actions.append(RestartProcess(reason) if lasts else Rewatch(reason, forget=True))
         if self.revision_seen < self._leader_was_at:
             self._lagging += 1
         else:

@@ -22,8 +22,8 @@ from conveyor_sidecar.backoff import backoff_delays
 from conveyor_sidecar.cluster_client.assignments import (
     Action,
     Assignments,
-    BeginAnew,
     Register,
+    RestartProcess,
     Rewatch,
     SwapTable,
 )
@@ -31,7 +31,7 @@ from conveyor_sidecar.cluster_client.drains import DrainWatch
 from conveyor_sidecar.cluster_client.registration import Registrar, SidecarIdentity
 from conveyor_sidecar.cluster_client.vitals import VitalsReporter
 from conveyor_sidecar.discovery import FoundProcess
-from conveyor_sidecar.errors import SetBackError
+from conveyor_sidecar.errors import ClusterRollbackError
 
 logger = logging.getLogger(__name__)
 
@@ -131,7 +131,7 @@ class ClusterSession:
         """Talk to the routers until cancelled.
 
         Raises:
-            SetBackError: This process cannot go on with them.
+            ClusterRollbackError: This process cannot go on with them.
         """
         set_back: Sequence[BaseException] = ()
         try:
@@ -140,7 +140,7 @@ class ClusterSession:
                 group.create_task(self._watch_loop(), name="watch table")
                 group.create_task(self._heartbeat_loop(), name="heartbeat")
                 group.create_task(self._drains.run(), name="drains")
-        except* SetBackError as errors:
+        except* ClusterRollbackError as errors:
             set_back = errors.exceptions
         if set_back:
             raise set_back[0]
@@ -285,8 +285,10 @@ class ClusterSession:
                     logger.info("watching the table anew: %s", reason)
                     self._forget = self._forget or forget
                     self._rewatch.set()
-                case BeginAnew(reason):
-                    raise SetBackError(f"these are not the routers of before: {reason}; restart it")
+                case RestartProcess(reason):
+                    raise ClusterRollbackError(
+                        f"these are not the routers of before: {reason}; restart it"
+                    )
 
     def _note_forgotten(self) -> None:
         """Being forgotten over and over means that somebody else registers under our id."""

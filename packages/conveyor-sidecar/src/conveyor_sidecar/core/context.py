@@ -30,8 +30,8 @@ from conveyor_sidecar.core.effects import (
     SendLaneMessage,
 )
 from conveyor_sidecar.core.messages import LaneMessage
-from conveyor_sidecar.core.options import Chance, EngineOptions
-from conveyor_sidecar.core.source.partition import LeftOff
+from conveyor_sidecar.core.options import EngineOptions, RandomSource
+from conveyor_sidecar.core.source.partition import ResumePoint
 from conveyor_sidecar.core.stage.service_process import Process
 from conveyor_sidecar.core.stage.suspects import Suspects
 from conveyor_sidecar.core.table import InstanceKey, PartitionKey, Stage
@@ -52,7 +52,7 @@ FORMER_MAX = 256
 """Stages, edges and processes that are there no more and are remembered, of each kind."""
 
 
-class LeftWrongError(AssertionError):
+class FastPathMismatchError(AssertionError):
     """A record has left by `fast_path` on a way that the engine has not chosen: a mistake of ours.
 
     Nobody may go on from there. What is under way is still with its senders.
@@ -68,7 +68,7 @@ class LeftWrongError(AssertionError):
 class EngineContext:
     """The shared state of one engine."""
 
-    def __init__(self, options: EngineOptions, chance: Chance) -> None:
+    def __init__(self, options: EngineOptions, chance: RandomSource) -> None:
         self.options = options
         self.chance = chance
         self.now_ms = 0
@@ -96,7 +96,7 @@ class EngineContext:
         self.touched: dict[Part, None] = {}
         self.touched_later: dict[Part, None] = {}
         self.starved: dict[Part, None] = {}
-        self.left_off: dict[PartitionKey, LeftOff] = {}
+        self.left_off: dict[PartitionKey, ResumePoint] = {}
         self.watermarks: dict[InstanceKey, int | None] = {}
         self.fenced: list[tuple[InstanceKey, int]] = []
         self._effects: list[Effect] = []
@@ -268,7 +268,7 @@ class EngineContext:
     def _compare(self, early: object, wanted: CallService | SendLaneMessage) -> None:
         self.left_early = None
         if early != wanted:
-            raise LeftWrongError(f"{early} has left early, and was to be {wanted}")
+            raise FastPathMismatchError(f"{early} has left early, and was to be {wanted}")
 
     def take_local(self) -> LaneMessage | None:
         """Take what was said on the sidecar's own lanes."""

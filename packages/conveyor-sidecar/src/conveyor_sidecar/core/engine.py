@@ -31,7 +31,7 @@ from typing import Any
 from conveyor_sidecar.core import events
 from conveyor_sidecar.core.account.statistics import Backlog, EngineStatistics, OpenRecords
 from conveyor_sidecar.core.callbacks import Part
-from conveyor_sidecar.core.context import LOCAL, EngineContext, LeftWrongError
+from conveyor_sidecar.core.context import LOCAL, EngineContext, FastPathMismatchError
 from conveyor_sidecar.core.effects import Drained, Effect, PositionCommit
 from conveyor_sidecar.core.event_time.watermark_rounds import WatermarkRounds
 from conveyor_sidecar.core.events import Event, ServiceUp
@@ -40,7 +40,7 @@ from conveyor_sidecar.core.lanes.lane_acceptor import LaneAcceptor
 from conveyor_sidecar.core.lanes.links import Links
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.messages import LaneMessage
-from conveyor_sidecar.core.options import Chance, EngineOptions
+from conveyor_sidecar.core.options import EngineOptions, RandomSource
 from conveyor_sidecar.core.source.commits import Commits
 from conveyor_sidecar.core.source.partition import Partition
 from conveyor_sidecar.core.source.reader import Reader
@@ -60,7 +60,7 @@ class Engine:
         chance: Jitter comes from it.
     """
 
-    def __init__(self, options: EngineOptions, chance: Chance) -> None:
+    def __init__(self, options: EngineOptions, chance: RandomSource) -> None:
         self.options = options
         self.table = Table(revision=-1)
         self._context = EngineContext(options, chance)
@@ -131,7 +131,9 @@ class Engine:
             self._watermarks.wake()
         self._settle()
         if context.left_early is not None:
-            raise LeftWrongError(f"{context.left_early} has left early, and was not to leave")
+            raise FastPathMismatchError(
+                f"{context.left_early} has left early, and was not to leave"
+            )
         return context.take_effects()
 
     def statistics(self, now_ms: int = 0) -> EngineStatistics:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 
-class Chance(Protocol):
+class RandomSource(Protocol):
     """A source of chance; `random.Random` is one. A seeded one makes every decision repeatable."""
 
     def random(self) -> float:

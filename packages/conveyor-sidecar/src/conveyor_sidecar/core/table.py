@@ -153,7 +153,7 @@ class Edge:
             must neither fail nor remember anything.
         slow: What becomes of records that its consumers do not take.
         spill_bytes: How much may wait on disk, with `SPILL`.
-        patience_ms: For how long a record may be on the edge, where it does not block.
+        timeout_ms: For how long a record may be on the edge, where it does not block.
     """
 
     producer: str
@@ -162,7 +162,7 @@ class Edge:
     condition: Callable[[Frame], Sequence[int]] | None = field(default=None, compare=False)
     slow: Slow = Slow.BLOCK
     spill_bytes: int = 0
-    patience_ms: int = 600_000
+    timeout_ms: int = 600_000
 
     @property
     def name(self) -> str:

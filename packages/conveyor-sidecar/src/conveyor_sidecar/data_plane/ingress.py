@@ -44,7 +44,7 @@ CLIENTS_REMEMBERED_MAX = 4_096
 CLIENT_ID_CHARACTERS_MAX = 128
 
 
-class Refusal(Exception):  # noqa: N818 - it is the answer to a stream
+class PushRejected(Exception):  # noqa: N818 - it is the answer to a stream
     """The stream ends with this status."""
 
     def __init__(self, code: grpc.StatusCode, text: str) -> None:
@@ -94,7 +94,7 @@ class Ingress:
         self._streams += 1
         try:
             await self._serve(context)
-        except Refusal as refusal:
+        except PushRejected as refusal:
             logger.info("a push from %s is refused: %s", context.peer(), refusal.text)
             await context.abort(refusal.code, refusal.text)
         finally:
@@ -104,7 +104,7 @@ class Ingress:
         if self._leaving:
             raise _drained()
         if self._streams > self.streams_max:
-            raise Refusal(
+            raise PushRejected(
                 grpc.StatusCode.RESOURCE_EXHAUSTED,
                 f"{self.streams_max} applications push to this sidecar, which is its limit",
             )
@@ -119,7 +119,7 @@ class Ingress:
         share = max(1, min(WINDOW_BYTES, WINDOWS_BYTES // self._streams))
         if client.stream is not None and not client.stream.broken.done():
             text = f"client {first.client_id!r} has opened another stream, which goes on"
-            client.stream.broken.set_exception(Refusal(grpc.StatusCode.ABORTED, text))
+            client.stream.broken.set_exception(PushRejected(grpc.StatusCode.ABORTED, text))
         client.stream = stream = ClientStream(share)
         self._names[stream] = source
         try:
@@ -139,7 +139,7 @@ class Ingress:
         """Read and answer side by side, until the application has said and heard everything.
 
         Raises:
-            Refusal: The stream ends before that.
+            PushRejected: The stream ends before that.
         """
         source, pipeline = first.source, first.pipeline
 
@@ -196,7 +196,7 @@ class Ingress:
         stages = self._sources.stages(source, pipeline)
         if not stages:  # it would wait for nobody, even if a pipeline comes back
             text = f"nobody takes records of source {source!r} at the moment; push it again"
-            raise Refusal(grpc.StatusCode.UNAVAILABLE, text)
+            raise PushRejected(grpc.StatusCode.UNAVAILABLE, text)
         stream.receive(sequence, len(records), sum(map(len, records)))
         if (known := client.open.get(sequence)) is not None:
             self._sources.repeat(known, stages)
@@ -219,7 +219,7 @@ class Ingress:
             if self._sources.want(source):
                 self._register()
         except TooManySources as error:
-            raise Refusal(grpc.StatusCode.RESOURCE_EXHAUSTED, str(error)) from None
+            raise PushRejected(grpc.StatusCode.RESOURCE_EXHAUSTED, str(error)) from None
         try:
             async with asyncio.timeout(RUNNING_WITHIN_S):
                 await self._sources.until_running(source, pipeline)
@@ -227,7 +227,7 @@ class Ingress:
             if self._leaving:
                 raise _drained() from None
             wanted = f"pipeline {pipeline!r}" if pipeline else "a pipeline"
-            raise Refusal(
+            raise PushRejected(
                 grpc.StatusCode.NOT_FOUND,
                 f"{wanted} that reads source {source!r} does not run here: apply one, or see what "
                 "it waits for with `conveyor describe pipeline`",
@@ -237,7 +237,7 @@ class Ingress:
         """See to it that somebody takes the records, as long as the stream is open.
 
         Raises:
-            Refusal: Nobody does any more.
+            PushRejected: Nobody does any more.
         """
         while True:
             await self._sources.until_running(source, pipeline, running=False)
@@ -294,10 +294,10 @@ def _refused(records: Sequence[bytes]) -> list[record_pb2.Failure]:
     return failures
 
 
-def _invalid(text: str) -> Refusal:
-    return Refusal(grpc.StatusCode.INVALID_ARGUMENT, text)
+def _invalid(text: str) -> PushRejected:
+    return PushRejected(grpc.StatusCode.INVALID_ARGUMENT, text)
 
 
-def _drained() -> Refusal:
+def _drained() -> PushRejected:
     text = "this sidecar is about to stop; push what has no answer to the next one"
-    return Refusal(grpc.StatusCode.UNAVAILABLE, text)
+    return PushRejected(grpc.StatusCode.UNAVAILABLE, text)

@@ -31,17 +31,17 @@ Context = grpc.aio.ServicerContext[bytes, bytes]
 Failures = Sequence[record_pb2.Failure]
 
 
-class BatchOutcome(NamedTuple):
+class PushResult(NamedTuple):
     """See `PushResponse`; the default is a fully written batch."""
 
     dead_lettered: Sequence[int] = ()
     others_written: bool = True
 
 
-WRITTEN, UNKNOWN = BatchOutcome(), BatchOutcome(others_written=False)
+WRITTEN, UNKNOWN = PushResult(), PushResult(others_written=False)
 
 
-def _outcome_of(batch: PushedBatch) -> BatchOutcome:
+def _outcome_of(batch: PushedBatch) -> PushResult:
     """Translate indexes in the body to those in the request, which also had rejected records."""
     if not batch.dead_lettered:
         return UNKNOWN if batch.outcome_unknown else WRITTEN
@@ -49,7 +49,7 @@ def _outcome_of(batch: PushedBatch) -> BatchOutcome:
     requested = range(len(batch.lengths) // 4 + len(rejected))
     accepted = [index for index in requested if index not in rejected]
     indexes = array("I", [accepted[place] for place in sorted(batch.dead_lettered)])
-    return BatchOutcome(indexes, not batch.outcome_unknown)
+    return PushResult(indexes, not batch.outcome_unknown)
 
 
 class PushingClient:
@@ -77,9 +77,9 @@ class PushingClient:
         self._taken_back.discard(sequence)
         return ended
 
-    def outcome(self, sequence: int) -> BatchOutcome:
+    def outcome(self, sequence: int) -> PushResult:
         """Return the outcome of a batch that was acknowledged earlier."""
-        return BatchOutcome(self._outcomes.get(sequence, ()), sequence > self._unknown_up_to)
+        return PushResult(self._outcomes.get(sequence, ()), sequence > self._unknown_up_to)
 
     def gone(self, take_back: Callable[[PushedBatch], bool]) -> None:
         """The application has left: let go of what nobody has taken yet, if it can be had back."""
@@ -108,7 +108,7 @@ class PushingClient:
         if self.stream is not None:
             self.stream.answer(batch.sequence, batch.failures, outcome)
 
-    def _remember(self, sequence: int, outcome: BatchOutcome) -> None:
+    def _remember(self, sequence: int, outcome: PushResult) -> None:
         if not outcome.others_written:
             self._unknown_up_to = max(self._unknown_up_to, sequence)
         if outcome.dead_lettered:
@@ -128,7 +128,7 @@ class ClientStream:
         self._untaken: dict[int, tuple[int, int]] = {}
         self._records = self._bytes = 0
         self._taken_records = self._taken_bytes = 0
-        self._answers: dict[int, tuple[Failures, BatchOutcome]] = {}
+        self._answers: dict[int, tuple[Failures, PushResult]] = {}
         self._credit_due = True
         self._changed = asyncio.Event()
         self._writing: asyncio.Future[None] | None = None
@@ -158,7 +158,7 @@ class ClientStream:
         self._credit_due = self._credit_due or bool(records)
         self._changed.set()
 
-    def answer(self, sequence: int, failures: Failures, outcome: BatchOutcome = UNKNOWN) -> None:
+    def answer(self, sequence: int, failures: Failures, outcome: PushResult = UNKNOWN) -> None:
         """Acknowledge a request, with the records that were rejected or dead-lettered."""
         self.taken(sequence)
         self._answers[sequence] = failures, outcome

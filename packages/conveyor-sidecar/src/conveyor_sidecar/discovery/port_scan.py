@@ -32,7 +32,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from conveyor_sidecar.discovery.reflection import FoundProcess, identify
-from conveyor_sidecar.errors import ProbeBusyError, ProbeError, ProbeRefusedError
+from conveyor_sidecar.errors import ProbeBusyError, ProbeError, ProbeRejectedError
 
 logger = logging.getLogger(__name__)
 
@@ -170,7 +170,7 @@ class PortScanner:
         except (ProbeBusyError, TimeoutError):
             return  # the port is still silent; `_check` decides how long it may be
         except ProbeError as error:
-            level = logging.WARNING if isinstance(error, ProbeRefusedError) else logging.INFO
+            level = logging.WARNING if isinstance(error, ProbeRejectedError) else logging.INFO
             self._missed(port, state, str(error), level)
             return
         except OSError as error:

@@ -28,7 +28,7 @@ from conveyor_registry.model import is_name
 from conveyor_sdk.channels import open_channel
 from conveyor_sdk.local_token import ADVICE, bearer
 from conveyor_sdk.wire import info_pb2
-from conveyor_sidecar.errors import ProbeBusyError, ProbeError, ProbeRefusedError
+from conveyor_sidecar.errors import ProbeBusyError, ProbeError, ProbeRejectedError
 
 _PACKAGE = "conveyor.service.v1"
 SERVICE_INFO = f"{_PACKAGE}.ServiceInfo"
@@ -164,7 +164,7 @@ async def _list_services(channel: grpc.aio.Channel, endpoint: str) -> tuple[str,
             if error.code() is grpc.StatusCode.UNIMPLEMENTED:
                 continue
             if error.code() is grpc.StatusCode.UNAUTHENTICATED:
-                raise ProbeRefusedError(
+                raise ProbeRejectedError(
                     f"{endpoint} wants a token for reflection; if it is a service for Conveyor, "
                     "let it answer reflection without one"
                 ) from None
@@ -192,7 +192,7 @@ async def _describe(
             return None
         if error.code() is grpc.StatusCode.UNAUTHENTICATED:
             fault = "refuses this sidecar's token" if token else "wants a token"
-            raise ProbeRefusedError(f"the service at {endpoint} {fault}; {ADVICE}") from None
+            raise ProbeRejectedError(f"the service at {endpoint} {fault}; {ADVICE}") from None
         raise _failure(f"{endpoint} failed to describe itself", error) from error
     except DecodeError as error:
         raise ProbeError(f"{endpoint} describes itself with garbage") from error

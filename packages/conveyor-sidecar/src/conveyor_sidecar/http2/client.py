@@ -19,7 +19,7 @@ import grpc.aio
 
 from conveyor_sidecar.http2 import endings
 from conveyor_sidecar.http2.connection import Buffer, Connection, Event, MessageReceived
-from conveyor_sidecar.http2.endings import Ending
+from conveyor_sidecar.http2.endings import StreamStatus
 
 GREETING_S = 2.0
 """A server has so long to accept and to greet."""
@@ -269,7 +269,7 @@ class Http2Call:
         self._number = number
         self._messages: deque[bytes] = deque()
         self._in_a_row = 0
-        self._ending: Ending | None = None
+        self._ending: StreamStatus | None = None
         self._cancelled = False
         self._finished = False
         self._reading: asyncio.Future[None] | None = None
@@ -389,7 +389,7 @@ class Http2Call:
                 reading.set_exception(error)
         self._connection.taken(self._number, len(message))
 
-    def ended(self, ending: Ending) -> None:
+    def ended(self, ending: StreamStatus) -> None:
         """Nothing more will come."""
         self._ending = ending
         self._wake()
@@ -424,7 +424,7 @@ class Http2Call:
         if self._finished:
             raise asyncio.InvalidStateError("done_writing was called")
 
-    def _raise_failure(self, ending: Ending) -> None:
+    def _raise_failure(self, ending: StreamStatus) -> None:
         if ending.code != endings.OK:
             trailers = grpc.aio.Metadata(*ending.trailers)
             code = _CODES[ending.code]

@@ -26,7 +26,7 @@ from typing import ClassVar, NamedTuple
 import hpack
 
 from conveyor_sidecar.http2 import endings, frames
-from conveyor_sidecar.http2.endings import Ending
+from conveyor_sidecar.http2.endings import StreamStatus
 from conveyor_sidecar.http2.frames import ErrorCode, Flag, Kind, Setting
 
 FRAME_BYTES_MAX = 1024 * 1024
@@ -70,13 +70,13 @@ class StreamEnded(NamedTuple):
     """The last event of a stream, however it came to its end."""
 
     stream: int
-    ending: Ending
+    ending: StreamStatus
 
 
 Event = MessageReceived | StreamEnded
 
 
-class _Answer(IntEnum):
+class _ResponseState(IntEnum):
     """How far the server's half of a stream is."""
 
     DUE = auto()
@@ -95,12 +95,12 @@ class _Part(IntEnum):
 
 
 _NEXT = {
-    (_Answer.DUE, _Part.INFORMATION): _Answer.DUE,
-    (_Answer.DUE, _Part.HEADERS): _Answer.MESSAGES,
-    (_Answer.DUE, _Part.LAST_HEADERS): _Answer.OVER,
-    (_Answer.MESSAGES, _Part.DATA): _Answer.MESSAGES,
-    (_Answer.MESSAGES, _Part.LAST_DATA): _Answer.OVER,
-    (_Answer.MESSAGES, _Part.LAST_HEADERS): _Answer.OVER,
+    (_ResponseState.DUE, _Part.INFORMATION): _ResponseState.DUE,
+    (_ResponseState.DUE, _Part.HEADERS): _ResponseState.MESSAGES,
+    (_ResponseState.DUE, _Part.LAST_HEADERS): _ResponseState.OVER,
+    (_ResponseState.MESSAGES, _Part.DATA): _ResponseState.MESSAGES,
+    (_ResponseState.MESSAGES, _Part.LAST_DATA): _ResponseState.OVER,
+    (_ResponseState.MESSAGES, _Part.LAST_HEADERS): _ResponseState.OVER,
 }
 """What may follow what; anything else breaks the protocol."""
 
@@ -132,7 +132,7 @@ class _Stream:
 
     def __init__(self, number: int, send_window: int) -> None:
         self.id = number
-        self.answer = _Answer.DUE
+        self.answer = _ResponseState.DUE
         # What the server sends: the prefix of a message, then the place where the rest of it is
         # gathered, its size (0: none is), and how much has come.
         self.prefix = b""
@@ -382,7 +382,7 @@ class Connection:
         self._sending.clear()
         for number in list(self._streams):
             del self._streams[number]
-            self._events.append(StreamEnded(number, Ending(endings.UNAVAILABLE, reason)))
+            self._events.append(StreamEnded(number, StreamStatus(endings.UNAVAILABLE, reason)))
 
     def _cut(self, end: int) -> None:
         """Look at everything up to `end`; what is left of it is the start of a frame's head."""
@@ -434,7 +434,7 @@ class Connection:
             compressed, size = frames.PREFIX.unpack_from(self._buffer, start)
             if (
                 stream is None
-                or stream.answer is not _Answer.MESSAGES
+                or stream.answer is not _ResponseState.MESSAGES
                 or stream.prefix
                 or stream.size
                 or compressed
@@ -566,11 +566,11 @@ class Connection:
         if stream.prefix[0]:
             self.odd = True
             text = "a message is compressed, which was not offered"
-            self._refuse(stream, Ending(endings.INTERNAL, text))
+            self._refuse(stream, StreamStatus(endings.INTERNAL, text))
             return False
         if size > self._message_bytes_max:
             text = f"Received message larger than max ({size} vs. {self._message_bytes_max})"
-            self._refuse(stream, Ending(endings.RESOURCE_EXHAUSTED, f"CLIENT: {text}"))
+            self._refuse(stream, StreamStatus(endings.RESOURCE_EXHAUSTED, f"CLIENT: {text}"))
             return False
         return True
 
@@ -633,7 +633,7 @@ class Connection:
             self._advance(stream, _Part.LAST_HEADERS)
             if stream.prefix:
                 text = "the stream ended in the middle of a message"
-                self._over(stream, Ending(endings.INTERNAL, text))
+                self._over(stream, StreamStatus(endings.INTERNAL, text))
             else:
                 self._over(stream, endings.of_trailers(headers))
         elif status.startswith(b"1"):
@@ -645,7 +645,7 @@ class Connection:
             elif named.get(b"grpc-encoding", b"identity") != b"identity":
                 self.odd = True
                 text = "the answer is compressed, which was not offered"
-                self._refuse(stream, Ending(endings.INTERNAL, text))
+                self._refuse(stream, StreamStatus(endings.INTERNAL, text))
 
     def _on_reset(self, payload: bytes) -> None:
         (code,) = self._numbers(payload, 4)
@@ -695,7 +695,7 @@ class Connection:
         text = f"GOAWAY received; Error code: {code}; Debug Text: {said}"
         for stream in [one for number, one in self._streams.items() if number > last]:
             self._forget(stream)
-            self._events.append(StreamEnded(stream.id, Ending(endings.UNAVAILABLE, text)))
+            self._events.append(StreamEnded(stream.id, StreamStatus(endings.UNAVAILABLE, text)))
 
     def _on_window_update(self, payload: Buffer) -> None:
         if len(payload) != frames.U32.size:
@@ -711,7 +711,7 @@ class Connection:
             stream.send_window += more
             if not more or stream.send_window > frames.WINDOW_MAX:
                 text = "the server opened an impossible window"
-                self._refuse(stream, Ending(endings.INTERNAL, text))
+                self._refuse(stream, StreamStatus(endings.INTERNAL, text))
 
     @staticmethod
     def _numbers(payload: bytes, length: int) -> tuple[int, ...]:
@@ -722,7 +722,7 @@ class Connection:
 
     # How streams end
 
-    def _over(self, stream: _Stream, ending: Ending) -> None:
+    def _over(self, stream: _Stream, ending: StreamStatus) -> None:
         """The server has said its last; what it was still to be sent it does not want."""
         if stream.closing and not stream.queue and stream not in self._sending:
             self._forget(stream)
@@ -730,7 +730,7 @@ class Connection:
             self._drop(stream, ErrorCode.NO_ERROR)
         self._events.append(StreamEnded(stream.id, ending))
 
-    def _refuse(self, stream: _Stream, ending: Ending) -> None:
+    def _refuse(self, stream: _Stream, ending: StreamStatus) -> None:
         self._drop(stream, ErrorCode.CANCEL)
         self._events.append(StreamEnded(stream.id, ending))
 

@@ -47,7 +47,7 @@ _OF_ERROR_CODE: dict[int, int] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Ending:
+class StreamStatus:
     """How a stream ended.
 
     Attributes:
@@ -61,7 +61,7 @@ class Ending:
     trailers: tuple[tuple[str, str | bytes], ...] = ()
 
 
-def of_trailers(headers: Iterable[Header]) -> Ending:
+def of_trailers(headers: Iterable[Header]) -> StreamStatus:
     """Read the last headers of a stream."""
     code, text, http = None, b"", b""
     others: list[tuple[str, str | bytes]] = []
@@ -77,21 +77,21 @@ def of_trailers(headers: Iterable[Header]) -> Ending:
     if code is None:
         return of_http_status(http)
     known = code if code <= _CODE_MAX else UNKNOWN
-    return Ending(known, text.decode("utf-8", "replace"), tuple(others))
+    return StreamStatus(known, text.decode("utf-8", "replace"), tuple(others))
 
 
-def of_http_status(status: bytes) -> Ending:
+def of_http_status(status: bytes) -> StreamStatus:
     """What an answer means that is not one of gRPC."""
     if status in {b"", b"200"}:
-        return Ending(UNKNOWN, "the stream ended without a status")
+        return StreamStatus(UNKNOWN, "the stream ended without a status")
     text = f"Received http2 header with status: {status.decode('ascii', 'replace')}"
-    return Ending(_OF_HTTP_STATUS.get(status, UNKNOWN), text)
+    return StreamStatus(_OF_HTTP_STATUS.get(status, UNKNOWN), text)
 
 
-def of_error_code(code: int) -> Ending:
+def of_error_code(code: int) -> StreamStatus:
     """What it means that the server has reset a stream."""
     text = f"Received RST_STREAM with error code {code}"
-    return Ending(_OF_ERROR_CODE.get(code, UNKNOWN), text)
+    return StreamStatus(_OF_ERROR_CODE.get(code, UNKNOWN), text)
 
 
 def _metadata(name: bytes, value: bytes) -> str | bytes:

@@ -18,7 +18,7 @@ from conveyor_sidecar.core import effects
 from conveyor_sidecar.core.events import Event
 from conveyor_sidecar.core.table import InstanceKey
 from conveyor_sidecar.discovery.reflection import FoundProcess
-from conveyor_sidecar.processor_demand import ProcessorDemand
+from conveyor_sidecar.processor_demand import CpuDemand
 from conveyor_sidecar.routing.client_pool import ClientPool
 from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable
 from conveyor_sidecar.routing.services.pushed_sources import PushedSources
@@ -44,7 +44,7 @@ class LocalRouter:
         *,
         sidecar_id: str,
         on_withdrawn: Callable[[str, str], None],
-        demand: ProcessorDemand,
+        demand: CpuDemand,
         streams: StreamLimits | None = None,
         secrets_dir: Path | None = None,
     ) -> None:

@@ -23,7 +23,7 @@ from conveyor_registry.model.storage_ids import identity
 from conveyor_sidecar.core import table as routes
 from conveyor_sidecar.core.stage.quarantine import Quarantine
 from conveyor_sidecar.dead_letters import DeadLetterLimits
-from conveyor_sidecar.routing.services.opened_records import OpenedRecords
+from conveyor_sidecar.routing.services.opened_records import RecordInspector
 from conveyor_sidecar.routing.services.secrets import text_config
 from conveyor_sidecar.routing.services.static_endpoints import StaticEndpoint
 
@@ -90,7 +90,7 @@ class Routes:
     services: Mapping[str, LocalService] = field(default_factory=dict)
     stages: Mapping[tuple[str, str], StageFacts] = field(default_factory=dict)
     dead_letters: Mapping[str, DeadLetterLimits] = field(default_factory=dict)
-    records: OpenedRecords = field(default_factory=OpenedRecords)
+    records: RecordInspector = field(default_factory=RecordInspector)
     parts: Mapping[str, Part] = field(default_factory=dict, repr=False)
     """What each running pipeline gave to this, for the next table."""
 
@@ -189,7 +189,7 @@ def _bytes_of(entry: table_pb2.TablePipeline) -> bytes:
 def _part(
     entry: table_pb2.TablePipeline,
     sidecar_id: str,
-    records: OpenedRecords,
+    records: RecordInspector,
     before: Mapping[str, LocalService],
 ) -> Part:
     pipeline = model.Pipeline.parse(entry.manifest)
@@ -333,14 +333,14 @@ def _stage(
     )
 
 
-def _edge(edge: model.Edge, records: OpenedRecords) -> routes.Edge:
+def _edge(edge: model.Edge, records: RecordInspector) -> routes.Edge:
     return routes.Edge(
         producer=edge.from_stage,
         consumer=edge.to_stage,
         order=routes.Order(edge.order.value),
         slow=routes.Slow(edge.slow.value),
         spill_bytes=edge.spill_bytes_max,
-        patience_ms=edge.patience_ms,
+        timeout_ms=edge.patience_ms,
         condition=None
         if edge.when is None
         else records.condition(model.parse_predicate(edge.when)),

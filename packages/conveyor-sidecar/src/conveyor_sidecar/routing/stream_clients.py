@@ -72,7 +72,7 @@ class StreamClients:
             return client.call(path, metadata)
         if endpoint in self._left_to_grpc:
             return grpc_call(channel, path)
-        return _CallToCome(self._choose(endpoint, channel, path, metadata))
+        return _PendingCall(self._choose(endpoint, channel, path, metadata))
 
     def in_use(self, endpoint: str) -> bool:
         """Whether streams to an endpoint go on, and its server does not want them to end."""
@@ -143,7 +143,7 @@ class StreamClients:
 
 async def chosen(call: StreamCall) -> StreamCall:
     """Return a call as what it travels over, as soon as that is known."""
-    return await call.chosen() if isinstance(call, _CallToCome) else call
+    return await call.chosen() if isinstance(call, _PendingCall) else call
 
 
 async def read_all(call: StreamCall, take: Callable[[bytes], None]) -> None:
@@ -169,7 +169,7 @@ async def each_message(
         take(data)
 
 
-class _CallToCome:
+class _PendingCall:
     """A call whose connection is still being chosen."""
 
     def __init__(self, choice: Coroutine[Any, Any, StreamCall]) -> None:

@@ -44,7 +44,7 @@ Ask = Callable[[grpc.aio.Channel], Awaitable[Iterable[str]]]
 
 
 @dataclass(frozen=True, slots=True)
-class _Rest:
+class _Cooldown:
     """A time in which a stream is left alone."""
 
     until: float
@@ -88,7 +88,7 @@ class StreamDialer:
         self._avoided_s = avoided_s
         self._taken: WeakKeyDictionary[MessageStream, tuple[str, Offer]] = WeakKeyDictionary()
         self._breaks: dict[str, list[float]] = {}
-        self._rests: dict[str, _Rest] = {}
+        self._rests: dict[str, _Cooldown] = {}
         self.fallbacks_total = 0
 
     async def dial(
@@ -192,7 +192,7 @@ class StreamDialer:
         length_s = self._avoided_s
         if endpoint in recent:
             length_s = min(2 * recent[endpoint].length_s, max(AVOIDED_MAX_S, self._avoided_s))
-        self._rests = {**recent, endpoint: _Rest(now + length_s, length_s)}
+        self._rests = {**recent, endpoint: _Cooldown(now + length_s, length_s)}
         logger.warning(
             "the stream carrier to %s is left alone for %g s, gRPC is used: %s",
             endpoint,

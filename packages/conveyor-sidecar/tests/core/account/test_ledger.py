@@ -2,7 +2,7 @@
 
 import pytest
 
-from conveyor_sidecar.core.account.ledger import NOTHING, Account, EdgeAccount, LaneBook
+from conveyor_sidecar.core.account.ledger import NOTHING, Account, EdgeAccount, ProducerAccount
 from conveyor_sidecar.core.effects import Note
 from conveyor_sidecar.core.events import Tick
 from conveyor_sidecar.core.messages import (
@@ -24,8 +24,8 @@ FRAMES = [
 ]
 
 
-def book_of(*frames: int, local: bool = False) -> LaneBook:
-    book = LaneBook(local)
+def book_of(*frames: int, local: bool = False) -> ProducerAccount:
+    book = ProducerAccount(local)
     for number in frames:
         book.enter(FRAMES[number].on_lane(1, book.last.sequence + 1, 1), 10 * number)
     return book
@@ -203,7 +203,7 @@ def test_a_frame_that_vanished_after_its_edge_gave_it_up_is_under_way_no_more() 
     bench = Harness(linger_ms=0)
     bench.services_up("src")
     mine = SourcePartition("src", 0, "0", term=1)
-    slow = {"slow": Slow.DROP, "patience_ms": 500}
+    slow = {"slow": Slow.DROP, "timeout_ms": 500}
     bench.table("src>k", {"src": "me", "k": "peer"}, partitions=(mine,), edge=slow)
     bench.open_source()
     link = bench.link_up()

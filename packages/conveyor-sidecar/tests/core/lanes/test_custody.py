@@ -1,4 +1,4 @@
-"""Custody: a pending ack ends exactly when the last tracked frame of it has ended."""
+"""InFlight: a pending ack ends exactly when the last tracked frame of it has ended."""
 
 from conveyor_sidecar.core.lanes.custody import (
     PendingAck,

@@ -5,7 +5,7 @@ import pytest
 from conveyor_sdk.carrier.frame import write_u64
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.events import Oversize, SourceBatchRead
-from conveyor_sidecar.core.source.batches import BatchRefused, number_batch
+from conveyor_sidecar.core.source.batches import BatchRejected, number_batch
 from conveyor_sidecar.core.table import InstanceKey
 from sidecar_harness.harness import records_of
 
@@ -74,5 +74,5 @@ def test_a_batch_that_breaks_the_contract_is_refused(
     fields: dict[str, object], stable: bool, text: str
 ) -> None:
     """Nothing of it is used, and the text says what was wrong."""
-    with pytest.raises(BatchRefused, match=text):
+    with pytest.raises(BatchRejected, match=text):
         number_batch(batch("a", "b", **fields), ORIGIN, 5, stable=stable)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from conveyor_sidecar.core.source.partition import LeftOff, Partition, Reading
+from conveyor_sidecar.core.source.partition import Partition, Reading, ResumePoint
 from conveyor_sidecar.core.table import PartitionKey, SourcePartition
 
 ASSIGNED = SourcePartition("src", 0, "0", 7, resume=b"start", from_start=False, next_ordinal=10)
@@ -69,11 +69,11 @@ def test_a_dropped_partition_commits_nothing() -> None:
 @pytest.mark.parametrize(("stable", "ordinal"), [(False, 90), (True, 60)])
 def test_the_same_term_goes_on_where_this_process_left_off(stable: bool, ordinal: int) -> None:
     """Ordinals are never given twice under a term; stable offsets name the same records again."""
-    left = LeftOff(7, next_ordinal=90, low_ordinal=60, low_position=b"low")
+    left = ResumePoint(7, next_ordinal=90, low_ordinal=60, low_position=b"low")
     again = left.resume(ASSIGNED, stable)
     assert (again.next_ordinal, again.resume) == (ordinal, b"low")
 
 
 def test_another_term_begins_at_the_committed_position() -> None:
     """A newer assignment owes nothing to what this process remembers."""
-    assert LeftOff(6, 90, 60, b"low").resume(ASSIGNED, False) == ASSIGNED
+    assert ResumePoint(6, 90, 60, b"low").resume(ASSIGNED, False) == ASSIGNED

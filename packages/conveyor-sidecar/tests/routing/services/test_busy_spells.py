@@ -11,7 +11,7 @@ from conveyor_sidecar.core.events import (
     Failure,
     FailureKind,
 )
-from conveyor_sidecar.routing.services.busy_spells import LONG_S, BusySpells
+from conveyor_sidecar.routing.services.busy_spells import LONG_S, BusyPeriods
 
 BUSY = CallFailed(1, CallFailureKind.BUSY, "quota")
 EACH = CallFinished(1, None, (Failure(0, FailureKind.BUSY, "quota"),))
@@ -21,7 +21,7 @@ DONE = CallFinished(1)
 @pytest.mark.parametrize("refusal", [BUSY, EACH])
 def test_a_long_spell_is_told_and_logged_once_a_minute(refusal, caplog) -> None:
     now = [0.0]
-    spells = BusySpells(lambda: now[0])
+    spells = BusyPeriods(lambda: now[0])
     said = []
     for _ in range(13):
         said.append(spells.note("p", "shop", refusal))
@@ -35,7 +35,7 @@ def test_a_long_spell_is_told_and_logged_once_a_minute(refusal, caplog) -> None:
 @pytest.mark.parametrize("other", [DONE, CallFailed(1, CallFailureKind.ERROR, "a bug")])
 def test_any_other_answer_ends_it(other) -> None:
     now = [0.0]
-    spells = BusySpells(lambda: now[0])
+    spells = BusyPeriods(lambda: now[0])
     assert not spells.note("p", "shop", BUSY)
     now[0] = LONG_S
     assert not spells.note("p", "shop", other)

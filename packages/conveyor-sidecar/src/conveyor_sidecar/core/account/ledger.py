@@ -128,7 +128,7 @@ class EdgeAccount:
         self.since_ms = min(moments, default=None)
 
 
-class LaneBook:
+class ProducerAccount:
     """The producer's account of one lane.
 
     Args:

@@ -48,7 +48,7 @@ _ANOTHER = -2
 """The queue of records that an instance has given back."""
 
 
-class LaneCarrier(Protocol):
+class LaneTransport(Protocol):
     """What a sender needs of the links (`links.Links`)."""
 
     def attach(self, lane: LaneProducer, sender: EdgeSender, later: bool = False) -> None:
@@ -82,7 +82,7 @@ class EdgeSender:
     def __init__(
         self,
         context: EngineContext,
-        carrier: LaneCarrier,
+        carrier: LaneTransport,
         owner: Part,
         edge: Edge,
         *,

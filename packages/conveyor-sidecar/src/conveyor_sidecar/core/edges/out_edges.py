@@ -16,7 +16,7 @@ from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.account.statistics import Backlog
 from conveyor_sidecar.core.context import EngineContext
-from conveyor_sidecar.core.edges.edge_sender import EdgeSender, LaneCarrier
+from conveyor_sidecar.core.edges.edge_sender import EdgeSender, LaneTransport
 from conveyor_sidecar.core.edges.order import in_order
 from conveyor_sidecar.core.edges.overflow import Overflow
 from conveyor_sidecar.core.edges.slow_consumer_policy import SlowConsumerPolicy
@@ -49,7 +49,7 @@ class OutEdges:
     def __init__(
         self,
         context: EngineContext,
-        carrier: LaneCarrier,
+        carrier: LaneTransport,
         letters: PendingDeadLetters,
         owner: OutEdgeOwner,
     ) -> None:

@@ -60,7 +60,7 @@ class SlowConsumerPolicy:
 
     def take(self, lanes: Iterable[LaneProducer], queues: EdgeQueues) -> list[TrackedFrame]:
         """Take out what must end now: what is too old, and what finds no room if that is needed."""
-        limit = self._context.now_ms - self._patience_ms
+        limit = self._context.now_ms - self._timeout_ms
         late = [tracked for lane in lanes for tracked in lane.take_older(limit)]
         for queue in queues.values():
             while queue.tracked_frames and queue.tracked_frames[0].since_ms <= limit:
@@ -101,7 +101,7 @@ class SlowConsumerPolicy:
         first = [next(iter(lane.retained.values())) for lane in lanes if lane.retained]
         first += [queue.tracked_frames[0] for queue in queues.values() if queue.tracked_frames]
         if first:
-            due = min([tracked.since_ms for tracked in first]) + self._patience_ms
+            due = min([tracked.since_ms for tracked in first]) + self._timeout_ms
             self._timer = self._context.timers.at(due, self._due)
 
     def close(self) -> None:
@@ -111,10 +111,10 @@ class SlowConsumerPolicy:
             self._timer = None
 
     @property
-    def _patience_ms(self) -> int:
+    def _timeout_ms(self) -> int:
         if self._given_up or self._edge.slow is Slow.DROP:
-            return min(self._edge.patience_ms, self._context.options.given_up_ms)
-        return self._edge.patience_ms
+            return min(self._edge.timeout_ms, self._context.options.given_up_ms)
+        return self._edge.timeout_ms
 
     def _due(self) -> None:
         self._timer = None

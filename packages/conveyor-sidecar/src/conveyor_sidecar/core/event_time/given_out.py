@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from conveyor_sidecar.core.lanes.custody import PendingAck
 
 
-class GivenOut:
+class EmittedWatermark:
     """Of one instance.
 
     Attributes:
@@ -41,7 +41,7 @@ class GivenOut:
         if self._waits or self._answered_us == self.until_us:
             return
         self._waits = True
-        word = _Word(self, self._answered_us)
+        word = _Report(self, self._answered_us)
         for ack in under_way:
             word.wait_for(ack)
         word.release()
@@ -51,12 +51,12 @@ class GivenOut:
         self.until_us, self._waits = until_us, False
 
 
-class _Word(PendingAck):
+class _Report(PendingAck):
     """What a service has said, until it is true for others."""
 
     __slots__ = ("_given_out", "_until_us")
 
-    def __init__(self, given_out: GivenOut, until_us: int | None) -> None:
+    def __init__(self, given_out: EmittedWatermark, until_us: int | None) -> None:
         super().__init__()
         self._given_out, self._until_us = given_out, until_us
 

@@ -127,10 +127,10 @@ class Inputs:
         """Some inputs are no longer there and still count."""
         return bool(self._leaving)
 
-    def expect(self, names: Collection[Hashable], now_ms: int = 0, patience_ms: int = 0) -> None:
+    def expect(self, names: Collection[Hashable], now_ms: int = 0, grace_ms: int = 0) -> None:
         """Have exactly these inputs; new ones have not said anything.
 
-        Those that are no longer there count for `patience_ms` more: somebody else has their
+        Those that are no longer there count for `grace_ms` more: somebody else has their
         records, and has not said so yet.
         """
         for name in names:
@@ -138,7 +138,7 @@ class Inputs:
             if name not in self._said:
                 self.hear(name, UNKNOWN)
         for name in [name for name in self._said if name not in names]:
-            self._leaving.setdefault(name, now_ms + patience_ms)
+            self._leaving.setdefault(name, now_ms + grace_ms)
         self.give_up(now_ms)
 
     def give_up(self, now_ms: int) -> None:

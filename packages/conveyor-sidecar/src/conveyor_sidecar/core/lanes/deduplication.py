@@ -32,7 +32,7 @@ from conveyor_sidecar.core.lanes.record_index import index_of
 REPLAYS_MAX = 256
 """Replays of which anything is remembered; one more, and the oldest is forgotten."""
 
-_Place = tuple[str, str, int]
+_LaneSlot = tuple[str, str, int]
 
 
 @dataclass(slots=True)
@@ -131,7 +131,7 @@ class SeenRecords:
 
     def __init__(self) -> None:
         self._origins: dict[Origin, _OriginMemory] = {}
-        self._terms: dict[_Place, Origin] = {}
+        self._terms: dict[_LaneSlot, Origin] = {}
 
     def __len__(self) -> int:
         return sum([len(memory) for memory in self._origins.values()])

@@ -32,7 +32,7 @@ _ACCOUNT_MS = 1_000
 
 
 @dataclass(frozen=True, slots=True)
-class _Place:
+class _LaneSlot:
     """A lane apart from its incarnation and its terms."""
 
     edge: str
@@ -76,8 +76,8 @@ class IncomingLanes:
         self._context = context
         self._owner = owner
         self._records_max = context.records_max(owner.stage)
-        self._lanes: dict[_Place, LaneConsumer] = {}
-        self._terms: dict[_Place, int] = {}
+        self._lanes: dict[_LaneSlot, LaneConsumer] = {}
+        self._terms: dict[_LaneSlot, int] = {}
         """The newest producer that has had a lane there: the table may not know of it yet."""
         self._changed: dict[LaneConsumer, None] = {}
         self._short: dict[LaneConsumer, None] = {}
@@ -113,14 +113,14 @@ class IncomingLanes:
 
     def has(self, opening: LaneOpen, boot_id: str) -> bool:
         """Whether a producer resumes a lane that is here."""
-        lane = self._lanes.get(_Place(opening.edge, opening.producer.index))
+        lane = self._lanes.get(_LaneSlot(opening.edge, opening.producer.index))
         return lane is not None and (lane.boot_id, lane.number) == (boot_id, opening.lane)
 
     def open(
         self, opening: LaneOpen, name: LaneName, boot_id: str, link: str
     ) -> tuple[LaneConsumer | None, LaneAccept]:
         """Open or resume a lane that belongs here; return it with the answer for its producer."""
-        place = _Place(name.edge, name.producer.number)
+        place = _LaneSlot(name.edge, name.producer.number)
         newest = self._terms[place] = max(opening.producer.term, self._terms.get(place, 0))
         if opening.producer.term < newest:
             return None, LaneAccept(opening.lane, LaneStatus.FENCED, newer_term=newest)
@@ -355,7 +355,7 @@ class IncomingLanes:
         self._say = None
         self._context.touch(self._owner)
 
-    def _give_up(self, place: _Place, newer_term: int = 0) -> None:
+    def _give_up(self, place: _LaneSlot, newer_term: int = 0) -> None:
         lane = self._lanes.pop(place)
         self._promised -= lane.credit.promised_records
         lane.link = None

@@ -20,11 +20,11 @@ from typing import Protocol
 
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
-from conveyor_sidecar.core.account.ledger import NOTHING, Account, LaneBook
+from conveyor_sidecar.core.account.ledger import NOTHING, Account, ProducerAccount
 from conveyor_sidecar.core.lanes.credit import Credit
 from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
 from conveyor_sidecar.core.lanes.mark_barrier import OpenBarriers
-from conveyor_sidecar.core.lanes.partial_ends import EndedRecords, Ranges, ranges_of
+from conveyor_sidecar.core.lanes.partial_ends import AckedRecords, Ranges, ranges_of
 from conveyor_sidecar.core.lanes.record_index import RecordIndex, SourceRecord, index_of
 from conveyor_sidecar.core.messages import (
     DeadLetterReport,
@@ -140,7 +140,7 @@ class LaneProducer:
         self.bytes_limit = 0
         self.stale: dict[Origin, int] = {}
         self.marked_ms = -MARKS_MS
-        self.book = LaneBook(local)
+        self.book = ProducerAccount(local)
         self.ended: dict[int, Ranges] = {}
         self.taken_back: dict[int, set[int]] = {}
         self.takes_nacks = self.takes_ordered_nacks = False
@@ -376,7 +376,7 @@ class Receipt(PendingAck):
         self.waiting_records = self.records
         self.waiting_bytes = self.size
         self._index = index_of(frame)
-        self._ended: EndedRecords | None = None
+        self._ended: AckedRecords | None = None
         self._source_records: Set[SourceRecord] | None = None
 
     def report(
@@ -394,7 +394,7 @@ class Receipt(PendingAck):
     def part_ended(self, index: RecordIndex, open_places: Collection[int]) -> None:
         """See `custody.PendingAck`."""
         if self._ended is None:
-            self._ended = EndedRecords()
+            self._ended = AckedRecords()
         self._ended.add(index, open_places)
         self.lane.part_ended(self)
 
@@ -411,7 +411,7 @@ class Receipt(PendingAck):
 
     def match(self, frame: Frame) -> tuple[list[int], list[int]]:
         """Return where records of this frame stand in `frame`, and where in this one."""
-        own, others = EndedRecords(), EndedRecords()
+        own, others = AckedRecords(), AckedRecords()
         own.add(self._index, ())
         others.add(index_of(frame), ())
         return own.places_in(index_of(frame)), others.places_in(self._index)

@@ -31,7 +31,7 @@ from conveyor_sidecar.core.timers import Timer
 
 IDLE_CLOSE_MS = 10_000
 """A link without lanes is closed after it."""
-_PATIENCE = 3
+_TIMEOUT_FACTOR = 3
 """So many times `silence_ms` a consumer may be silent. One that has frames to confirm is away then;
 one that owes only DONE or credit is asked where it stands."""
 
@@ -141,7 +141,7 @@ class Links:
         since_ms = lane.book.since_ms
         if since_ms is None or lane.book.asked is None:
             return False
-        return since_ms + _PATIENCE * self._context.options.silence_ms <= self._context.now_ms
+        return since_ms + _TIMEOUT_FACTOR * self._context.options.silence_ms <= self._context.now_ms
 
     def accounts(self) -> dict[tuple[str, str], EdgeAccount]:
         """The account of every edge: what ended lanes left, and the present ones."""
@@ -368,7 +368,7 @@ class Links:
         if since_ms is not None:
             return since_ms + silence_ms
         if lane.retained or not lane.may_send:
-            return max(lane.sent_ms, lane.heard_ms) + _PATIENCE * silence_ms
+            return max(lane.sent_ms, lane.heard_ms) + _TIMEOUT_FACTOR * silence_ms
         return None
 
     def _ask_later(self, peer: _PeerLink, wait_ms: int) -> None:

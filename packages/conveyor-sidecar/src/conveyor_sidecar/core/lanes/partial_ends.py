@@ -31,7 +31,7 @@ Ranges = list[tuple[int, int]]
 """Numbers in order, as the first and the last of each run."""
 
 
-class EndedRecords:
+class AckedRecords:
     """Records of one frame that have ended before it, by identity.
 
     Neighbours mostly end together, so they are kept together as long as that is all there is.

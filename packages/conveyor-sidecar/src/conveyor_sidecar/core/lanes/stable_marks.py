@@ -7,15 +7,15 @@ from collections.abc import Sequence
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.lanes.deduplication import REPLAYS_MAX
 
-_Place = tuple[str, str, int]
+_LaneSlot = tuple[str, str, int]
 
 
 class StableMarks:
     """For the newest owner of each partition, the offset below which everything has ended."""
 
     def __init__(self) -> None:
-        self._marks: dict[_Place, tuple[Origin, int]] = {}
-        self._replays: list[_Place] = []
+        self._marks: dict[_LaneSlot, tuple[Origin, int]] = {}
+        self._replays: list[_LaneSlot] = []
 
     def rise(self, origin: Origin, below: int) -> None:
         """Everything of `origin` below `below` has ended."""

@@ -25,7 +25,7 @@ POSITION_BYTES_MAX = 1024
 """Longest position that a source may give."""
 
 
-class BatchRefused(ValueError):  # noqa: N818 - it says what happened to the batch
+class BatchRejected(ValueError):  # noqa: N818 - it says what happened to the batch
     """The batch breaks the contract; the text says how."""
 
 
@@ -54,7 +54,7 @@ def number_batch(event: SourceBatchRead, origin: Origin, first: int, stable: boo
         stable: The source numbers its records itself.
 
     Raises:
-        BatchRefused: Nothing of it may be used.
+        BatchRejected: Nothing of it may be used.
     """
     _check_form(event)
     offsets, named, end = (_own if stable else _ordinals)(event, first)
@@ -66,7 +66,7 @@ def number_batch(event: SourceBatchRead, origin: Origin, first: int, stable: boo
             frame = replace(frame, key_hashes_column=event.key_hashes)
             check_frame(frame)
     except MalformedFrame as error:
-        raise BatchRefused(str(error)) from error
+        raise BatchRejected(str(error)) from error
     if not event.oversize:
         return Batch(frame, (), end)
     numbered = [
@@ -114,12 +114,12 @@ def _failure_of(unsent: Oversize, origin: Origin) -> Failure:
 def _check_form(event: SourceBatchRead) -> None:
     size = len(event.position)
     if not 0 < size <= POSITION_BYTES_MAX:
-        raise BatchRefused(f"a position has {size} bytes; it must have 1 to {POSITION_BYTES_MAX}")
+        raise BatchRejected(f"a position has {size} bytes; it must have 1 to {POSITION_BYTES_MAX}")
     if not event.oversize:
         return
     places = [0, *[named.before for named in event.oversize], len(event.lengths) // 4]
     if places != sorted(places):
-        raise BatchRefused("a named record stands outside of its batch, or before another one")
+        raise BatchRejected("a named record stands outside of its batch, or before another one")
 
 
 def _ordinals(event: SourceBatchRead, first: int) -> tuple[Sequence[int], Sequence[int], int]:
@@ -147,7 +147,7 @@ def _own(event: SourceBatchRead, first: int) -> tuple[Sequence[int], Sequence[in
     count = len(event.lengths) // 4
     offsets = read_u64(event.offsets) if len(event.offsets) == 8 * count else ()
     if len(offsets) != count or len(event.oversize_offsets) != len(event.oversize):
-        raise BatchRefused(
+        raise BatchRejected(
             f"{count} records came with {len(event.offsets) // 8} offsets, and "
             f"{len(event.oversize)} named ones with {len(event.oversize_offsets)}; "
             "it declares stable offsets, one for each"
@@ -161,7 +161,7 @@ def _own(event: SourceBatchRead, first: int) -> tuple[Sequence[int], Sequence[in
     last = first - 1
     for offset in together:
         if offset <= last:
-            raise BatchRefused(
+            raise BatchRejected(
                 f"offset {offset} came after {last}; it declares stable offsets, "
                 "which only grow in a partition, on every replay"
             )

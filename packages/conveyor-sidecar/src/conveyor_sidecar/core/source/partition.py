@@ -80,7 +80,7 @@ class Reading(PendingAck):
 
 
 @dataclass(frozen=True, slots=True)
-class LeftOff:
+class ResumePoint:
     """Where this process left off a partition that it may read again under the same term.
 
     Another reading under the same term begins at the low mark, and it may meet other records than
@@ -109,7 +109,7 @@ class LeftOff:
         )
 
 
-class Custody:
+class InFlight:
     """What was read of all partitions of one source instance together, so that nobody has to ask
     each of them.
 
@@ -168,9 +168,9 @@ class Partition:
         assigned: SourcePartition,
         stable_offsets: bool,
         on_ended: Callable[[Partition, Reading, int], None],
-        custody: Custody | None = None,
+        custody: InFlight | None = None,
         *,
-        left_off: LeftOff | None = None,
+        left_off: ResumePoint | None = None,
         awaits_marks: bool = False,
     ) -> None:
         replays_from = assigned.next_ordinal
@@ -210,7 +210,7 @@ class Partition:
             self.origin, assigned.next_ordinal, None if stable_offsets else replays_from
         )
         self._on_ended = on_ended
-        self._custody = custody or Custody()
+        self._custody = custody or InFlight()
         self._readings: deque[Reading] = deque()
 
     @property
@@ -333,12 +333,12 @@ class Partition:
         is_done = self.empty and not self.due and (stops or self.draining or self.read_out)
         return self._marks.mark(is_last=is_done)
 
-    def left_off(self) -> LeftOff:
+    def left_off(self) -> ResumePoint:
         """Where another reading under the same term goes on."""
         replays_from = self._marks.replays_from
         if replays_from is None or self.low_ordinal > self._marks.first_offset:
             replays_from = self.low_ordinal
-        return LeftOff(
+        return ResumePoint(
             self.term, self.next_ordinal, self.low_ordinal, self.low_position, replays_from
         )
 

@@ -18,7 +18,7 @@ from itertools import islice
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.account.statistics import OpenRecords
 from conveyor_sidecar.core.context import LOCAL, EngineContext
-from conveyor_sidecar.core.edges.edge_sender import LaneCarrier
+from conveyor_sidecar.core.edges.edge_sender import LaneTransport
 from conveyor_sidecar.core.edges.out_edges import OutEdges
 from conveyor_sidecar.core.effects import (
     CloseSource,
@@ -41,9 +41,9 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.lanes.credit import Credit
 from conveyor_sidecar.core.lanes.custody import TrackedFrame
-from conveyor_sidecar.core.source.batches import BatchRefused, number_batch, number_record
+from conveyor_sidecar.core.source.batches import BatchRejected, number_batch, number_record
 from conveyor_sidecar.core.source.commits import Commits
-from conveyor_sidecar.core.source.partition import Custody, Partition, PartitionState, Reading
+from conveyor_sidecar.core.source.partition import InFlight, Partition, PartitionState, Reading
 from conveyor_sidecar.core.stage.dead_letters import PendingDeadLetters
 from conveyor_sidecar.core.stage.retry import backoff_ms
 from conveyor_sidecar.core.table import (
@@ -78,7 +78,7 @@ class Reader:
     def __init__(
         self,
         context: EngineContext,
-        carrier: LaneCarrier,
+        carrier: LaneTransport,
         letters: PendingDeadLetters,
         commits: Commits,
         *,
@@ -98,7 +98,7 @@ class Reader:
         self._counters = context.counters(self.key)
         self.out_edges = OutEdges(context, carrier, letters, self)
         self.watermark = SourceWatermark()
-        self._custody = Custody()
+        self._custody = InFlight()
         self._changed: dict[Partition, None] = {}
         self._wanted: dict[Partition, None] = {}  # closed, and to be opened
         self._failed: dict[Partition, None] = {}
@@ -382,7 +382,7 @@ class Reader:
             batch = number_batch(
                 event, partition.origin, partition.next_ordinal, partition.stable_offsets
             )
-        except BatchRefused as refused:
+        except BatchRejected as refused:
             self.failed(event.stream, f"partition {event.partition!r}: {refused}", 0)
             return False
         self._failures = 0

@@ -501,10 +501,10 @@ class Calls:
         owner, context = self._owner, self._context
         call_id = context.call_number(owner.key)
         effect = self._call_of(tracked.frame, tracked.attempt, call_id)
-        patience = effect.deadline_ms
+        timeout_ms = effect.deadline_ms
         deadline = context.timers.at(
-            context.now_ms + patience + context.options.call_grace_ms,
-            lambda: self._too_late(call_id, patience),
+            context.now_ms + timeout_ms + context.options.call_grace_ms,
+            lambda: self._too_late(call_id, timeout_ms),
         )
         self._began_ms = context.now_ms
         if self._stalled_ms is None:

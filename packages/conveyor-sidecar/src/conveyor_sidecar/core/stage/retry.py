@@ -15,7 +15,7 @@ no later attempt would make smaller.
 from __future__ import annotations
 
 from conveyor_sidecar.core.events import CallFailureKind
-from conveyor_sidecar.core.options import Chance
+from conveyor_sidecar.core.options import RandomSource
 from conveyor_sidecar.core.table import RetryPolicy
 
 SPLIT_PARTS = 8
@@ -33,7 +33,7 @@ COUNTED: dict[CallFailureKind, bool] = {
 """Whether a failed call counts as an attempt of its records."""
 
 
-def backoff_ms(policy: RetryPolicy, tries: int, wish_ms: int, chance: Chance) -> int:
+def backoff_ms(policy: RetryPolicy, tries: int, wish_ms: int, chance: RandomSource) -> int:
     """Return the wait before the next delivery.
 
     Args:

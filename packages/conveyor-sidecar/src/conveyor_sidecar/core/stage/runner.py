@@ -22,11 +22,11 @@ from conveyor_sdk.carrier.outputs import derive, derive_one
 from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.account.statistics import OpenRecords
 from conveyor_sidecar.core.context import EngineContext
-from conveyor_sidecar.core.edges.edge_sender import LaneCarrier
+from conveyor_sidecar.core.edges.edge_sender import LaneTransport
 from conveyor_sidecar.core.edges.order import overtakers, without_records
 from conveyor_sidecar.core.edges.out_edges import OutEdges
 from conveyor_sidecar.core.effects import CallService, InstanceReleased
-from conveyor_sidecar.core.event_time.given_out import GivenOut
+from conveyor_sidecar.core.event_time.given_out import EmittedWatermark
 from conveyor_sidecar.core.events import (
     CallFailed,
     CallFailureKind,
@@ -68,7 +68,7 @@ class Runner:
     def __init__(
         self,
         context: EngineContext,
-        carrier: LaneCarrier,
+        carrier: LaneTransport,
         letters: PendingDeadLetters,
         commits: Commits,
         *,
@@ -90,7 +90,7 @@ class Runner:
         self.calls = Calls(context, letters, self)
         self.out_edges = OutEdges(context, carrier, letters, self)
         self.end_of_input = EndOfInput(context, commits, self)
-        self.given_out = GivenOut()
+        self.given_out = EmittedWatermark()
         self._seen = SeenRecords() if self.stage.kind is StageKind.SINK else None
         self.marks = ServiceMarks(context, self)
         self.alone = True

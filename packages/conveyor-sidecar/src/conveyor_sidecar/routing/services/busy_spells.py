@@ -20,12 +20,12 @@ LONG_S = 60.0
 
 
 @dataclass(slots=True)
-class _Spell:
+class _BusyPeriod:
     since: float
     said: float
 
 
-class BusySpells:
+class BusyPeriods:
     """The spells of all stages.
 
     Args:
@@ -34,7 +34,7 @@ class BusySpells:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._spells: dict[tuple[str, str], _Spell] = {}
+        self._spells: dict[tuple[str, str], _BusyPeriod] = {}
 
     def note(self, pipeline: str, stage: str, event: CallFinished | CallFailed) -> str:
         """Take note of how a call ended; return what is to be said before its reason, or nothing.
@@ -46,7 +46,7 @@ class BusySpells:
             self._spells.pop(place, None)
             return ""
         now = self._clock()
-        spell = self._spells.setdefault(place, _Spell(now, now))
+        spell = self._spells.setdefault(place, _BusyPeriod(now, now))
         lasted = now - spell.since
         if lasted < LONG_S:
             return ""

@@ -18,7 +18,7 @@ from conveyor_sdk.carrier.frame import write_u64
 from conveyor_sdk.wire import closed_pb2, record_pb2
 
 
-class OpenedRecords:
+class RecordInspector:
     """Opens bodies; one for all routing tables that follow each other, as the conditions are."""
 
     def __init__(self) -> None:

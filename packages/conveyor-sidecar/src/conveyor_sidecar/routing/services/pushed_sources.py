@@ -121,7 +121,7 @@ class PushedBatch:
         self.outcome_unknown = False
 
 
-class _Way:
+class _SourceStream:
     """One stream that the engine has opened to a pushed source."""
 
     def __init__(self, effect: OpenSource, name: str) -> None:
@@ -161,7 +161,7 @@ class PushedSources:
         self._post = post
         self._key_hashes = key_hashes
         self._services: dict[str, LocalService] = {}
-        self._ways: dict[tuple[InstanceKey, int], _Way] = {}
+        self._ways: dict[tuple[InstanceKey, int], _SourceStream] = {}
         self._sources: dict[Stage, str] = {}
         self._queues: dict[Stage, deque[PushedBatch]] = {}
         self._given: dict[int, tuple[PushedBatch, Stage]] = {}
@@ -260,7 +260,7 @@ class PushedSources:
     def open(self, effect: OpenSource) -> None:
         """Open the way into a source instance."""
         name = self._table.routes.stages[effect.source.pipeline, effect.source.stage].service
-        self._ways[effect.source, effect.stream] = _Way(effect, name)
+        self._ways[effect.source, effect.stream] = _SourceStream(effect, name)
         self._post(SourceOpened(effect.source, effect.stream))
 
     def send(self, source: InstanceKey, stream: int, request: source_pb2.ReadRequest) -> bool:
@@ -325,7 +325,7 @@ class PushedSources:
             while queue and way.open:
                 self._give(queue.popleft(), way)
 
-    def _give(self, batch: PushedBatch, way: _Way) -> None:
+    def _give(self, batch: PushedBatch, way: _SourceStream) -> None:
         stage = way.stage
         number = next(self._numbers)
         self._given[number] = (batch, stage)

@@ -29,7 +29,7 @@ _NOT_LET_IN = frozenset(
 )
 
 
-class RefusedTokens:
+class TokenRejections:
     """Finds out which servers refuse this sidecar's token."""
 
     def __init__(self, pool: ClientPool) -> None:

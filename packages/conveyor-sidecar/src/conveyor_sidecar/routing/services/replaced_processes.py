@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 
 ANSWER_S = 1.0
 """A living process answers so soon, or as soon as it has answered a younger question."""
-_PATIENCE_S = 10.0
+_TIMEOUT_S = 10.0
 _HEALTH_METHOD = "/grpc.health.v1.Health/Check"
 
 
@@ -80,7 +80,7 @@ class ReplacedProcesses:
         """Whether a new connection is answered, and by another process than the one in use."""
         try:
             now = await identify(
-                endpoint, int(1_000 * _PATIENCE_S), token=self._pool.token(endpoint)
+                endpoint, int(1_000 * _TIMEOUT_S), token=self._pool.token(endpoint)
             )
         except ProbeError:
             return False  # nobody answers at all

@@ -58,13 +58,13 @@ from conveyor_sidecar.core.table import InstanceKey
 from conveyor_sidecar.errors import ProtocolError
 from conveyor_sidecar.routing.client_pool import ClientPool, NotPinnedError
 from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable
-from conveyor_sidecar.routing.services.busy_spells import BusySpells
+from conveyor_sidecar.routing.services.busy_spells import BusyPeriods
 from conveyor_sidecar.routing.services.call_failures import Status, kind_of, may_be_lost
 from conveyor_sidecar.routing.services.call_streams import CallStream, CallStreams
 from conveyor_sidecar.routing.services.last_errors import LastErrors
 from conveyor_sidecar.routing.services.lookups import FIND_METHOD, Lookups
 from conveyor_sidecar.routing.services.missing_method import lacks_method
-from conveyor_sidecar.routing.services.refused_token import RefusedTokens, refusal_reason
+from conveyor_sidecar.routing.services.refused_token import TokenRejections, refusal_reason
 from conveyor_sidecar.routing.services.secrets import (
     SecretMissing,
     service_config,
@@ -101,7 +101,7 @@ Withdraw = Callable[[str, str], None]
 
 
 @dataclass(frozen=True, slots=True)
-class _Began:
+class _CallStart:
     """When a call began, and whether its service was connected then."""
 
     at_s: float
@@ -138,8 +138,8 @@ class ServiceCalls:
         self._streams = CallStreams(pool)
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self.errors = LastErrors()
-        self._busy = BusySpells()
-        self._refused = RefusedTokens(pool)
+        self._busy = BusyPeriods()
+        self._refused = TokenRejections(pool)
         self._headers: dict[tuple[object, ...], tuple[Mapping[str, str], int | None, bytes]] = {}
 
     def start(self, effect: CallService) -> None:
@@ -220,7 +220,7 @@ class ServiceCalls:
         task.add_done_callback(lambda _: self._tasks.pop(effect.call_id, None))
 
     async def _run(
-        self, effect: CallService, since: _Began | None = None, broke: Exception | None = None
+        self, effect: CallService, since: _CallStart | None = None, broke: Exception | None = None
     ) -> None:
         """Make a call; if its stream `broke` under it, it has been under way `since` then."""
         service = self._table.routes.services.get(effect.service_id)
@@ -228,7 +228,7 @@ class ServiceCalls:
             reason = f"service {effect.service_id} is not beside this sidecar"
             self._post(CallFailed(effect.call_id, CallFailureKind.UNREACHABLE, reason))
             return
-        began = since or _Began(self._loop.time(), self._pool.connected(service.endpoint))
+        began = since or _CallStart(self._loop.time(), self._pool.connected(service.endpoint))
         with batch_span(*_span_of(effect, service)) as span:
             event: CallFinished | CallFailed
             try:
@@ -272,7 +272,7 @@ class ServiceCalls:
         if stream is None:
             return False
         call_id = effect.call_id
-        began = _Began(self._loop.time(), connected=True)
+        began = _CallStart(self._loop.time(), connected=True)
 
         def ended(result: bytes | Exception) -> None:
             if self._on_streams.pop(call_id, None) is None:
@@ -328,7 +328,7 @@ class ServiceCalls:
         span = begin_batch_span(*_span_of(effect, service)) if traced else INVALID_SPAN
         traceparent = traceparent_of(span)
         sink = service.kind is ServiceKind.SINK
-        began = _Began(self._loop.time(), connected=True)
+        began = _CallStart(self._loop.time(), connected=True)
 
         async def explain(error: grpc.aio.AioRpcError) -> None:
             self._end(effect, await self._failed(effect, service, error, began), span)
@@ -422,7 +422,7 @@ class ServiceCalls:
         effect: CallService,
         service: LocalService,
         traceparent: str,
-        began: _Began,
+        began: _CallStart,
         broke: Exception | None,
     ) -> CallFinished | CallFailed:
         channel = self._pool.channel(service.endpoint)
@@ -522,7 +522,7 @@ class ServiceCalls:
         effect: CallService,
         service: LocalService,
         error: grpc.aio.AioRpcError,
-        began: _Began,
+        began: _CallStart,
     ) -> CallFailed:
         """What the error that a call ended with is to the engine."""
         if isinstance(error, ConnectionLost):

@@ -46,9 +46,9 @@ class ServiceConnections:
 
     def __init__(self, pool: ClientPool, limits: StreamLimits | None) -> None:
         self._pool = pool
-        patient = limits and replace(limits, silence_s=SERVICES_SILENCE_S)
+        relaxed = limits and replace(limits, silence_s=SERVICES_SILENCE_S)
         self._dialer = StreamDialer(
-            SERVICES_PURPOSE, _describe, limits=patient, token=pool.token, hosts=pool.plain_hosts
+            SERVICES_PURPOSE, _describe, limits=relaxed, token=pool.token, hosts=pool.plain_hosts
         )
         self._lines: dict[str, ServiceConnection] = {}
         self._streams: dict[str, MessageStream] = {}

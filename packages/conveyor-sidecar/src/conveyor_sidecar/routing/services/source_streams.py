@@ -49,7 +49,7 @@ from conveyor_sidecar.core.events import (
 )
 from conveyor_sidecar.core.table import InstanceKey
 from conveyor_sidecar.errors import ProtocolError
-from conveyor_sidecar.processor_demand import ProcessorDemand
+from conveyor_sidecar.processor_demand import CpuDemand
 from conveyor_sidecar.routing.client_pool import ClientPool, NotPinnedError
 from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable
 from conveyor_sidecar.routing.services.call_failures import Status
@@ -99,7 +99,7 @@ class SourceStreams:
         key_hashes: KeyHashes,
         lines: ServiceConnections,
         on_over: Callable[[str], None],
-        demand: ProcessorDemand,
+        demand: CpuDemand,
     ) -> None:
         self._pool = pool
         self._on_over = on_over

@@ -71,12 +71,12 @@ class StaticEndpoint:
         return is_loopback(self.address)
 
 
-class _NoWayError(Exception):
+class _EndpointUnusableError(Exception):
     """A service must not be connected to at present; the text says why."""
 
 
 @dataclass(slots=True)
-class _Way:
+class _EndpointState:
     """What is known of one static endpoint."""
 
     static: StaticEndpoint
@@ -107,7 +107,7 @@ class StaticEndpoints:
     def __init__(self, pool: ClientPool, secret: Callable[[Reference], str]) -> None:
         self._pool = pool
         self._secret = secret
-        self._ways: dict[str, _Way] = {}
+        self._ways: dict[str, _EndpointState] = {}
 
     def update(self, wanted: Iterable[StaticEndpoint]) -> None:
         """Take over those of a new table. None of them is connected to before `connect`."""
@@ -116,7 +116,7 @@ class StaticEndpoints:
             if name in known:
                 self._ways[name] = known[name]
                 continue
-            self._ways[name] = _Way(static)
+            self._ways[name] = _EndpointState(static)
             self._pool.pin(name, None)
             if static.tls is None and not static.on_loopback:
                 logger.warning(
@@ -138,7 +138,7 @@ class StaticEndpoints:
             while not self._pool.connected(name):
                 try:
                     pinned = await self._pinned(way)
-                except _NoWayError as error:
+                except _EndpointUnusableError as error:
                     pinned = None
                     self._note(way, str(error), error.__cause__)
                 if self._pool.connected(name):
@@ -155,10 +155,10 @@ class StaticEndpoints:
             if way.token:
                 try:
                     way.token = await self._token(way.static)
-                except _NoWayError:
+                except _EndpointUnusableError:
                     continue
 
-    async def _pinned(self, way: _Way) -> Pinned:
+    async def _pinned(self, way: _EndpointState) -> Pinned:
         """Look up everything that a connection needs."""
         static, tls = way.static, way.static.tls
         way.token = await self._token(static)
@@ -175,7 +175,7 @@ class StaticEndpoints:
             token=lambda: way.token,
         )
 
-    async def _hosts(self, way: _Way) -> tuple[str, ...]:
+    async def _hosts(self, way: _EndpointState) -> tuple[str, ...]:
         """The addresses that may be connected to, the best first."""
         host = way.static.host
         try:
@@ -187,14 +187,14 @@ class StaticEndpoints:
             except (OSError, UnicodeError) as error:
                 if way.hosts:
                     return way.hosts
-                raise _NoWayError(
+                raise _EndpointUnusableError(
                     f"{host} cannot be resolved: {str(error) or 'no answer'}"
                 ) from None
         reasons = {one: _reason_against(one, way) for one in found}
         allowed = [one for one, reason in reasons.items() if not reason]
         if not allowed:
             refused = "; ".join(f"{one}: {reason}" for one, reason in sorted(reasons.items()))
-            raise _NoWayError(
+            raise _EndpointUnusableError(
                 f"{host} is not connected to, for it leads to {refused}. Mend the name, or "
                 "`endpoint` in the service's document"
             )
@@ -203,7 +203,9 @@ class StaticEndpoints:
     async def _token(self, static: StaticEndpoint) -> str:
         token = (await self._value(static.token)).strip()
         if static.token is not None and not fits_metadata(token):
-            raise _NoWayError(f"{static.token} is no token: that is ASCII without spaces")
+            raise _EndpointUnusableError(
+                f"{static.token} is no token: that is ASCII without spaces"
+            )
         return token
 
     async def _value(self, written: str | None) -> str:
@@ -217,9 +219,9 @@ class StaticEndpoints:
                 return value
             raise NoSecretError("it is empty")
         except NoSecretError as error:
-            raise _NoWayError(waits_for((reference,))) from error
+            raise _EndpointUnusableError(waits_for((reference,))) from error
 
-    async def _reached(self, name: str, way: _Way) -> bool:
+    async def _reached(self, name: str, way: _EndpointState) -> bool:
         """Connect by a call, since only the status of a call says why there is no connection."""
         method: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes]
         method = self._pool.channel(name).unary_unary(_HEALTH_METHOD)
@@ -236,7 +238,7 @@ class StaticEndpoints:
                 raise  # else the channel was closed under the call
         return self._pool.connected(name)
 
-    def _note(self, way: _Way, problem: str, cause: BaseException | None = None) -> None:
+    def _note(self, way: _EndpointState, problem: str, cause: BaseException | None = None) -> None:
         """Say it once, until there is something else to say."""
         if problem != way.problem:
             because = "" if cause is None else f": {cause}"
@@ -244,7 +246,7 @@ class StaticEndpoints:
         way.problem = problem
 
 
-def _reason_against(address: str, way: _Way) -> str:
+def _reason_against(address: str, way: _EndpointState) -> str:
     """Why an address of an endpoint must not be connected to; empty if it may."""
     if reason := reason_against(address):
         return reason
