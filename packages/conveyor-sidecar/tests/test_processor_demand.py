@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from conveyor_sidecar import processor_demand
-from conveyor_sidecar.processor_demand import CpuDemand
+from conveyor_sidecar import cpu_demand as processor_demand
+from conveyor_sidecar.cpu_demand import CpuDemand
 
 
 @pytest.fixture

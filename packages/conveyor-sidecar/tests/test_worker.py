@@ -15,10 +15,10 @@ import pytest
 from conveyor_config import LiveSettings, SidecarSettings
 from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_sdk.wire import info_pb2
-from conveyor_sidecar.further_workers import METRICS, WorkerSupervisor
 from conveyor_sidecar.identity import DataDirectory
 from conveyor_sidecar.worker import ALONE, Worker
 from conveyor_sidecar.worker_pages import merged
+from conveyor_sidecar.worker_supervisor import METRICS, WorkerSupervisor
 
 
 def service(endpoint: str, kind: int = info_pb2.KIND_SINK, **said: object) -> wire.LocalService:

@@ -28,9 +28,9 @@ from conveyor_grpc.telemetry import configure_telemetry, process_name
 from conveyor_sdk.allocator import keep_freed_memory
 from conveyor_sdk.carrier import native
 from conveyor_sidecar.errors import SidecarError
-from conveyor_sidecar.further_workers import WorkerSupervisor
 from conveyor_sidecar.identity import DataDirectory, configured_id
 from conveyor_sidecar.node import SidecarNode
+from conveyor_sidecar.worker_supervisor import WorkerSupervisor
 
 logger = logging.getLogger(__name__)
 

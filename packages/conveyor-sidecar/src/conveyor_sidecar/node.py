@@ -55,6 +55,7 @@ from conveyor_sidecar.cluster_client.vitals import TOLD_SETTINGS
 from conveyor_sidecar.core import effects, events
 from conveyor_sidecar.core.account.statistics import EngineStatistics
 from conveyor_sidecar.core.engine import Engine
+from conveyor_sidecar.cpu_demand import CpuDemand
 from conveyor_sidecar.data_plane.ingress import INGRESS_SERVICE, Ingress, add_ingress
 from conveyor_sidecar.data_plane.server import DataPlane
 from conveyor_sidecar.dead_letters.dead_letters import DeadLetters
@@ -65,7 +66,6 @@ from conveyor_sidecar.errors import BindError, LocalTokenError, SidecarError
 from conveyor_sidecar.identity import DataDirectory, configured_id, new_boot_id
 from conveyor_sidecar.metrics import EngineCollector, metrics_text, serve_status_pages
 from conveyor_sidecar.owned_tasks import OwnedTasks
-from conveyor_sidecar.processor_demand import CpuDemand
 from conveyor_sidecar.pump import Pump
 from conveyor_sidecar.record_taps import SERVICE as TAPS_SERVICE
 from conveyor_sidecar.record_taps import RecordTaps

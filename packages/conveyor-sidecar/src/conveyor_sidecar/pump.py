@@ -29,7 +29,7 @@ from typing import Protocol
 from conveyor_sidecar.core import effects
 from conveyor_sidecar.core.events import Event, Tick
 from conveyor_sidecar.core.messages import LaneMessage
-from conveyor_sidecar.processor_demand import CpuDemand
+from conveyor_sidecar.cpu_demand import CpuDemand
 
 logger = logging.getLogger(__name__)
 

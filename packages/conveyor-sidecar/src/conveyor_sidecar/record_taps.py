@@ -19,7 +19,7 @@ from conveyor_grpc.wire.taps_pb2_grpc import TapsServicer
 from conveyor_registry.model import PredicateError, parse_predicate
 from conveyor_sdk.wire import closed_pb2
 from conveyor_sidecar.core.effects import CallService
-from conveyor_sidecar.routing.services.opened_records import event_time_ms
+from conveyor_sidecar.routing.services.record_inspector import event_time_ms
 
 _log = logging.getLogger(__name__)
 

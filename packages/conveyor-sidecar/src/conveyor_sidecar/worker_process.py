@@ -13,10 +13,10 @@ from contextlib import suppress
 from conveyor_config import LiveSettings, SidecarSettings
 from conveyor_grpc.core_dumps import forbid_core_dumps
 from conveyor_grpc.standard_error import take_standard_error
-from conveyor_sidecar.further_workers import LEAVE, METRICS, SETTINGS
 from conveyor_sidecar.identity import DataDirectory
 from conveyor_sidecar.main import run
 from conveyor_sidecar.node import SidecarNode
+from conveyor_sidecar.worker_supervisor import LEAVE, METRICS, SETTINGS
 
 
 def main() -> None:

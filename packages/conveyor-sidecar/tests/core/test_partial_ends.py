@@ -9,7 +9,7 @@ import pytest
 
 from conveyor_sdk.carrier.columns import write_u32, write_u64
 from conveyor_sdk.carrier.lineage import Origin
-from conveyor_sidecar.core.lanes.partial_ends import AckedRecords, ranges_of
+from conveyor_sidecar.core.lanes.partial_acks import AckedRecords, ranges_of
 from conveyor_sidecar.core.lanes.record_index import RecordIndex
 
 ORIGIN = Origin("p", "numbers", "0")

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from conveyor_sdk.carrier.frame import merge_frames, write_u64
-from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
 from conveyor_sidecar.core.lanes.deduplication import SeenRecords
 from conveyor_sidecar.core.lanes.lane import LaneName, LaneProducer
 from conveyor_sidecar.core.messages import Done

@@ -13,8 +13,8 @@ from dataclasses import replace
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin, first_id
 from conveyor_sdk.carrier.progress import CallProgress
+from conveyor_sidecar.core.acked_marks import paths_of
 from conveyor_sidecar.core.effects import CallService
-from conveyor_sidecar.core.ended_marks import paths_of
 
 _WRAPPER = "dead-letters/"
 """Prefix of the wrapping origin's stage; the ID of a real stage has no slash."""

@@ -17,9 +17,9 @@ from itertools import islice
 import grpc
 import grpc.aio
 
-from conveyor_sidecar.http2 import endings
+from conveyor_sidecar.http2 import stream_status as endings
 from conveyor_sidecar.http2.connection import Buffer, Connection, Event, MessageReceived
-from conveyor_sidecar.http2.endings import StreamStatus
+from conveyor_sidecar.http2.stream_status import StreamStatus
 
 GREETING_S = 2.0
 """A server has so long to accept and to greet."""

@@ -25,9 +25,10 @@ from typing import ClassVar, NamedTuple
 
 import hpack
 
-from conveyor_sidecar.http2 import endings, frames
-from conveyor_sidecar.http2.endings import StreamStatus
+from conveyor_sidecar.http2 import frames
+from conveyor_sidecar.http2 import stream_status as endings
 from conveyor_sidecar.http2.frames import ErrorCode, Flag, Kind, Setting
+from conveyor_sidecar.http2.stream_status import StreamStatus
 
 FRAME_BYTES_MAX = 1024 * 1024
 """The server may send frames of this size."""

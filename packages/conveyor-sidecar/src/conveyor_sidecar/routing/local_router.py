@@ -17,8 +17,8 @@ from conveyor_sdk.wire import source_pb2
 from conveyor_sidecar.core import effects
 from conveyor_sidecar.core.events import Event
 from conveyor_sidecar.core.table import InstanceKey
+from conveyor_sidecar.cpu_demand import CpuDemand
 from conveyor_sidecar.discovery.reflection import FoundProcess
-from conveyor_sidecar.processor_demand import CpuDemand
 from conveyor_sidecar.routing.client_pool import ClientPool
 from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable
 from conveyor_sidecar.routing.services.pushed_sources import PushedSources

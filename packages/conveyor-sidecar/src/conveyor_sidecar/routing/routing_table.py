@@ -23,7 +23,7 @@ from conveyor_registry.model.storage_ids import identity
 from conveyor_sidecar.core import table as routes
 from conveyor_sidecar.core.stage.quarantine import Quarantine
 from conveyor_sidecar.dead_letters import DeadLetterLimits
-from conveyor_sidecar.routing.services.opened_records import RecordInspector
+from conveyor_sidecar.routing.services.record_inspector import RecordInspector
 from conveyor_sidecar.routing.services.secrets import text_config
 from conveyor_sidecar.routing.services.static_endpoints import StaticEndpoint
 

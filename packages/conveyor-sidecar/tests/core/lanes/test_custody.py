@@ -1,6 +1,6 @@
 """InFlight: a pending ack ends exactly when the last tracked frame of it has ended."""
 
-from conveyor_sidecar.core.lanes.custody import (
+from conveyor_sidecar.core.lanes.ack_tracking import (
     PendingAck,
     TrackedFrame,
     merge_tracked,

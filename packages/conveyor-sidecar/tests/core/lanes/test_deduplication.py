@@ -7,7 +7,7 @@ import pytest
 
 from conveyor_sdk.carrier import native
 from conveyor_sdk.carrier.frame import Frame, merge_frames, write_u64
-from conveyor_sidecar.core.lanes.custody import PendingAck
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck
 from conveyor_sidecar.core.lanes.deduplication import REPLAYS_MAX, SeenRecords
 from sidecar_harness.harness import frame_of
 

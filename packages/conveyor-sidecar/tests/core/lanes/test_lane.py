@@ -3,8 +3,8 @@
 import pytest
 
 from conveyor_sidecar.core.account.budget import Budget
+from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 from conveyor_sidecar.core.lanes.credit import Credit
-from conveyor_sidecar.core.lanes.custody import TrackedFrame
 from conveyor_sidecar.core.lanes.lane import LaneConsumer, LaneName, LaneProducer, Receipt
 from conveyor_sidecar.core.lanes.record_index import index_of
 from conveyor_sidecar.core.messages import Done, LaneCredit, PartlyDone

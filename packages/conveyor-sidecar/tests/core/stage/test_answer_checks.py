@@ -6,7 +6,7 @@ import pytest
 
 from conveyor_sdk.carrier.frame import write_u32
 from conveyor_sidecar.core.events import Failure, FailureKind, Outputs
-from conveyor_sidecar.core.stage.answer_checks import failures_problem, outputs_problem
+from conveyor_sidecar.core.stage.response_checks import failures_problem, outputs_problem
 
 
 def failed(*places: int) -> list[Failure]:

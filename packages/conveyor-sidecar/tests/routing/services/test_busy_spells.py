@@ -11,7 +11,7 @@ from conveyor_sidecar.core.events import (
     Failure,
     FailureKind,
 )
-from conveyor_sidecar.routing.services.busy_spells import LONG_S, BusyPeriods
+from conveyor_sidecar.routing.services.busy_periods import LONG_S, BusyPeriods
 
 BUSY = CallFailed(1, CallFailureKind.BUSY, "quota")
 EACH = CallFinished(1, None, (Failure(0, FailureKind.BUSY, "quota"),))

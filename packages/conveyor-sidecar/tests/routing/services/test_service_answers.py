@@ -8,7 +8,7 @@ from conveyor_sdk.carrier import TransformAnswer, split_read_response, split_tra
 from conveyor_sdk.wire import record_pb2, sink_pb2, source_pb2, transform_pb2
 from conveyor_sidecar.core.events import FailureKind, Oversize
 from conveyor_sidecar.errors import ProtocolError
-from conveyor_sidecar.routing.services.service_answers import (
+from conveyor_sidecar.routing.services.service_responses import (
     sink_answer,
     source_position,
     tombstones,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 
 from conveyor_sidecar.core.account.statistics import Backlog
-from conveyor_sidecar.core.lanes.custody import TrackedFrame, cut_tracked
+from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame, cut_tracked
 from conveyor_sidecar.core.options import EngineOptions
 
 

@@ -33,12 +33,12 @@ from conveyor_sidecar.core.edges.overflow import Overflow
 from conveyor_sidecar.core.edges.rebalance_gate import RebalanceGate
 from conveyor_sidecar.core.edges.recall import Recall
 from conveyor_sidecar.core.edges.slow_consumer_policy import SlowConsumerPolicy
-from conveyor_sidecar.core.lanes.custody import TrackedFrame, merge_tracked, split_tracked
+from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame, merge_tracked, split_tracked
 from conveyor_sidecar.core.lanes.deduplication import REPLAYS_MAX
 from conveyor_sidecar.core.lanes.lane import MARKS_MS, LaneName, LaneProducer
 from conveyor_sidecar.core.lanes.latest_marks import LatestMarks
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
-from conveyor_sidecar.core.lanes.partial_ends import still_open
+from conveyor_sidecar.core.lanes.partial_acks import still_open
 from conveyor_sidecar.core.messages import Done, LaneCommitMark, MarkBarrier, Nack, StableMark
 from conveyor_sidecar.core.table import Edge, Instance, InstanceKey, Order
 from conveyor_sidecar.core.timers import Timer

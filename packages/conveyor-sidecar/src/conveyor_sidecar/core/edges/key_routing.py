@@ -21,7 +21,7 @@ from collections.abc import Callable, Collection, Iterable
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.edges.order import KEY_GROUPS, by_instance
 from conveyor_sidecar.core.edges.outliers import Outliers
-from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
 
 PARKED = -3
 """In the place of an instance: the key waits for a trial."""

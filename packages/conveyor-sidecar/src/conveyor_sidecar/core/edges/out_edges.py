@@ -21,7 +21,7 @@ from conveyor_sidecar.core.edges.order import in_order
 from conveyor_sidecar.core.edges.overflow import Overflow
 from conveyor_sidecar.core.edges.slow_consumer_policy import SlowConsumerPolicy
 from conveyor_sidecar.core.events import Failure, FailureKind, Outputs
-from conveyor_sidecar.core.lanes.custody import TrackedFrame
+from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 from conveyor_sidecar.core.lanes.lane import LaneProducer
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
 from conveyor_sidecar.core.stage.dead_letters import DeadLetterOwner, PendingDeadLetters

@@ -21,7 +21,7 @@ from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.edge_queue import EdgeQueue, EdgeQueues
 from conveyor_sidecar.core.effects import ForgetSpilled, ReadSpilled, SpillFrame
 from conveyor_sidecar.core.events import FrameSpilled, SpilledRead, SpillFailed
-from conveyor_sidecar.core.lanes.custody import TrackedFrame, merge_tracked
+from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame, merge_tracked
 from conveyor_sidecar.core.table import Edge, InstanceKey
 from conveyor_sidecar.core.timers import Timer
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from conveyor_sidecar.core.edges.key_routing import PARKED, KeyRouting
-from conveyor_sidecar.core.lanes.custody import TrackedFrame
+from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 
 
 class RebalanceGate:

@@ -14,8 +14,8 @@ from dataclasses import replace
 from itertools import groupby
 
 from conveyor_sidecar.core.account.budget import Budget
-from conveyor_sidecar.core.lanes.custody import TrackedFrame
-from conveyor_sidecar.core.lanes.partial_ends import Ranges, ranges_of
+from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
+from conveyor_sidecar.core.lanes.partial_acks import Ranges, ranges_of
 from conveyor_sidecar.core.messages import Nack
 
 

@@ -22,7 +22,7 @@ from conveyor_sidecar.core.callbacks import Part
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.edge_queue import EdgeQueue, EdgeQueues
 from conveyor_sidecar.core.events import Failure, FailureKind
-from conveyor_sidecar.core.lanes.custody import TrackedFrame
+from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 from conveyor_sidecar.core.lanes.lane import LaneProducer
 from conveyor_sidecar.core.stage.dead_letters import DeadLetterOwner, PendingDeadLetters
 from conveyor_sidecar.core.table import Edge, Slow

@@ -26,7 +26,7 @@ from itertools import islice
 
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
-from conveyor_sidecar.core.lanes.custody import PendingAck
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck
 from conveyor_sidecar.core.lanes.record_index import index_of
 
 REPLAYS_MAX = 256

@@ -21,10 +21,10 @@ from typing import Protocol
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.account.ledger import NOTHING, Account, ProducerAccount
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
 from conveyor_sidecar.core.lanes.credit import Credit
-from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
 from conveyor_sidecar.core.lanes.mark_barrier import OpenBarriers
-from conveyor_sidecar.core.lanes.partial_ends import AckedRecords, Ranges, ranges_of
+from conveyor_sidecar.core.lanes.partial_acks import AckedRecords, Ranges, ranges_of
 from conveyor_sidecar.core.lanes.record_index import RecordIndex, SourceRecord, index_of
 from conveyor_sidecar.core.messages import (
     DeadLetterReport,

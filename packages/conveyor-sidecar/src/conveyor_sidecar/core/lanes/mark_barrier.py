@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from conveyor_sidecar.core.lanes.custody import PendingAck
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck
 
 TIMEOUT_MS = 60_000
 """Enough for the marks of thousands of partitions. A barrier that is lost is not repeated."""

@@ -6,7 +6,7 @@ from collections import deque
 
 from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sdk.carrier.progress import CommitMark
-from conveyor_sidecar.core.lanes.custody import PendingAck
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck
 
 RANGES_MAX = 1_024
 """Complete ranges in one mark. For older offsets a service keeps its exact records instead."""

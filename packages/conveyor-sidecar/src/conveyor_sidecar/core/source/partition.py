@@ -21,7 +21,7 @@ from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.effects import PositionCommit
 from conveyor_sidecar.core.event_time.watermark import PartitionClock
-from conveyor_sidecar.core.lanes.custody import PendingAck
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck
 from conveyor_sidecar.core.source.commit_marks import MarkBuilder
 from conveyor_sidecar.core.table import InstanceKey, PartitionKey, SourcePartition
 

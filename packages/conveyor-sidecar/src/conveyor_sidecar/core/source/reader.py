@@ -39,8 +39,8 @@ from conveyor_sidecar.core.events import (
     SourcePartitionFailed,
     SourceSkipped,
 )
+from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 from conveyor_sidecar.core.lanes.credit import Credit
-from conveyor_sidecar.core.lanes.custody import TrackedFrame
 from conveyor_sidecar.core.source.batches import BatchRejected, number_batch, number_record
 from conveyor_sidecar.core.source.commits import Commits
 from conveyor_sidecar.core.source.partition import InFlight, Partition, PartitionState, Reading

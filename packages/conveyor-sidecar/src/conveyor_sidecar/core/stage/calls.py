@@ -30,8 +30,13 @@ from conveyor_sidecar.core.callbacks import Caller
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.effects import CallService, CancelCall
 from conveyor_sidecar.core.events import CallFailureKind, Failure, FailureKind, ServiceUp
-from conveyor_sidecar.core.lanes.custody import TrackedFrame, cut_to_fit, set_apart, split_tracked
-from conveyor_sidecar.core.lanes.partial_ends import apart
+from conveyor_sidecar.core.lanes.ack_tracking import (
+    TrackedFrame,
+    cut_to_fit,
+    set_apart,
+    split_tracked,
+)
+from conveyor_sidecar.core.lanes.partial_acks import apart
 from conveyor_sidecar.core.stage.call_pace import CallPace, late_reason
 from conveyor_sidecar.core.stage.call_size import CallSize
 from conveyor_sidecar.core.stage.dead_letters import DeadLetterOwner, PendingDeadLetters

@@ -13,7 +13,7 @@ from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.effects import StoreDeadLetter
 from conveyor_sidecar.core.events import Failure, Oversize
-from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
 from conveyor_sidecar.core.lanes.record_index import index_of
 from conveyor_sidecar.core.stage.stored_dead_letters import StoredDeadLetters
 from conveyor_sidecar.core.table import InstanceKey

@@ -25,7 +25,7 @@ from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.out_edges import OutEdges
-from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
 from conveyor_sidecar.core.source.commits import Commits
 from conveyor_sidecar.core.source.partition import Custody, Partition, Reading
 from conveyor_sidecar.core.table import InstanceKey, PartitionKey, Pipeline

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from conveyor_sdk.carrier.frame import Frame
-from conveyor_sidecar.core.lanes.custody import (
+from conveyor_sidecar.core.lanes.ack_tracking import (
     PendingAck,
     TrackedFrame,
     cut_to_fit,

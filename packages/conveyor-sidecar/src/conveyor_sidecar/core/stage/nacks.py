@@ -20,9 +20,9 @@ from typing import NamedTuple, Protocol
 
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sidecar.core.context import EngineContext
-from conveyor_sidecar.core.lanes.custody import TrackedFrame
+from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 from conveyor_sidecar.core.lanes.lane import LaneConsumer, Receipt
-from conveyor_sidecar.core.lanes.partial_ends import apart
+from conveyor_sidecar.core.lanes.partial_acks import apart
 from conveyor_sidecar.core.messages import Nack, NackTaken
 
 

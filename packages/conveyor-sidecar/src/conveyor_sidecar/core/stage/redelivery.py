@@ -19,7 +19,7 @@ from collections.abc import Mapping
 from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.effects import Redelivered
 from conveyor_sidecar.core.events import Redeliver
-from conveyor_sidecar.core.lanes.custody import PendingAck
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck
 from conveyor_sidecar.core.stage.runner import Runner
 from conveyor_sidecar.core.table import InstanceKey
 

@@ -26,7 +26,7 @@ from conveyor_sidecar.core.edges.edge_sender import LaneTransport
 from conveyor_sidecar.core.edges.order import overtakers, without_records
 from conveyor_sidecar.core.edges.out_edges import OutEdges
 from conveyor_sidecar.core.effects import CallService, InstanceReleased
-from conveyor_sidecar.core.event_time.given_out import EmittedWatermark
+from conveyor_sidecar.core.event_time.emitted_watermark import EmittedWatermark
 from conveyor_sidecar.core.events import (
     CallFailed,
     CallFailureKind,
@@ -36,19 +36,19 @@ from conveyor_sidecar.core.events import (
     Outputs,
     ServiceUp,
 )
-from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
 from conveyor_sidecar.core.lanes.deduplication import SeenRecords
 from conveyor_sidecar.core.lanes.incoming_lanes import IncomingLanes
 from conveyor_sidecar.core.lanes.lane import LaneConsumer, Receipt
 from conveyor_sidecar.core.lanes.mark_barrier import Barrier
-from conveyor_sidecar.core.lanes.partial_ends import apart
+from conveyor_sidecar.core.lanes.partial_acks import apart
 from conveyor_sidecar.core.source.commits import Commits
-from conveyor_sidecar.core.stage.answer_checks import failures_problem, outputs_problem
 from conveyor_sidecar.core.stage.calls import Calls
 from conveyor_sidecar.core.stage.dead_letters import PendingDeadLetters
 from conveyor_sidecar.core.stage.dead_outputs import dead_outputs, live_outputs
 from conveyor_sidecar.core.stage.end_of_input import EndOfInput
 from conveyor_sidecar.core.stage.nacks import Nacks
+from conveyor_sidecar.core.stage.response_checks import failures_problem, outputs_problem
 from conveyor_sidecar.core.stage.service_marks import ServiceMarks
 from conveyor_sidecar.core.table import Instance, InstanceKey, Pipeline, Stage, StageKind
 

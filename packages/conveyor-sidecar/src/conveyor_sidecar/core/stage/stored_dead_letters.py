@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from conveyor_sdk.carrier.frame import Frame
 from conveyor_sdk.carrier.lineage import LINEAGE_BYTES
-from conveyor_sidecar.core.lanes.custody import PendingAck, TrackedFrame
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
 from conveyor_sidecar.core.table import InstanceKey
 
 STORED_MAX = 10_000

@@ -24,7 +24,7 @@ from conveyor_sidecar.core.events import CallFinished, Failure, FailureKind, Out
 from conveyor_sidecar.errors import ProtocolError
 from conveyor_sidecar.routing.routing_table import StageFacts
 from conveyor_sidecar.routing.services.lookup_cache import Found, LookupCache
-from conveyor_sidecar.routing.services.service_answers import record_failures
+from conveyor_sidecar.routing.services.service_responses import record_failures
 
 FIND_METHOD = "/conveyor.service.v1.Lookup/Find"
 

@@ -41,8 +41,8 @@ from conveyor_sdk.carrier.exchange import (
 from conveyor_sdk.carrier.requests import plain_outputs, request_parts
 from conveyor_sdk.wire import record_pb2
 from conveyor_sdk.wire.carrier_pb2 import Exchange
+from conveyor_sidecar.core.acked_marks import ended_marks
 from conveyor_sidecar.core.effects import CallService, CancelCall
-from conveyor_sidecar.core.ended_marks import ended_marks
 from conveyor_sidecar.core.events import (
     CallFailed,
     CallFailureKind,
@@ -58,21 +58,21 @@ from conveyor_sidecar.core.table import InstanceKey
 from conveyor_sidecar.errors import ProtocolError
 from conveyor_sidecar.routing.client_pool import ClientPool, NotPinnedError
 from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable
-from conveyor_sidecar.routing.services.busy_spells import BusyPeriods
+from conveyor_sidecar.routing.services.busy_periods import BusyPeriods
 from conveyor_sidecar.routing.services.call_failures import Status, kind_of, may_be_lost
 from conveyor_sidecar.routing.services.call_streams import CallStream, CallStreams
 from conveyor_sidecar.routing.services.last_errors import LastErrors
 from conveyor_sidecar.routing.services.lookups import FIND_METHOD, Lookups
 from conveyor_sidecar.routing.services.missing_method import lacks_method
-from conveyor_sidecar.routing.services.refused_token import TokenRejections, refusal_reason
 from conveyor_sidecar.routing.services.secrets import (
     SecretMissing,
     service_config,
     without_secrets,
 )
-from conveyor_sidecar.routing.services.service_answers import sink_answer, transform_answer
 from conveyor_sidecar.routing.services.service_connection import ConnectionLost, ServiceConnection
 from conveyor_sidecar.routing.services.service_connections import ServiceConnections
+from conveyor_sidecar.routing.services.service_responses import sink_answer, transform_answer
+from conveyor_sidecar.routing.services.token_rejections import TokenRejections, refusal_reason
 from conveyor_sidecar.tracing import (
     batch_span,
     begin_batch_span,

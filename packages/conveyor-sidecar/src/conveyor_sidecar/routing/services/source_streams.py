@@ -48,28 +48,28 @@ from conveyor_sidecar.core.events import (
     SourceSkipped,
 )
 from conveyor_sidecar.core.table import InstanceKey
+from conveyor_sidecar.cpu_demand import CpuDemand
 from conveyor_sidecar.errors import ProtocolError
-from conveyor_sidecar.processor_demand import CpuDemand
 from conveyor_sidecar.routing.client_pool import ClientPool, NotPinnedError
 from conveyor_sidecar.routing.routing_table import LocalService, RoutingTable
 from conveyor_sidecar.routing.services.call_failures import Status
 from conveyor_sidecar.routing.services.event_times import event_time_us
 from conveyor_sidecar.routing.services.gathered_batches import CheckedBatch, GatheredBatches
 from conveyor_sidecar.routing.services.missing_method import lacks_method
-from conveyor_sidecar.routing.services.refused_token import refusal_reason
 from conveyor_sidecar.routing.services.secrets import (
     SecretMissing,
     service_config,
     without_secrets,
 )
-from conveyor_sidecar.routing.services.service_answers import (
+from conveyor_sidecar.routing.services.service_connection import ServiceConnection, status_error
+from conveyor_sidecar.routing.services.service_connections import ServiceConnections
+from conveyor_sidecar.routing.services.service_responses import (
     FAILURE_KINDS,
     offsets_column,
     source_position,
     tombstones,
 )
-from conveyor_sidecar.routing.services.service_connection import ServiceConnection, status_error
-from conveyor_sidecar.routing.services.service_connections import ServiceConnections
+from conveyor_sidecar.routing.services.token_rejections import refusal_reason
 from conveyor_sidecar.routing.stream_clients import read_all
 from conveyor_sidecar.tracing import batch_span, is_traced, traceparent_of
 

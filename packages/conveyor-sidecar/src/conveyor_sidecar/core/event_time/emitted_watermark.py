@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from conveyor_sidecar.core.lanes.custody import PendingAck
+from conveyor_sidecar.core.lanes.ack_tracking import PendingAck
 
 
 class EmittedWatermark:
