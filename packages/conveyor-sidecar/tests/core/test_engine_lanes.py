@@ -174,7 +174,7 @@ def test_a_reassigned_consumer_gets_what_was_kept() -> None:
 
 
 def test_records_wait_while_nobody_consumes() -> None:
-    """InFlight without a consumer: they go out when one is assigned."""
+    """Retention without a consumer: they go out when one is assigned."""
     bench = reading({"src": "me"})
     bench.read("a", position=b"1")
     assert not bench.said().data

@@ -14,11 +14,11 @@ from conveyor_sidecar.cluster_client.registration import Registrar, SidecarIdent
 
 __all__ = [
     "Assignments",
-    "RestartProcess",
     "PositionCommitter",
     "QuarantineReporter",
     "Register",
     "Registrar",
+    "RestartProcess",
     "Rewatch",
     "SidecarIdentity",
     "SwapTable",

@@ -25,8 +25,7 @@ from typing import ClassVar, NamedTuple
 
 import hpack
 
-from conveyor_sidecar.http2 import frames
-from conveyor_sidecar.http2 import stream_status as endings
+from conveyor_sidecar.http2 import frames, stream_status
 from conveyor_sidecar.http2.frames import ErrorCode, Flag, Kind, Setting
 from conveyor_sidecar.http2.stream_status import StreamStatus
 
@@ -383,7 +382,9 @@ class Connection:
         self._sending.clear()
         for number in list(self._streams):
             del self._streams[number]
-            self._events.append(StreamEnded(number, StreamStatus(endings.UNAVAILABLE, reason)))
+            self._events.append(
+                StreamEnded(number, StreamStatus(stream_status.UNAVAILABLE, reason))
+            )
 
     def _cut(self, end: int) -> None:
         """Look at everything up to `end`; what is left of it is the start of a frame's head."""
@@ -531,7 +532,7 @@ class Connection:
             return  # its message was refused
         if self._flags & Flag.END_STREAM:
             self._advance(stream, _Part.LAST_DATA)
-            self._over(stream, endings.of_http_status(b""))
+            self._over(stream, stream_status.of_http_status(b""))
         else:
             self._open_window(stream)
 
@@ -567,11 +568,11 @@ class Connection:
         if stream.prefix[0]:
             self.odd = True
             text = "a message is compressed, which was not offered"
-            self._refuse(stream, StreamStatus(endings.INTERNAL, text))
+            self._refuse(stream, StreamStatus(stream_status.INTERNAL, text))
             return False
         if size > self._message_bytes_max:
             text = f"Received message larger than max ({size} vs. {self._message_bytes_max})"
-            self._refuse(stream, StreamStatus(endings.RESOURCE_EXHAUSTED, f"CLIENT: {text}"))
+            self._refuse(stream, StreamStatus(stream_status.RESOURCE_EXHAUSTED, f"CLIENT: {text}"))
             return False
         return True
 
@@ -627,33 +628,35 @@ class Connection:
         if stream is not None:
             self._take_headers(stream, headers, last=bool(self._block_flags & Flag.END_STREAM))
 
-    def _take_headers(self, stream: _Stream, headers: list[endings.Header], *, last: bool) -> None:
+    def _take_headers(
+        self, stream: _Stream, headers: list[stream_status.Header], *, last: bool
+    ) -> None:
         named = dict(headers)
         status = named.get(b":status", b"")
         if last:
             self._advance(stream, _Part.LAST_HEADERS)
             if stream.prefix:
                 text = "the stream ended in the middle of a message"
-                self._over(stream, StreamStatus(endings.INTERNAL, text))
+                self._over(stream, StreamStatus(stream_status.INTERNAL, text))
             else:
-                self._over(stream, endings.of_trailers(headers))
+                self._over(stream, stream_status.of_trailers(headers))
         elif status.startswith(b"1"):
             self._advance(stream, _Part.INFORMATION)
         else:
             self._advance(stream, _Part.HEADERS)
             if status != b"200":
-                self._refuse(stream, endings.of_http_status(status))
+                self._refuse(stream, stream_status.of_http_status(status))
             elif named.get(b"grpc-encoding", b"identity") != b"identity":
                 self.odd = True
                 text = "the answer is compressed, which was not offered"
-                self._refuse(stream, StreamStatus(endings.INTERNAL, text))
+                self._refuse(stream, StreamStatus(stream_status.INTERNAL, text))
 
     def _on_reset(self, payload: bytes) -> None:
         (code,) = self._numbers(payload, 4)
         stream = self._stream_of(self._of)
         if stream is not None:
             self._forget(stream)
-            self._events.append(StreamEnded(stream.id, endings.of_error_code(code)))
+            self._events.append(StreamEnded(stream.id, stream_status.of_error_code(code)))
 
     def _on_settings(self, payload: bytes) -> None:
         if self._flags & Flag.ACK:
@@ -696,7 +699,9 @@ class Connection:
         text = f"GOAWAY received; Error code: {code}; Debug Text: {said}"
         for stream in [one for number, one in self._streams.items() if number > last]:
             self._forget(stream)
-            self._events.append(StreamEnded(stream.id, StreamStatus(endings.UNAVAILABLE, text)))
+            self._events.append(
+                StreamEnded(stream.id, StreamStatus(stream_status.UNAVAILABLE, text))
+            )
 
     def _on_window_update(self, payload: Buffer) -> None:
         if len(payload) != frames.U32.size:
@@ -712,7 +717,7 @@ class Connection:
             stream.send_window += more
             if not more or stream.send_window > frames.WINDOW_MAX:
                 text = "the server opened an impossible window"
-                self._refuse(stream, StreamStatus(endings.INTERNAL, text))
+                self._refuse(stream, StreamStatus(stream_status.INTERNAL, text))
 
     @staticmethod
     def _numbers(payload: bytes, length: int) -> tuple[int, ...]:

@@ -1,4 +1,4 @@
-"""InFlight: a pending ack ends exactly when the last tracked frame of it has ended."""
+"""A pending ack completes exactly when its last tracked frame is acknowledged."""
 
 from conveyor_sidecar.core.lanes.ack_tracking import (
     PendingAck,

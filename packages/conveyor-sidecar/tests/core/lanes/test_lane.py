@@ -46,7 +46,7 @@ def producer(frames: int) -> LaneProducer:
 
 
 def test_sequences_have_no_gaps_and_every_frame_is_kept() -> None:
-    """InFlight: a frame that was sent is there until DONE."""
+    """Retention: a frame that was sent is there until DONE."""
     lane = producer(3)
     assert list(lane.retained) == [1, 2, 3]
     assert [tracked.frame.sequence for tracked in lane.retained.values()] == [1, 2, 3]

@@ -27,7 +27,7 @@ from conveyor_sidecar.core.context import EngineContext
 from conveyor_sidecar.core.edges.out_edges import OutEdges
 from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
 from conveyor_sidecar.core.source.commits import Commits
-from conveyor_sidecar.core.source.partition import Custody, Partition, Reading
+from conveyor_sidecar.core.source.partition import InFlight, Partition, Reading
 from conveyor_sidecar.core.table import InstanceKey, PartitionKey, Pipeline
 
 _OFFSET_BYTES = 8
@@ -73,7 +73,7 @@ class EndOfInput:
 
     def __init__(self, context: EngineContext, commits: Commits, owner: EndOwner) -> None:
         self.is_over = False
-        self.custody = Custody()
+        self.custody = InFlight()
         self._context = context
         self._commits = commits
         self._owner = owner
