@@ -4,7 +4,8 @@
     python tools/deployment.py --check   fail if they are not what they should be
 
 The `Pipeline` CRD comes from the manifest schema, the alerts from docs/monitoring.md, and the
-Grafana dashboard from docs/reference/metrics.md (run tools/manual.py first). The plain manifests are the
+Grafana dashboard from docs/reference/metrics.md (run tools/manual.py first). The plain manifests
+are the
 chart with its defaults, and `conveyor inject` on a sample; they need the group `kubernetes` of the
 workspace (`uv sync --group kubernetes`), and are left out without it.
 """
