@@ -37,12 +37,12 @@ pytestmark = [
     pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium (apt-get install chromium)"),
 ]
 PHONE = {"width": 390, "height": 800}
-PATIENCE_MS = 30_000
+TIMEOUT_MS = 30_000
 PICTURES = Path(__file__).parents[1] / "docs" / "pictures"
 PICTURE_BYTES_MAX = 200_000
 SCENES = (
     ("pipelines", "/", "light", (1200, 560), "tbody :text('451')"),
-    ("pipeline", "/pipelines/default/orders", "dark", (1200, 700), ".waiting :text('to the end')"),
+    ("pipeline", "/pipelines/default/orders", "dark", (1200, 700), ".waiting :text('latency')"),
     (
         "letters",
         "/pipelines/default/returns/validated/letters",
@@ -78,7 +78,7 @@ async def page(watched: Shop, browser: Any) -> AsyncIterator[Any]:
     mistakes: list[str] = []
     page = await browser.new_page()
     page.on("pageerror", lambda error: mistakes.append(str(error)))
-    page.set_default_timeout(PATIENCE_MS)
+    page.set_default_timeout(TIMEOUT_MS)
     leader = await watched.running.leader()
     follower = next(one for one in watched.running.routers if one is not leader)
     await page.goto(watched.address(follower))
@@ -179,7 +179,7 @@ async def test_every_page_fits_a_phone_and_is_dark_at_night(page: Any) -> None:
         ("/pipelines/default/orders", "Edges"),
         ("/pipelines/default/orders/orders", "Source orders"),
         ("/pipelines/default/orders/validated/letters", "is not in the catalogue"),
-        ("/pipelines/default/orders/validated/records", "Hold"),
+        ("/pipelines/default/orders/validated/records", "Freeze"),
         ("/sidecars", "shop-sidecar"),
         ("/cluster", "Router 3"),
     ):
@@ -230,9 +230,9 @@ async def test_login_actions_and_updates_work_behind_nginx(tmp_path: Path, brows
             page = await browser.new_page(
                 ignore_https_errors=True, http_credentials={"username": USER, "password": PASSWORD}
             )
-            page.set_default_timeout(PATIENCE_MS)
+            page.set_default_timeout(TIMEOUT_MS)
             await page.goto(proxy.url)
-            await page.get_by_text("Who are you?").wait_for()
+            await page.get_by_text("Login required").wait_for()
             await page.goto(printed.strip())  # in the same tab, as the page suggests
             await page.get_by_text("There are no pipelines yet").wait_for()
             assert "pass=" not in page.url
@@ -245,7 +245,7 @@ async def test_login_actions_and_updates_work_behind_nginx(tmp_path: Path, brows
             await page.goto(
                 proxy.url.removesuffix("/") + "#/pipelines/default/parcels/priced/letters"
             )
-            await page.get_by_text("The dead letters of this stage are unknown").wait_for()
+            await page.get_by_text("Cannot list this stage's dead letters").wait_for()
             await page.screenshot(path=tmp_path / "proxy.png")
             await page.close()
 
@@ -258,11 +258,11 @@ async def test_records_are_seen_as_they_pass(page: Any) -> None:
     record = records.locator("li", has=page.locator("details[open]"))
     await record.get_by_label("Payload").get_by_text('"item": "<b>book</b>"').wait_for()
     assert re.fullmatch(r"\d\d:\d\d:\d\d\.\d{3}", await record.locator("time").inner_text())
-    await page.get_by_role("button", name="Go on").click()
-    only = page.get_by_label("Only records for which this holds")
+    await page.get_by_role("button", name="Unfreeze").click()
+    only = page.get_by_label("Filter records")
     await only.fill('key == "nobody"')
     await only.press("Enter")
-    await page.get_by_text("Nothing has passed yet.").wait_for()
+    await page.get_by_text("Waiting for records…").wait_for()
     await only.fill("key =")
     await only.press("Enter")
     await page.get_by_role("alert").get_by_text("the filter is not valid").wait_for()
@@ -273,7 +273,7 @@ async def test_dead_letters_are_looked_at_dropped_and_redriven(watched: Shop, pa
     await go(page, "/pipelines/default/returns/validated/letters")
     letters = page.get_by_role("list", name="Dead letters").locator("li")
     while await letters.count() < 4:
-        await page.get_by_role("button", name="Look again").click()
+        await page.get_by_role("button", name="Refresh").click()
     first = letters.first
     await first.locator("summary").click()
     await first.get_by_label("Payload").get_by_text('"city": "Köln"').wait_for()
@@ -290,10 +290,10 @@ async def test_dead_letters_are_looked_at_dropped_and_redriven(watched: Shop, pa
         await letters.nth(place).get_by_role("checkbox").check()
     watched.mended.touch()
     await answer("Redrive 2")
-    await page.get_by_text("2 of 2 dead letters have ended.").wait_for()
-    await page.get_by_role("button", name=re.compile("^Redrive (all|it)")).click()
+    await page.get_by_text("2 of 2 dead letters acknowledged.").wait_for()
+    await page.get_by_role("button", name=re.compile("^Redrive all")).click()
     await page.get_by_role("dialog").get_by_role("button", name=re.compile("Redrive")).click()
-    await page.get_by_text("There are no dead letters of this stage.").wait_for()
+    await page.get_by_text("This stage has no dead letters.").wait_for()
     assert "no dead letters" in (await watched.running.said("dlq", "ls", "returns"))[1]
 
 
@@ -310,7 +310,7 @@ async def test_routers_die_while_somebody_looks(watched: Shop, page: Any) -> Non
     successor = (await running.leader()).name.replace("router-", "Router ")
     await page.locator(".router.leads", has_text=successor).wait_for()
     mine.kill()
-    await page.get_by_text("This router does not answer").wait_for()
+    await page.get_by_text("Lost the connection to this router").wait_for()
     await page.get_by_role("link", name=f"router {other.name[-1]}").click()
     await page.locator(".notice").wait_for()  # one of three can agree on nothing
     assert page.url == f"{watched.address(other)}/#/cluster"

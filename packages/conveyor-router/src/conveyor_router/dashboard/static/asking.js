@@ -1,6 +1,7 @@
-// What one does with a pipeline: the router is asked for it, and says how far it is.
+// Sends pipeline actions to the router and reads their results.
 //
-// No other site can send these requests: its pages may not set a header of their own.
+// The custom header protects against cross-site request forgery, because pages from other origins cannot set
+// it.
 
 import { forgetPass, passHeader } from "./pass.js";
 import { events } from "./stream.js";
@@ -16,12 +17,12 @@ async function send(pipeline, action, body, signal) {
     body: JSON.stringify(body),
     signal,
   }).catch((error) => {
-    throw signal?.aborted ? error : new Error("this router does not answer; look whether it was done");
+    throw signal?.aborted ? error : new Error("The router did not respond. Check whether the action took effect.");
   });
   if (answer.ok) return answer;
   if (answer.status === 401) forgetPass();
   const said = await answer.json().catch(() => ({}));
-  throw new Error(said.error ?? `HTTP ${answer.status} from the router or a proxy; check whether the action was done`);
+  throw new Error(said.error ?? `HTTP ${answer.status} from the router or a proxy. Check whether the action took effect.`);
 }
 
 export async function ask(pipeline, action, body = {}) {
@@ -29,7 +30,7 @@ export async function ask(pipeline, action, body = {}) {
   return answer.json();
 }
 
-// What an action tells while it goes on. To end the loop, or to abort, ends the action.
+// Yields the progress events of a long-running action. Leaving the loop or aborting cancels the action.
 export async function* following(pipeline, action, body, signal) {
   const answer = await send(pipeline, action, body, signal);
   for await (const news of events(answer.body)) {

@@ -1,4 +1,4 @@
-// The routers: who leads, and how far each one's log is.
+// The cluster page: the role, health and log position of each router.
 
 import { html } from "./vendor/preact.js";
 import { Table, Title } from "./parts.js";
@@ -21,28 +21,28 @@ export function Cluster({ seen }) {
       )}
     </ul>
     ${changes?.changes.length > 0 &&
-    html`<h2>Last changes</h2>
+    html`<h2>Recent changes</h2>
       <${Table}
-        label="Last changes"
+        label="Recent changes"
         columns=${CHANGES}
         rows=${changes.changes}
         keyOf=${(one) => [one.at, one.kind, one.name, one.what].join()}
       />`}
     ${cluster.held_expiries.length > 0 &&
-    html`<h2>Held back</h2>
+    html`<h2>Delayed sidecar expiries</h2>
       <ul class="notes">
         ${cluster.held_expiries.map(
           (one) => html`<li key=${one.sidecar}>
-            Sidecar <code>${one.sidecar}</code> is silent for ${duration(one.silent_ms / 1000)}: ${one.reason}
+            Sidecar <code>${one.sidecar}</code> has sent no heartbeat for ${duration(one.silent_ms / 1000)}: ${one.reason}
           </li>`,
         )}
       </ul>`}`;
 }
 
 const CHANGES = [
-  { name: "What", main: true, cell: (one) => html`${one.kind} <strong>${one.name}</strong>` },
+  { name: "Resource", main: true, cell: (one) => html`${one.kind} <strong>${one.name}</strong>` },
   { name: "Change", plain: true, cell: (one) => one.what },
-  { name: "Ago", number: true, cell: (one) => ago(one.at) },
+  { name: "When", number: true, cell: (one) => `${ago(one.at)} ago` },
   { name: "Reason", wide: true, seldom: true, cell: (one) => one.reason },
 ];
 
@@ -60,14 +60,14 @@ function Router({ router, newest }) {
     <dl class="facts">
       <${Fact} name="Address" value=${router.address && html`<code>${router.address}</code>`} />
       <${Fact} name="Raft" value=${router.raft_address && html`<code>${router.raft_address}</code>`} />
-      <${Fact} name="Release" value=${router.version} />
+      <${Fact} name="Version" value=${router.version} />
       <${Fact}
         name="Disk"
         value=${router.disk_bytes > 0 && `${size(router.disk_free_bytes)} free of ${size(router.disk_bytes)}`}
       />
       <${Fact} name="Clock" value=${answers && clockOf(router.clock_ahead_s)} />
-      <${Fact} name="Certificate" value=${router.certificate_expires && `for ${until(router.certificate_expires)}`} />
-      <${Fact} name="Write to disk" value=${router.flush_ms > 0 && `${router.flush_ms} ms`} />
+      <${Fact} name="Certificate" value=${router.certificate_expires && `expires in ${until(router.certificate_expires)}`} />
+      <${Fact} name="Disk write latency" value=${router.flush_ms > 0 && `${router.flush_ms} ms`} />
     </dl>
   </li>`;
 }
@@ -75,11 +75,12 @@ function Router({ router, newest }) {
 const Fact = ({ name, value }) => (value ? html`<div><dt>${name}</dt><dd>${value}</dd></div>` : null);
 
 const clockOf = (ahead) =>
-  ahead == null ? "" : ahead === 0 ? "agrees" : `${span(Math.abs(ahead))} ${ahead > 0 ? "ahead" : "behind"}`;
+  ahead == null ? "" : ahead === 0 ? "in sync" : `${span(Math.abs(ahead))} ${ahead > 0 ? "ahead" : "behind"}`;
 
-const ALIKE = 5; // entries: the routers are not asked at the same moment
+// The routers are polled at slightly different times, so a lag of a few entries is not reported.
+const LAG_TOLERANCE = 5;
 
-// From the snapshot to the newest entry that any router has: what this one has applied of it.
+// Shows how much of the log this router has applied, from its snapshot to the newest entry on any router.
 function Log({ router, newest }) {
   const start = router.snapshot_index;
   const share = newest > start ? (router.applied_index - start) / (newest - start) : 1;
@@ -87,8 +88,8 @@ function Log({ router, newest }) {
   return html`<div class="log">
     <div class="bar" aria-hidden="true"><span style=${{ width: `${Math.max(0, Math.min(1, share)) * 100}%` }}></span></div>
     <p>
-      Log at <strong>${count(router.applied_index)}</strong>
-      <span>${behind > ALIKE ? ` · ${count(behind)} behind` : " · up to date"}</span>
+      Applied index <strong>${count(router.applied_index)}</strong>
+      <span>${behind > LAG_TOLERANCE ? ` · ${count(behind)} behind` : " · up to date"}</span>
       ${start > 0 && html`<span> · snapshot at ${count(start)}</span>`}
     </p>
   </div>`;

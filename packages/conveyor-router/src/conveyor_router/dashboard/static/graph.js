@@ -1,4 +1,4 @@
-// A pipeline as a graph: stages as links, and on each edge what passes, waits or is wrong.
+// Draws a pipeline as a graph. Stages are links, and edges show their throughput, backlog and errors.
 
 import * as dagre from "./vendor/dagre.js";
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
@@ -6,8 +6,8 @@ import { duration, shortCount, shortRate, span, toneOf } from "./words.js";
 
 const NODE = { width: 184, height: 76 };
 const LABEL = { width: 100, height: 60 };
-const NARROW = 620; // below it the records flow downwards, and where they would not fit from left to right
-const SCALE_MIN = 0.85; // smaller cannot be read
+const NARROW = 620; // A narrower frame, or a graph that is too wide for its frame, is laid out top to bottom.
+const SCALE_MIN = 0.85; // Text is illegible at a smaller scale.
 
 export function Graph({ pipeline, why, selected, pathOf }) {
   const frame = useRef(null);
@@ -80,13 +80,14 @@ function laidOut(stages, edges, down) {
 export const isBroken = (edge) =>
   Boolean(edge.trouble || edge.set_aside.length || edge.lanes_open < edge.lanes);
 
-// Starved lanes alone say little: a consumer may be about to give new credit.
+// A lane without credit is not enough to report backpressure, because the consumer may be about to grant
+// more.
 const isHeldBack = (edge) => edge.lanes_starved > 0 && (edge.oldest_ms >= 10_000 || !(edge.records_per_second >= 0.1));
 
 const stateOf = (edge) =>
   isBroken(edge) ? "broken" : isHeldBack(edge) ? "waiting" : edge.records_per_second > 0 ? "flowing" : "";
 
-// The dashes move, more of them where more passes.
+// The dots move faster at a higher throughput.
 function Line({ edge, place }) {
   const power = Math.log10(1 + (edge.records_per_second ?? 0));
   return html`<g class="line ${stateOf(edge)}">
@@ -95,8 +96,8 @@ function Line({ edge, place }) {
   </g>`;
 }
 
-// Through the points of the layout, along the label as a straight line, and at each of them in the
-// direction in which the records flow.
+// Builds a curve through the layout's points that runs straight past the label and crosses each point in the
+// direction of flow.
 function curve(from, to, place, down) {
   const along = (point, by) => (down ? { x: point.x, y: point.y + by } : { x: point.x + by, y: point.y });
   const [out, into, room] = down
@@ -120,8 +121,8 @@ function curve(from, to, place, down) {
 function Label({ edge, place }) {
   const rate = shortRate(edge.records_per_second);
   const waits = edge.waiting > 0 && `${shortCount(edge.waiting)} outstanding`;
-  const said = isBroken(edge) ? "not delivered" : waits || (isHeldBack(edge) && "no credit");
-  const lasts = edge.to_the_end_s != null && `${span(edge.to_the_end_s)} to the end`;
+  const said = isBroken(edge) ? "not delivering" : waits || (isHeldBack(edge) && "backpressure");
+  const lasts = edge.to_the_end_s != null && `${span(edge.to_the_end_s)} latency`;
   if (!rate && !said) return null;
   return html`<div
     class="edge-label ${stateOf(edge)}"
@@ -132,7 +133,7 @@ function Label({ edge, place }) {
   </div>`;
 }
 
-// One line for a stage: what is wrong with it, or else what it does.
+// Summarizes a stage in one line: its problem if it has one, otherwise its activity.
 function Activity({ stage }) {
   if (!stage.known) return html`<span class="warn-text">no report</span>`;
   if (stage.stuck) return html`<span class="bad-text">stuck for ${duration(stage.stalled_ms / 1000)}</span>`;
@@ -157,7 +158,7 @@ function Stage({ stage, place, tone, selected, href }) {
   return html`<li style=${{ left: px(place.x), top: px(place.y), width: px(NODE.width), height: px(NODE.height) }}>
     <a class="stage ${stage.kind.toLowerCase()} ${tone}" href=${href} aria-current=${selected ? "true" : null}>
       <span class="kind">${stage.kind}${stage.service !== stage.stage && ` ${stage.service}`}</span>
-      <span class="instances ${missing ? "bad-text" : ""}" title="instances">
+      <span class="instances ${missing ? "bad-text" : ""}" title="Running instances">
         ${missing ? `${stage.instances} of ${stage.wanted || 1}` : `×${stage.instances}`}
       </span>
       <strong>${stage.stage}</strong>

@@ -1,4 +1,4 @@
-// The dead letters of a stage: why there are any, each of them, and what to do with them.
+// Lists the dead letters of a stage by cause, and lets the user redrive or drop them.
 
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 import { ask, following } from "./asking.js";
@@ -23,7 +23,7 @@ export function Letters({ id, stage, may }) {
     const turn = (latest.current += 1);
     try {
       const found = await ask(id, "letters", { stage: name, group, start });
-      if (turn !== latest.current) return; // somebody looks at another group by now
+      if (turn !== latest.current) return; // A newer request has superseded this one.
       const shown = [...(start ? seen.letters : []), ...found.letters];
       const there = new Set(shown.map((one) => one.letter));
       setSeen({ ...found, letters: shown, dead: stage.dead_lettered });
@@ -37,13 +37,13 @@ export function Letters({ id, stage, may }) {
     setPicked(new Set());
     look();
   }, [id, name, group]);
-  if (!seen) return said.error ? html`<p class="error" role="alert">${said.error}</p>` : html`<${Empty}>Looking…<//>`;
+  if (!seen) return said.error ? html`<p class="error" role="alert">${said.error}</p>` : html`<${Empty}>Loading…<//>`;
 
   const all = seen.groups.reduce((sum, one) => sum + one.letters, 0);
   const meant = group ? (seen.groups.find((one) => one.group === group)?.letters ?? 0) : all;
   const number = picked.size || meant;
   const more = Object.keys(seen.next).length > 0;
-  // What comes while somebody reads the question is not meant.
+  // `below` excludes dead letters that arrive while the confirmation dialog is open.
   const chosen = picked.size ? { letters: [...picked] } : { group, below: seen.below };
   const pick = (which) =>
     setPicked((before) => {
@@ -58,13 +58,13 @@ export function Letters({ id, stage, may }) {
   const redrive = async () => {
     let last = null;
     for await (last of following(id, "redrive", { stage: name, ...chosen }))
-      setSaid({ text: `${count(last.sent)} sent, ${count(last.ended)} have ended.`, busy: true });
-    if (!last) throw new Error("this router did not say what came of it; look again");
+      setSaid({ text: `${count(last.sent)} sent, ${count(last.ended)} acknowledged.`, busy: true });
+    if (!last) throw new Error("The router did not report a result. Refresh to see which dead letters remain.");
     return outcome(last);
   };
   const act = async () => {
     setQuestion("");
-    setSaid({ text: question === "drop" ? "Dropping…" : "Sending…", busy: true });
+    setSaid({ text: question === "drop" ? "Dropping…" : "Redriving…", busy: true });
     const result = await (question === "drop" ? drop() : redrive()).then(
       (text) => ({ text }),
       (error) => ({ error: error.message }),
@@ -75,7 +75,7 @@ export function Letters({ id, stage, may }) {
   };
 
   return html`${seen.groups.length > 1 &&
-    html`<div class="filters" role="group" aria-label="Only those that failed so">
+    html`<div class="filters" role="group" aria-label="Filter by cause">
       ${seen.groups.map(
         (one) => html`<button
           key=${one.group}
@@ -91,24 +91,24 @@ export function Letters({ id, stage, may }) {
       html`<label class="pick">
         <input
           type="checkbox"
-          aria-label="Pick all that are shown"
+          aria-label="Select all shown"
           disabled=${said.busy}
           checked=${picked.size === seen.letters.length}
           indeterminate=${picked.size > 0 && picked.size < seen.letters.length}
           onChange=${() => setPicked(new Set(picked.size ? [] : seen.letters.map((one) => one.letter)))}
         />
-        ${picked.size ? `${count(picked.size)} picked` : letters(meant)}
+        ${picked.size ? `${count(picked.size)} selected` : letters(meant)}
       </label>`}
       <span role="status">${said.text}</span>
       ${(stage.dead_lettered > seen.dead || !seen.complete) &&
       !said.busy &&
-      html`<button class="action" onClick=${() => look()}>Look again</button>`}
+      html`<button class="action" onClick=${() => look()}>Refresh</button>`}
       ${number > 0 &&
       ["redrive", "drop"]
         .filter((one) => may.includes(one))
         .map(
           (one) => html`<button class="action" disabled=${said.busy} onClick=${() => setQuestion(one)}>
-            ${one === "drop" ? "Drop" : "Redrive"} ${picked.size ? count(number) : number > 1 ? `all ${count(number)}` : "it"}
+            ${one === "drop" ? "Drop" : "Redrive"} ${picked.size ? count(number) : number > 1 ? `all ${count(number)}` : "all"}
           </button>`,
         )}
     </div>
@@ -124,13 +124,13 @@ export function Letters({ id, stage, may }) {
         </ul>`
       : html`<${Empty}>
           ${seen.complete
-            ? "There are no dead letters of this stage."
-            : `The dead letters of this stage are unknown: ${seen.away.length ? "not every sidecar responds" : "no sidecar is registered"}.`}
+            ? "This stage has no dead letters."
+            : `Cannot list this stage's dead letters: ${seen.away.length ? "some sidecars are not responding" : "no sidecar is registered"}.`}
         <//>`}
     ${more && html`<button class="more" onClick=${() => look(seen.next)}>Show more of ${letters(meant)}</button>`}
     ${question &&
     html`<${Question}
-      title=${question === "drop" ? `Drop ${letters(number)} for good?` : `Send ${letters(number)} through ${name} again?`}
+      title=${question === "drop" ? `Permanently drop ${letters(number)}?` : `Redrive ${letters(number)} to stage ${name}?`}
       yes=${`${question === "drop" ? "Drop" : "Redrive"} ${letters(number)}`}
       grave=${question === "drop"}
       onYes=${act}
@@ -138,8 +138,8 @@ export function Letters({ id, stage, may }) {
     >
       <p>
         ${question === "drop"
-          ? number === 1 ? "Its record is lost then." : "Their records are lost then."
-          : "A letter is removed when its record has ended. One that fails once more becomes a dead letter again."}
+          ? `The ${number === 1 ? "record" : "records"} will be deleted. This cannot be undone.`
+          : "Each dead letter is removed once its record is acknowledged. A record that fails again becomes a new dead letter."}
       </p>
     <//>`}`;
 }
@@ -149,7 +149,7 @@ function Letter({ letter, picked, pick }) {
   return html`<li>
     <input
       type="checkbox"
-      aria-label="Pick ${letter.letter}"
+      aria-label="Select ${letter.letter}"
       disabled=${!pick}
       checked=${picked}
       onChange=${() => pick(letter.letter)}
@@ -158,12 +158,12 @@ function Letter({ letter, picked, pick }) {
       <summary>
         <span class="reason">${letter.reason || letter.cause}</span>
         <time datetime=${letter.at} title=${new Date(letter.at).toLocaleString()}>${ago(letter.at)} ago</time>
-        <code class="cut">${record ? inShort(record) : "the record was not kept"}</code>
+        <code class="cut">${record ? inShort(record) : "record not stored"}</code>
       </summary>
       <p class="aside">
         ${letter.cause} after ${letter.attempts} attempt${letter.attempts === 1 ? "" : "s"}, from
-        ${" "}${origin.stage}/${origin.partition} #${origin.ordinal}; letter <code>${letter.letter}</code>
-        ${letter.replay && html`; sent under <code>${letter.replay}</code>, and not known to have ended`}
+        ${" "}${origin.stage}/${origin.partition} #${origin.ordinal}; ID <code>${letter.letter}</code>
+        ${letter.replay && html`; sent by redrive <code>${letter.replay}</code>, no acknowledgement received`}
       </p>
       ${record && html`<${Payload} record=${record} />`}
       ${letter.detail && html`<pre tabindex="0" aria-label="Detail">${letter.detail}</pre>`}
@@ -172,16 +172,16 @@ function Letter({ letter, picked, pick }) {
 }
 
 const missed = (away) =>
-  away.length ? ` The dead letters of these sidecars are not included, because they do not respond: ${away.map(lastKnown).join(", ")}.` : "";
+  away.length ? ` Dead letters on these unresponsive sidecars are not included: ${away.map(lastKnown).join(", ")}.` : "";
 
 const lastKnown = (one) => (one.letters ? `${one.sidecar} (last reported ${count(one.letters)} for this pipeline)` : one.sidecar);
 
 function outcome(done) {
   const left = [
-    done.failed && `${count(done.failed)} could not be delivered and stay`,
-    done.unfit && `${count(done.unfit)} have no record any more`,
-    done.stray && `${count(done.stray)} are of a stage that is gone`,
+    done.failed && `${count(done.failed)} could not be delivered`,
+    done.unfit && `${count(done.unfit)} skipped (record not stored or too large)`,
+    done.stray && `${count(done.stray)} skipped (stage no longer exists)`,
   ].filter(Boolean);
   const why = done.reason ? `: ${done.reason}` : "";
-  return `${count(done.ended)} of ${letters(done.sent)} have ended${left.length ? `; ${left.join("; ")}${why}` : ""}.${missed(done.away)}`;
+  return `${count(done.ended)} of ${letters(done.sent)} acknowledged${left.length ? `; ${left.join("; ")}${why}` : ""}.${missed(done.away)}`;
 }

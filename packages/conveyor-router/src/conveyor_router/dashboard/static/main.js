@@ -1,4 +1,4 @@
-// The frame around the pages: where one can go, whether the cluster is well, whether this is live.
+// The application shell: navigation, cluster health and connection status.
 
 import { html, render, useEffect, useState } from "./vendor/preact.js";
 import { Cluster } from "./cluster.js";
@@ -9,13 +9,13 @@ import { Sidecars } from "./sidecars.js";
 import { useStream } from "./stream.js";
 import { clock } from "./words.js";
 
-const PLACES = [
+const PAGES = [
   ["", "Pipelines"],
   ["sidecars", "Sidecars"],
   ["cluster", "Cluster"],
 ];
 
-function usePlace() {
+function useRoute() {
   const here = () => location.hash.replace(/^#?\/?/, "").split("/").map(decodeURIComponent);
   const [place, setPlace] = useState(here);
   useEffect(() => {
@@ -37,18 +37,18 @@ function pageOf([first, namespace, name, stage, view]) {
 }
 
 function Dashboard() {
-  const place = usePlace();
+  const place = useRoute();
   const { stream, title, Page, ...rest } = pageOf(place);
   const seen = useStream(stream);
   useEffect(() => {
     document.title = `${title} · Conveyor`;
   }, [title]);
   const here = place[0] === "pipelines" ? "" : place[0];
-  return html`<a class="skip" href="#main" onClick=${skip}>Skip to the page</a>
+  return html`<a class="skip" href="#main" onClick=${skip}>Skip to content</a>
     <header class="top">
       <a class="brand" href="#/"><img src="static/icon.svg" alt="" width="24" height="24" />Conveyor</a>
       <nav aria-label="Pages">
-        ${PLACES.map(
+        ${PAGES.map(
           ([path, name]) =>
             html`<a href="#/${path}" aria-current=${path === here ? "page" : null}>${name}</a>`,
         )}
@@ -68,10 +68,10 @@ function skip(event) {
   document.getElementById("main").focus();
 }
 
-// Who leads, in one corner of every page.
+// Shows the current leader in the header of every page.
 function Health({ seen }) {
   const cluster = seen.items.cluster;
-  if (seen.state !== "live" || !cluster) return html`<span class="health">${seen.state === "lost" ? "not live" : ""}</span>`;
+  if (seen.state !== "live" || !cluster) return html`<span class="health">${seen.state === "lost" ? "Disconnected" : ""}</span>`;
   const well = cluster.leader && !cluster.hindrance;
   return html`<a class="health" href="#/cluster">
     <span class="state ${well ? "good" : "bad"}"><span class="dot" aria-hidden="true"></span></span>
@@ -79,7 +79,7 @@ function Health({ seen }) {
   </a>`;
 }
 
-// What concerns every page: this router does not answer, or the routers can agree on nothing.
+// A banner on every page for a lost connection or a cluster-wide problem such as a lost quorum.
 function Notice({ seen }) {
   const cluster = seen.items.cluster;
   if (seen.state === "lost") {
@@ -87,12 +87,12 @@ function Notice({ seen }) {
     const others = (cluster?.members ?? []).filter((one) => one.dashboard_url && one.dashboard_url !== own);
     return html`<div class="notice bad" role="alert">
       <p>
-        This router does not answer; it is asked again and again.
-        ${seen.at && ` What you see is from ${clock(seen.at)}.`}
+        Lost the connection to this router. Reconnecting…
+        ${seen.at && ` Showing data from ${clock(seen.at)}.`}
       </p>
       ${others.length > 0 &&
       html`<p>
-        Look from another one:${" "}
+        Switch to another router:${" "}
         ${others.map((one) => html`<a key=${one.node_id} href=${elsewhere(one.dashboard_url)}>router ${one.node_id}</a> `)}
       </p>`}
     </div>`;
@@ -100,21 +100,21 @@ function Notice({ seen }) {
   const said = cluster?.hindrance || cluster?.trouble;
   if (!said) return null;
   return html`<div class="notice ${cluster.hindrance ? "bad" : "warn"}" role="alert">
-    <p>${cluster.hindrance ? "" : "What only the leader knows may be old: "}${said}</p>
+    <p>${cluster.hindrance ? "" : "Data from the leader may be out of date: "}${said}</p>
     ${cluster.remedy && html`<p>${cluster.remedy}</p>`}
   </div>`;
 }
 
 function Refused({ reason }) {
   return html`<section class="refused">
-    <h1>${reason.code === 401 ? "Who are you?" : "Not for you"}</h1>
+    <h1>${reason.code === 401 ? "Login required" : reason.code === 403 ? "Access denied" : "Request rejected"}</h1>
     <p>${reason.text}</p>
     ${reason.code === 401 &&
-    html`<p>Run <code>conveyor dashboard</code> where you are logged in, and open the address that it prints.</p>`}
+    html`<p>Run <code>conveyor dashboard</code> on a machine where you are logged in, and open the URL that it prints.</p>`}
   </section>`;
 }
 
 takePass();
-// Pasting an address with a pass into this tab changes only the fragment, and loads nothing.
+// Pasting a URL with a pass into this tab changes only the fragment, which does not reload the page.
 addEventListener("hashchange", () => takePass() && location.reload());
 render(html`<${Dashboard} />`, document.body);

@@ -1,4 +1,4 @@
-// What several pages have in common.
+// Components that several pages share.
 
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 import { toneOf } from "./words.js";
@@ -8,14 +8,14 @@ export const State = ({ of }) =>
 
 export const Empty = ({ children }) => html`<p class="empty">${children}</p>`;
 
-// A heading that takes the focus when its page opens, so that keyboards and screen readers begin there.
+// A heading that takes the focus when its page opens, so that keyboard and screen reader users start there.
 export function Title({ children }) {
   const heading = useRef(null);
   useEffect(() => heading.current.focus({ preventScroll: true }), []);
   return html`<h1 ref=${heading} tabindex="-1">${children}</h1>`;
 }
 
-// What was typed stays while one looks at something else and comes back.
+// Search text is kept when the user navigates away and back.
 const typed = new Map();
 
 export function useSearch(place) {
@@ -60,14 +60,15 @@ export function Search({ search, label }) {
   </div>`;
 }
 
-// A table that becomes a list of cards where there is no room for it. Each column is
-// { name, cell(row) } and perhaps: number, main (the row's name), wide (a sentence), plain (says on a
-// card what it is without its name), seldom (left out if no row has it). The arrow keys go from row to
-// row.
+// A table that turns into a list of cards on narrow screens. The arrow keys move between rows.
 //
-// A long list gives `widths` of its columns, so that no row depends on another, and rows out of sight
-// cost nothing; and `part`, which tells one choice of rows from another. Its rows are written anew and
-// not moved when their order changes, and keep it as long as somebody points at one of them.
+// Each column is { name, cell(row) } with these optional flags: `number` (right-aligned), `main` (the row's
+// title), `wide` (holds a sentence), `plain` (has no label on a card) and `seldom` (hidden if empty in all
+// rows).
+//
+// A long list passes fixed column `widths`, so that rows are laid out independently and off-screen rows cost
+// nothing, and `part`, which identifies the current filter. Its rows are re-rendered in place instead of
+// being moved, and their order is frozen while the table is hovered or focused.
 export function Table({ columns: all, rows: given, keyOf, label, widths, part }) {
   const frame = useRef(null);
   const before = useRef([]);
@@ -122,12 +123,12 @@ const slices = (rows) =>
     rows.slice(number * TOGETHER, (number + 1) * TOGETHER),
   );
 
-// Rows that are written together: the first ones at once, others after those above them, so that the
-// page is never busy for long.
+// A group of rows that render together. The first group renders immediately and the others follow one per
+// frame, which keeps the page responsive.
 function Slice({ columns, rows, number }) {
   const [written, write] = useState({ rows: number ? [] : rows, at: 0 });
   const same = written.rows.length === rows.length && rows.every((row, place) => row === written.rows[place]);
-  const old = Date.now() - written.at > OLD_MS; // they say how long ago something was
+  const old = Date.now() - written.at > OLD_MS; // Rows show relative times, which go stale.
   useEffect(() => {
     if (!number || (same && !old)) return undefined;
     return inTurn(() => write({ rows, at: Date.now() }));
@@ -142,7 +143,7 @@ function Slice({ columns, rows, number }) {
 const TOGETHER = 12;
 const OLD_MS = 10_000;
 
-// Do one thing with each frame, in the order in which they were asked for; return what takes it back.
+// Runs one queued task per animation frame, in order. `inTurn` returns a function that cancels the task.
 const waiting = new Set();
 let next = 0;
 

@@ -1,7 +1,7 @@
-// The pass that `conveyor dashboard` puts behind the address, where routers ask who looks. It stays
-// in this tab, and is sent nowhere but to the router that this page came from.
+// The pass is the login token that `conveyor dashboard` appends to the URL when the routers require
+// authentication. It is stored for this tab only, and is sent only to the router that served the page.
 
-const KEY = `conveyor-pass ${location.pathname}`; // one proxy may serve several clusters
+const KEY = `conveyor-pass ${location.pathname}`; // One proxy may serve several clusters.
 const START = "#pass=";
 
 export function takePass() {
@@ -19,7 +19,7 @@ export const passHeader = () => (knownPass() ? { "x-conveyor-pass": knownPass() 
 
 export const forgetPass = () => sessionStorage.removeItem(KEY);
 
-// The same place at another router's dashboard.
+// Returns the URL of the current page on another router's dashboard.
 export function elsewhere(url) {
   const pass = knownPass();
   return `${url}${pass ? `${START}${pass}` : ""}${location.hash || "#/"}`;

@@ -1,4 +1,4 @@
-// One pipeline: what is wrong, the graph, and a stage's instances, dead letters and records.
+// The pipeline page: diagnosis, graph, and the instances, dead letters and records of a stage.
 
 import { html, useEffect, useState } from "./vendor/preact.js";
 import { ask } from "./asking.js";
@@ -20,7 +20,7 @@ export function Pipeline({ seen, id, stage, view }) {
     document.addEventListener("keydown", onKey);
     return () => document.removeEventListener("keydown", onKey);
   }, [id, stage]);
-  return html`<nav class="crumbs" aria-label="Where you are"><a href="#/">Pipelines</a></nav>
+  return html`<nav class="crumbs" aria-label="Breadcrumb"><a href="#/">Pipelines</a></nav>
     <header class="page-head">
       <${Title}><span class="namespace">${namespace}/</span>${name}<//>
       ${pipeline &&
@@ -37,7 +37,7 @@ export function Pipeline({ seen, id, stage, view }) {
         : html`<${Overview} pipeline=${pipeline} path=${path} />`}`}`;
 }
 
-// Pauses a pipeline, or has it go on; waits until the page says so.
+// The pause and resume button. It stays disabled until the event stream confirms the change.
 function Switch({ id, enabled }) {
   const [asked, setAsked] = useState(false);
   const [wanted, setWanted] = useState(enabled);
@@ -64,13 +64,13 @@ function Switch({ id, enabled }) {
     ${error && html`<p class="error" role="alert">${error}</p>`}
     ${asked &&
     html`<${Question} title="Pause ${id}?" yes="Pause" onYes=${change} onNo=${() => setAsked(false)}>
-      <p>It reads no more; what it has read comes to its end. Later it goes on where it was.</p>
+      <p>The pipeline stops reading and drains its in-flight records. When you resume it, it continues from the same position.</p>
     <//>`}`;
 }
 
 function Why({ why, state }) {
   const tone = !why.culprit ? "calm" : ["Degraded", "Unknown"].includes(state) ? "warn" : "bad";
-  return html`<section class="why ${tone}" aria-label="Why">
+  return html`<section class="why ${tone}" aria-label="Diagnosis">
     <p class="sentence"><${Said} text=${why.sentence} /></p>
     ${why.evidence.length > 0 &&
     html`<ul>${why.evidence.map((one) => html`<li key=${one}><${Said} text=${one} /></li>`)}</ul>`}
@@ -83,7 +83,7 @@ function Why({ why, state }) {
   </section>`;
 }
 
-// Commands stand between backticks.
+// Renders text between backticks as code.
 const Said = ({ text }) =>
   text.split("`").map((part, place) => (place % 2 ? html`<code>${part}</code>` : part));
 
@@ -115,25 +115,25 @@ const EDGES = [
   { name: "Rate", number: true, cell: (one) => rate(one.records_per_second) },
   { name: "Outstanding", number: true, cell: (one) => (one.waiting == null ? "unknown" : count(one.waiting)) },
   { name: "Oldest", number: true, cell: (one) => (one.oldest_ms > 0 ? span(one.oldest_ms / 1000) : "–") },
-  { name: "To the end", number: true, cell: (one) => span(one.to_the_end_s) },
-  { name: "Credit", number: true, cell: creditOf },
+  { name: "Latency", number: true, cell: (one) => span(one.to_the_end_s) },
+  { name: "Backpressure", number: true, cell: creditOf },
   { name: "Confirmed", number: true, cell: (one) => count(one.confirmed) },
-  { name: "Sent again", number: true, cell: (one) => count(one.returned) },
-  { name: "Given up", number: true, cell: (one) => count(one.given_up) },
-  { name: "Trouble", wide: true, seldom: true, cell: (one) => (isBroken(one) ? troubleOf(one) : "") },
+  { name: "Redelivered", number: true, cell: (one) => count(one.returned) },
+  { name: "Shed", number: true, cell: (one) => count(one.given_up) },
+  { name: "Problem", wide: true, seldom: true, cell: (one) => (isBroken(one) ? troubleOf(one) : "") },
 ];
 
-// A lane leads from one instance to another, and carries records as long as that one gives it credit.
+// A lane connects two instances. It is blocked while the consumer grants no credit.
 function creditOf({ known, lanes, lanes_open: open, lanes_starved: starved }) {
   if (!known) return "unknown";
   if (open < lanes) return html`<span class="bad-text">${lanes - open} of ${lanes} lanes closed</span>`;
-  return starved ? html`<span class="warn-text">${starved} of ${lanes} lanes without</span>` : lanes ? "yes" : "–";
+  return starved ? html`<span class="warn-text">${starved} of ${lanes} lanes blocked</span>` : lanes ? "none" : "–";
 }
 
 const troubleOf = (edge) =>
-  [edge.trouble, ...edge.set_aside].filter(Boolean).join("; ") || "the consumer's sidecar does not take the lanes";
+  [edge.trouble, ...edge.set_aside].filter(Boolean).join("; ") || "the consumer's sidecar is not accepting the lanes";
 
-// What can be seen of a stage, with the right that it takes.
+// The tabs of a stage, and the permission that each requires.
 const VIEWS = [
   { path: "", name: "Instances" },
   { path: "letters", name: "Dead letters", right: "letters" },
@@ -142,7 +142,7 @@ const VIEWS = [
 
 function Stage({ seen, pipeline, id, name, view = "", may, path }) {
   const stage = pipeline.stages.find((one) => one.stage === name);
-  if (!stage) return html`<${Empty}>There is no stage ${name} in this pipeline.<//>`;
+  if (!stage) return html`<${Empty}>This pipeline has no stage named ${name}.<//>`;
   const source = stage.kind === "Source";
   const facts = [
     ["Service", stage.service],
@@ -151,7 +151,7 @@ function Stage({ seen, pipeline, id, name, view = "", may, path }) {
     [stage.kind === "Sink" ? "Written" : "Out", lowerBound(stage.records_out, stage.known)],
     ["In flight", inFlight(stage)],
     ["Stuck for", stage.stuck && duration(stage.stalled_ms / 1000)],
-    ["To the end", stage.to_the_end_s != null && span(stage.to_the_end_s)],
+    ["Latency", stage.to_the_end_s != null && span(stage.to_the_end_s)],
     ["Retried", lowerBound(stage.retried, stage.known)],
     ["Dead-lettered", lowerBound(stage.dead_lettered, stage.known)],
     ["Dropped", stage.dropped > 0 && lowerBound(stage.dropped, stage.known)],
@@ -167,7 +167,7 @@ function Stage({ seen, pipeline, id, name, view = "", may, path }) {
     <dl class="facts">${facts.map(([key, value]) => html`<div key=${key}><dt>${key}</dt><dd>${value}</dd></div>`)}</dl>
     ${stage.last_error && html`<p class="error">${stage.last_error}</p>`}
     ${views.length > 1 &&
-    html`<nav class="views" aria-label="Of this stage">
+    html`<nav class="views" aria-label="Stage views">
       ${views.map(
         (one) => html`<a
           key=${one.path}
@@ -186,7 +186,7 @@ function Stage({ seen, pipeline, id, name, view = "", may, path }) {
 
 function Instances({ stage, instances }) {
   if (!instances?.length)
-    return html`<${Empty}>Nobody runs this stage: no ${stage.kind.toLowerCase()} ${stage.service} can be used.<//>`;
+    return html`<${Empty}>This stage has no instances: no ${stage.kind.toLowerCase()} named ${stage.service} is available.<//>`;
   return html`<${Table}
     label="Instances of ${stage.stage}"
     columns=${INSTANCES.filter((column) => stage.kind === "Source" || column.name !== "Partitions")}
@@ -199,7 +199,7 @@ const INSTANCES = [
   { name: "Instance", main: true, cell: (one) => html`<strong>${one.index}</strong>` },
   { name: "Health", plain: true, cell: (one) => html`<${State} of=${one.health} />` },
   { name: "Sidecar", cell: (one) => html`<code>${one.sidecar}</code>` },
-  { name: "Service at", cell: (one) => html`<code>${one.endpoint}</code>` },
+  { name: "Service address", cell: (one) => html`<code>${one.endpoint}</code>` },
   { name: "Partitions", number: true, cell: (one) => count(one.partitions) },
   { name: "In", number: true, cell: (one) => count(one.records_in) },
   { name: "Out", number: true, cell: (one) => count(one.records_out) },

@@ -1,4 +1,4 @@
-// All pipelines, those first that need somebody.
+// The list of pipelines, sorted so that those with problems come first.
 
 import { html, useState } from "./vendor/preact.js";
 import { Empty, Search, State, Table, Title, useSearch } from "./parts.js";
@@ -7,7 +7,7 @@ import { ago, count, lowerBound, rate, severity } from "./words.js";
 
 export const pathOf = (id) => `#/pipelines/${id.split("/").map(encodeURIComponent).join("/")}`;
 
-let kept = ""; // the state that was picked, for whoever comes back
+let kept = ""; // The selected state filter survives navigation.
 
 export function Pipelines({ seen }) {
   const search = useSearch("pipelines");
@@ -27,7 +27,7 @@ export function Pipelines({ seen }) {
       <${Search} search=${search} label="Search pipelines" />
     </header>
     ${all.length > 0 &&
-    html`<div class="filters" role="group" aria-label="Show only">
+    html`<div class="filters" role="group" aria-label="Filter by state">
       ${[...states.keys()]
         .sort((a, b) => severity(a) - severity(b))
         .map(
@@ -49,14 +49,14 @@ export function Pipelines({ seen }) {
         html`<${Empty}>
           ${all.length
             ? `No pipeline matches “${search.text}”.`
-            : html`There are no pipelines yet: <code>conveyor apply</code> declares one.`}
+            : html`There are no pipelines yet. Create one with <code>conveyor apply</code>.`}
         <//>`}`;
 }
 
 const COLUMNS = [
   { name: "Pipeline", main: true, cell: (row) => html`<${Name} id=${row.name} />` },
   { name: "State", plain: true, cell: (row) => html`<${State} of=${row.state} />` },
-  { name: "Read", number: true, cell: (row) => rate(row.rate) },
+  { name: "Read rate", number: true, cell: (row) => rate(row.rate) },
   { name: "In flight", number: true, cell: (row) => (row.open == null ? "unknown" : count(row.open)) },
   {
     name: "Dead letters",
@@ -64,7 +64,7 @@ const COLUMNS = [
     cell: (row) => (row.dead ? html`<span class="bad-text">${lowerBound(row.dead, row.dead_known)}</span>` : lowerBound(0, row.dead_known)),
   },
   { name: "In phase", number: true, cell: (row) => ago(row.since) },
-  { name: "Reason", wide: true, cell: (row) => row.says },
+  { name: "Details", wide: true, cell: (row) => row.says },
 ];
 
 function Name({ id }) {

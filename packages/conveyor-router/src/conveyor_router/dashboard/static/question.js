@@ -1,8 +1,8 @@
-// A question before something is done that others will notice.
+// A confirmation dialog for actions that change the cluster.
 
 import { html, useEffect, useRef } from "./vendor/preact.js";
 
-// `yes` is what the button says that does it; Escape and the other one do nothing.
+// `yes` is the label of the confirm button, and `grave` marks a destructive action. Escape cancels.
 export function Question({ title, yes, grave, children, onYes, onNo }) {
   const dialog = useRef(null);
   useEffect(() => dialog.current.showModal(), []);

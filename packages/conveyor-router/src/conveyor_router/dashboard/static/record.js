@@ -1,9 +1,9 @@
-// One record as people read it: where it has JSON, on many lines.
+// Displays one record, with JSON payloads pretty-printed.
 
 import { html } from "./vendor/preact.js";
 import { size } from "./words.js";
 
-// The text stays as it came, numbers too: only blanks between the values are others.
+// Changes only the whitespace between tokens. Parsing and serializing the JSON could alter its numbers.
 export function pretty(text) {
   try {
     if (typeof JSON.parse(text) !== "object") return text;
@@ -45,5 +45,5 @@ export function Payload({ record }) {
         .map(([name, value]) => html`<div key=${name}><dt>${name}</dt><dd><code>${value}</code></dd></div>`)}
     </dl>
     <pre tabindex="0" aria-label="Payload">${text}</pre>
-    ${record.cut && html`<p class="aside">The beginning of ${size(record.bytes)}; <code>conveyor</code> shows all of it.</p>`}`;
+    ${record.cut && html`<p class="aside">Truncated. Use the <code>conveyor</code> command to see all ${size(record.bytes)}.</p>`}`;
 }

@@ -1,4 +1,4 @@
-// Records as they pass a stage, the newest first, until one has seen enough.
+// A live view of the records that pass through a stage, newest first.
 
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 import { following } from "./asking.js";
@@ -27,7 +27,7 @@ export function Records({ id, stage }) {
           change(() => ({ until: Date.now() + news.seconds * 1000 }));
           continue;
         }
-        const pointedAt = list.current?.matches(":hover, :focus-within"); // it would move away
+        const pointedAt = list.current?.matches(":hover, :focus-within"); // New rows would shift the list under the pointer.
         const rows = holding.current || pointedAt ? [] : news.records.reverse().map((one) => ({ ...one, number: (number += 1) }));
         change((before) => ({
           passed: before.passed + news.passed,
@@ -52,18 +52,18 @@ export function Records({ id, stage }) {
   return html`<form class="doing" onSubmit=${filtering}>
       <input
         name="filter"
-        aria-label="Only records for which this holds"
-        placeholder='Only where … e.g. key == "UA"'
+        aria-label="Filter records"
+        placeholder='Filter, for example key == "UA"'
         autocomplete="off"
         spellcheck=${false}
       />
       <span role="status">
-        ${count(passed)} passed${until && `, ends in ${duration((until - Date.now()) / 1000)}`}
+        ${count(passed)} seen${until && `, stops in ${duration((until - Date.now()) / 1000)}`}
       </span>
       ${ended
-        ? html`<button type="button" class="action" onClick=${() => setTurn(turn + 1)}>Look again</button>`
+        ? html`<button type="button" class="action" onClick=${() => setTurn(turn + 1)}>Restart</button>`
         : html`<button type="button" class="action" aria-pressed=${held} onClick=${() => setHeld(!held)}>
-            ${held ? "Go on" : "Hold"}
+            ${held ? "Unfreeze" : "Freeze"}
           </button>`}
     </form>
     ${trouble && html`<p class="error" role="alert">${trouble}</p>`}
@@ -82,5 +82,5 @@ export function Records({ id, stage }) {
             </li>`,
           )}
         </ul>`
-      : html`<${Empty}>${ended ? "Nothing was shown." : trouble ? "No records from the sidecars that respond." : "Nothing has passed yet."}<//>`}`;
+      : html`<${Empty}>${ended ? "No records were captured." : trouble ? "No records from the responding sidecars." : "Waiting for records…"}<//>`}`;
 }

@@ -1,4 +1,4 @@
-// Sidecars, and the services beside them.
+// The page that lists sidecars and their services.
 
 import { html } from "./vendor/preact.js";
 import { Empty, Search, State, Table, Title, useSearch } from "./parts.js";
@@ -22,8 +22,8 @@ export function Sidecars({ seen }) {
     ${nothing &&
     html`<${Empty}>
       ${search.text
-        ? `Neither a sidecar nor a service matches “${search.text}”.`
-        : html`No sidecar has registered yet: <code>conveyor-sidecar</code> starts one beside your services.`}
+        ? `No sidecar or service matches “${search.text}”.`
+        : html`No sidecar has registered yet. Run <code>conveyor-sidecar</code> next to your services.`}
     <//>`}
     ${sidecars.length > 0 &&
     html`<h2>Sidecars <span class="amount">${sidecars.length}</span></h2>
@@ -38,7 +38,7 @@ const health = (one) => html`<${State} of=${one.draining ? "Draining" : one.sile
 const reports = (sidecar) => sidecar.revision_applied > 0 && !sidecar.silent_since;
 
 const reason = (one) =>
-  [one.health_reason, one.silent_since && `silent for ${ago(one.silent_since)}`].filter(Boolean).join("; ");
+  [one.health_reason, one.silent_since && `no heartbeat for ${ago(one.silent_since)}`].filter(Boolean).join("; ");
 
 const SIDECARS = [
   { name: "Sidecar", main: true, cell: (one) => html`<strong>${one.id}</strong>` },
@@ -52,7 +52,7 @@ const SIDECARS = [
     number: true,
     cell: (one) => lowerBound(one.dead_letters.reduce((sum, held) => sum + held.records, 0), reports(one)),
   },
-  { name: "Release", cell: (one) => one.version },
+  { name: "Version", cell: (one) => one.version },
   { name: "Reason", wide: true, seldom: true, cell: reason },
 ];
 

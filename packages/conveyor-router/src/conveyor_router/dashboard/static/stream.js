@@ -1,15 +1,15 @@
-// What the router sends of a page: its items by name, as they are now.
+// Subscribes to a page's event stream and keeps its current items by name.
 //
-// Streams are read with fetch and not with EventSource, which cannot send a pass and does not say
-// why it was refused.
+// Streams are read with fetch because EventSource can neither send the pass header nor report why a request
+// was rejected.
 
 import { useEffect, useState } from "./vendor/preact.js";
 import { forgetPass, passHeader } from "./pass.js";
 
-const SILENCE_MS = 20_000; // the router sends something after each look, ten seconds later at most
+const SILENCE_MS = 20_000; // The router sends an event after each poll, at least every ten seconds.
 const RETRY_MS = 2_000;
 
-// state: "connecting", "live", "lost" (what is shown is old) or "refused" (for the reason given).
+// `state` is "connecting", "live", "lost" (the items are stale) or "refused" (see `reason`).
 export function useStream(path) {
   const [seen, setSeen] = useState({ path, state: "connecting", items: {} });
   useEffect(() => {
@@ -17,7 +17,7 @@ export function useStream(path) {
     const begin = () => {
       following?.abort();
       following = null;
-      if (document.hidden) return; // nobody looks, so the router has nothing to do
+      if (document.hidden) return; // A hidden tab should not make the router poll.
       following = new AbortController();
       follow(path, following.signal, (news) =>
         setSeen((before) => ({ ...(before.path === path ? before : { path, items: {} }), ...news })),
@@ -46,7 +46,7 @@ async function follow(path, ended, tell) {
   }
 }
 
-// Read one stream to its end; return why there is none if to ask again is of no use.
+// Reads one stream until it ends. Returns the reason if the request was rejected and a retry is pointless.
 async function read(path, ended, tell) {
   const attempt = new AbortController();
   const stop = () => attempt.abort();
@@ -58,7 +58,7 @@ async function read(path, ended, tell) {
       if (answer.status >= 500) return "";
       const said = await answer.json().catch(() => ({}));
       if (answer.status === 401) forgetPass();
-      return { code: answer.status, text: said.error ?? `the router answers ${answer.status}` };
+      return { code: answer.status, text: said.error ?? `the router responded with HTTP ${answer.status}` };
     }
     let items = {};
     for await (const changes of events(answer.body)) {
@@ -69,7 +69,7 @@ async function read(path, ended, tell) {
       tell({ state: "live", items, at: Date.now() });
     }
   } catch {
-    // It broke; whoever follows tries again.
+    // The connection failed. The caller reconnects.
   } finally {
     clearTimeout(silence);
     ended.removeEventListener("abort", stop);
@@ -92,7 +92,7 @@ export async function* events(body) {
 // Whether an empty list means that there is nothing, and not that the leader has not responded.
 export const isCurrent = ({ state, items }) => state === "live" && !items.cluster?.trouble;
 
-// The items whose names begin with a word, as [rest of the name, item].
+// Returns the items whose names start with `word`, as [rest of the name, item].
 export function itemsOf(items, word) {
   const start = `${word} `;
   return Object.entries(items)

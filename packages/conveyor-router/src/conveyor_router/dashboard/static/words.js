@@ -1,4 +1,4 @@
-// Figures, moments and states as people read them.
+// Formats numbers, times and states for display.
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const tenths = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
@@ -6,10 +6,10 @@ const short = new Intl.NumberFormat("en", { notation: "compact", maximumFraction
 
 export const count = (number) => (number == null ? "–" : whole.format(number));
 
-// A lower bound, where a sidecar does not report.
+// A count is only a lower bound while a sidecar is not reporting.
 export const lowerBound = (number, known) => (known ? count(number) : number ? `${count(number)}+` : "unknown");
 
-// A trickle never reads as zero.
+// Very low rates are shown per minute, so that they do not round to zero.
 const isTrickle = (number) => number > 0 && number < 0.1;
 
 export function rate(number) {
@@ -17,7 +17,7 @@ export function rate(number) {
   return isTrickle(number) ? `${tenths.format(number * 60)}/min` : `${(number < 10 ? tenths : whole).format(number)}/s`;
 }
 
-// For graphs, where there is little room.
+// Compact forms for the graph.
 export const shortCount = (number) => short.format(number);
 export const shortRate = (number) => (number == null ? "" : isTrickle(number) ? rate(number) : `${short.format(number)}/s`);
 
@@ -32,7 +32,7 @@ export function duration(seconds) {
   return `${Math.max(0, Math.floor(seconds))} s`;
 }
 
-// For what may last milliseconds as well as days.
+// Formats a duration that can range from milliseconds to days.
 export function span(seconds) {
   if (seconds == null) return "–";
   if (seconds < 1) return `${Math.round(seconds * 1000)} ms`;
@@ -45,13 +45,13 @@ export const until = (moment) => duration((Date.parse(moment) - Date.now()) / 10
 
 export const clock = (moment) => new Date(moment).toLocaleTimeString();
 
-// With milliseconds, for records that come close together.
+// Includes milliseconds, to distinguish records that arrive close together.
 export const exactClock = (moment) =>
   new Date(moment).toLocaleTimeString("en-GB", EXACTLY);
 
 const EXACTLY = { hour: "2-digit", minute: "2-digit", second: "2-digit", fractionalSecondDigits: 3 };
 
-// States from the worst to the best, with the tone in which each is shown.
+// States from worst to best, with the color class of each.
 const TONES = {
   Failed: "bad",
   Stuck: "bad",
