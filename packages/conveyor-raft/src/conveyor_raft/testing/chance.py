@@ -1,7 +1,7 @@
 """Chance that is cheap to begin: one independent stream for each thing that may happen.
 
 What for: in the simulator every proposal and every fault draws from a stream of its own, so that
-leaving one out changes none of the others (`without`). To seed a `random.Random` of the library
+leaving one out changes none of the others (`omissions`). To seed a `random.Random` of the library
 takes as long as a fifth of an event does; a stream here is one integer.
 
 Theory: the generator is wyrand (Wang Yi, 2019): a counter, of which the two halves of one product
