@@ -37,7 +37,8 @@ PYTHONS = ["3.11", "3.12", "3.13"]
 SOURCES = [f"packages/{package}/src" for package in PACKAGES]
 # Test harnesses that ship with the source but not in the wheels.
 HARNESSES = sorted(str(path) for path in ROOT.glob("packages/*/harness"))
-TYPED = [*SOURCES, *HARNESSES, "tools/compat.py", "tools/compatibility", "tools/reruns.py"]
+TYPED_TOOLS = ["compat.py", "compatibility", "docs_site.py", "manual.py", "phrases.py", "reruns.py"]
+TYPED = [*SOURCES, *HARNESSES, "tools/reference", *(f"tools/{name}" for name in TYPED_TOOLS)]
 DIST = ROOT / "dist"
 # The tests of the simulators run seeds themselves: they belong to the budget of the simulation.
 SIMULATIONS = sorted(
@@ -80,6 +81,7 @@ BUDGET_MINUTES = {
     "crash images": 1.5,
     "compatibility": 3.0,
     "kubernetes": 2.0,
+    "documentation": 2.0,
     "integration": 12.0,
     "browser": 1.0,
     "crash matrix": 3.0,
@@ -280,6 +282,14 @@ def run_kubernetes(session: nox.Session) -> None:
         run_tests(session, "-o", "cache_dir=.pytest_cache/deploy", "deploy/tests", *session.posargs)
 
 
+def run_docs(session: nox.Session) -> None:
+    """Build the site in build/site/. A broken link or anchor fails the build."""
+    with part(session, "documentation"):
+        install_group(session, "docs")
+        session.run("python", "tools/docs_site.py")
+        session.run("zensical", "build", "--clean", "--strict")
+
+
 def install_browser(session: nox.Session) -> None:
     """Install what drives a browser, and Debian's Chromium if there is none and root asks.
 
@@ -333,7 +343,7 @@ def tests(session: nox.Session) -> None:
         fetch_servers(session)
         run_unit(session, *QUICK, *(f"--ignore={path}" for path in SIMULATIONS))
     # What uses one processor runs beside what uses all, and waits for nobody's time-outs.
-    with beside(session, run_static, run_compat, run_kubernetes, install_browser):
+    with beside(session, run_static, run_compat, run_kubernetes, run_docs, install_browser):
         with part(session, "simulation"):
             workers = ("-n", str(os.cpu_count() or 1), "--dist", "loadfile")
             run_tests(session, *workers, *QUICK, *SIMULATIONS)
@@ -457,6 +467,15 @@ def proto(session: nox.Session) -> None:
     """Generate the protobuf modules; `-- --check` only compares."""
     install_locked(session)
     run_proto(session, *session.posargs)
+
+
+@nox.session
+def docs(session: nox.Session) -> None:
+    """Build the documentation site and check its links; `-- --serve` also serves it."""
+    install_wheels(session)
+    run_docs(session)
+    if "--serve" in session.posargs:
+        session.run("zensical", "serve")
 
 
 @nox.session

@@ -1,15 +1,16 @@
-"""The rules of the house that no other tool checks (ARCHITECTURE.md, "Rules").
+"""Check the project's rules that no other tool checks (see "Rules" in ARCHITECTURE.md).
 
-A function has at most 60 lines; `__init__.py` holds a docstring, imports and `__all__`; every
-module says what it is for; no drawer names; no queue without a bound and no task that nobody owns;
-nothing new is raised in an `except*`, from where Python before 3.11.4 lets it out in a group.
-An exemption is a line with its reason in `tools/tidy.toml`; one that is no longer needed is an
-error too, so the list can only shrink.
+- A function has at most 60 lines, and every module has a docstring.
+- `__init__.py` contains only a docstring, imports and assignments.
+- No module has a catch-all name such as `utils`.
+- Every queue is bounded, and every task has an owner.
+- An `except*` block raises nothing new, because Python before 3.11.4 wraps that in a group.
+- Prose uses the terms of the glossary in CONTRIBUTING.md (see `phrases.py`).
 
-A module has one job, however long it is. Those of more than 400 lines are printed as a hint to look
-for a second one; nothing fails for it.
+`tools/tidy.toml` lists exemptions with their reasons; an unused exemption is an error. A module of
+more than 400 lines gets a hint to check that it still has one job.
 
-    python tools/tidy.py        print what is against a rule, exit 1 if anything is
+    python tools/tidy.py        print each violation, and exit with 1 if there is any
 """
 
 from __future__ import annotations
@@ -19,6 +20,8 @@ import sys
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
+
+import phrases
 
 ROOT = Path(__file__).resolve().parent.parent
 LONG_MODULE_LINES = 400
@@ -59,9 +62,9 @@ def check_module(path: Path) -> Iterator[tuple[str, str]]:
     text = path.read_text()
     tree = ast.parse(text)
     if not ast.get_docstring(tree):
-        yield "docstring", "the module does not say what it is for"
+        yield "docstring", "the module has no docstring"
     if path.stem in DRAWERS or path.parent.name in DRAWERS:
-        yield "drawer", f"{path.stem!r} is a drawer, not a noun"
+        yield "drawer", f"{path.stem!r} is a catch-all name; name the module for its job"
     if path.name == "__init__.py":
         for node in tree.body:
             if not isinstance(node, INIT_NODES):
@@ -77,7 +80,7 @@ def check_module(path: Path) -> Iterator[tuple[str, str]]:
         if is_call(node, "asyncio", "Queue") and not (node.args or node.keywords):
             yield "unbounded", f"line {node.lineno}: asyncio.Queue() without a size"
         if isinstance(node, ast.Expr) and is_call(node.value, "asyncio", "create_task"):
-            yield "orphan-task", f"line {node.lineno}: nobody keeps this task; use a TaskGroup"
+            yield "orphan-task", f"line {node.lineno}: this task has no owner; use a TaskGroup"
         if isinstance(node, ast.TryStar):
             for raised in (inner for each in node.handlers for inner in ast.walk(each)):
                 if isinstance(raised, ast.Raise) and raised.exc is not None:
@@ -107,6 +110,9 @@ def main() -> int:
             f"tools/tidy.toml: {relative} no longer needs {rule!r}: remove the line",
             file=sys.stderr,
         )
+    for message in phrases.check_tree(ROOT):
+        failures += 1
+        print(message, file=sys.stderr)
     return 1 if failures else 0
 
 
