@@ -1,12 +1,14 @@
-"""A client's side of a session: numbers, answers, and trying again until there is one.
+"""The client side of a session: sequence numbers, acknowledgements and retries.
 
-What for: `async with node.session() as session` makes `propose` safe to try again. Every command
-gets a number; however often it is proposed under that number, on whichever node leads, it takes
-effect once (`machines.sessions` sees to that).
+A session makes `propose` safe to retry. Each command gets a sequence number, and
+`machines.sessions` applies each number at most once, whichever node leads.
 
-Rules kept: an attempt that surely had no effect never hides an earlier one whose outcome is
-unknown, whoever made it (`told`); a number is acknowledged when its answer is known to the caller,
-or when nobody can ask for it any more; the number of unanswered commands is bounded.
+Invariants:
+
+* A rejected attempt never hides an earlier attempt whose outcome is unknown, even one made by
+another process (see `told`).
+* A number is acknowledged once the caller has its result or can no longer ask for it.
+* The number of unacknowledged commands is bounded.
 """
 
 from __future__ import annotations
@@ -39,14 +41,14 @@ R = TypeVar("R")
 
 _PAUSE_SECONDS = 0.02
 _OPEN = (CommandRejected, UnknownOutcome)
-"""After these a command may be proposed again under its number, unless they are its answer."""
+"""After these errors the caller may retry with the same number, unless `_is_answer`."""
 
 Propose = Callable[[Any, float], Awaitable[Any]]
-"""Proposes a command on a node and waits at most so many seconds."""
+"""A function that proposes a command on a node, with a timeout in seconds."""
 
 
 class SessionToken(NamedTuple):
-    """What is needed to go on with a session elsewhere, or in another process."""
+    """The data needed to resume a session on another node or in another process."""
 
     session_id: int
     next_number: int
@@ -54,7 +56,17 @@ class SessionToken(NamedTuple):
 
 
 class ClientSession(Generic[C, R]):
-    """An open session. `RaftNode.session` makes one."""
+    """An open client session, created by `RaftNode.session`.
+
+    ```python
+    async with node.session() as session:
+        number = session.number()
+        try:
+            await session.propose(command, number=number)
+        except UnknownInSession:
+            await session.propose(command, number=number)
+    ```
+    """
 
     def __init__(self, propose: Propose, token: SessionToken, timeout: float) -> None:
         self._propose = propose
@@ -63,33 +75,33 @@ class ClientSession(Generic[C, R]):
         self._answered_through = token.answered_through
         self._answered: set[int] = set()
         self._unknown: dict[int, str] = {}
-        """Why the last attempt at a command has no answer, by the command's number."""
+        """For each sequence number, the reason why its last attempt got no response."""
         self._timeout = timeout
         self._detached = False
 
     @property
     def session_id(self) -> int:
-        """The session, as the cluster knows it."""
+        """The cluster-wide ID of the session."""
         return self._session_id
 
     @property
     def detached(self) -> bool:
-        """Whether somebody else goes on with it."""
+        """Whether `detach` was called."""
         return self._detached
 
     def number(self) -> int:
-        """Take the next number, for a command that is to be proposed under it."""
+        """Allocate the next sequence number, to pass to `propose`."""
         number = self._next_number
         if number - self._answered_through > UNANSWERED_MAX:
             raise Busy(
-                f"{UNANSWERED_MAX} commands of this session have no answer; propose them again"
-                " under their numbers, or give_up those that nobody needs"
+                f"{UNANSWERED_MAX} commands of this session have no response; retry them with "
+                "their numbers, or call give_up for those that you no longer need"
             )
         self._next_number += 1
         return number
 
     def give_up(self, number: int) -> None:
-        """Promise that the number will not be proposed again; its result may be forgotten."""
+        """Declare that a number will not be retried, so that its result can be discarded."""
         self._unknown.pop(number, None)
         if number > self._answered_through:
             self._answered.add(number)
@@ -98,36 +110,42 @@ class ClientSession(Generic[C, R]):
             self._answered.remove(self._answered_through)
 
     def detach(self) -> SessionToken:
-        """Leave the session open for `RaftNode.session(resume=...)`; use this object no more.
+        """Leave the session open and return a token for `RaftNode.session(resume=...)`.
 
-        A number that was taken and has no answer yet stays valid there.
+        Do not use this object afterwards. Numbers that have no response yet remain valid in the
+        resumed session.
         """
         self._detached = True
         return SessionToken(self._session_id, self._next_number, self._answered_through)
 
     async def keep_alive(self) -> None:
-        """Begin the session's time anew, without a command.
+        """Reset the session's idle timer without proposing a command.
 
         Raises:
-            SessionExpired: it is too late.
+            SessionExpired: The session has already expired.
         """
         await self._propose(KeepSession(self._session_id), self._timeout)
 
     async def propose(
         self, command: C, *, number: int | None = None, timeout: float | None = None
     ) -> R:
-        """Have the command take effect once, and return its result; try again until `timeout`.
+        """Apply a command at most once and return its result, retrying until the timeout.
 
-        Without a `number` the command gets a new one. Give the number of an earlier attempt (it is
-        in `UnknownInSession`, or came from `number()`) to ask for the same command again.
+        Args:
+            command: The command to apply.
+            number: The sequence number, from `number()` or from the `UnknownInSession` of an
+                earlier attempt. Defaults to a new number.
+            timeout: The time to keep retrying in seconds. Defaults to
+                `RaftConfig.propose_timeout_ms`.
 
         Raises:
-            UnknownInSession: no answer in time, or another node leads; safe to try again.
-            UnknownOutcome: it may have taken effect, and the session has expired since, or does not
-                know any more how it ended; with `ResultNotKept` it surely has.
-            RejectedError: the command surely had no effect.
-            SessionExpired: likewise, and it will have none in this session.
-            CommandRejected: the state machine refused it.
+            UnknownInSession: There was no response in time, or the leader changed. Retrying with
+                the same number is safe.
+            UnknownOutcome: The command may have taken effect, but the session has expired or no
+                longer has the result. The subclass `ResultNotKept` means that it did take effect.
+            RejectedError: The command had no effect.
+            SessionExpired: The command had no effect, and the session accepts no more commands.
+            CommandRejected: The state machine rejected the command.
         """
         fresh = number is None
         if number is None:
@@ -138,20 +156,20 @@ class ClientSession(Generic[C, R]):
             result = await self._until_known(command, number, deadline)
         except BaseException as error:
             if _is_answer(error) or (fresh and not isinstance(error, _OPEN)):
-                self.give_up(number)  # Nobody will ask for it again.
+                self.give_up(number)  # The caller will not retry this number.
             raise
         self.give_up(number)
         return result
 
     async def _until_known(self, command: C, number: int, deadline: float) -> R:
-        """Propose the command until it has an answer, or until trying again is of no use."""
+        """Propose the command until it gets a response or retrying cannot help."""
         time = asyncio.get_running_loop().time
         while True:
             request = InSession(self._session_id, number, self._answered_through, command)
             try:
                 result: R = await self._propose(request, max(0.0, deadline - time()))
             except asyncio.CancelledError:
-                self._unknown[number] = "its caller did not wait for the answer"
+                self._unknown[number] = "the caller was canceled before the response arrived"
                 raise
             except RaftError as error:
                 known = told(error, number, self._unanswered(number))
@@ -166,17 +184,18 @@ class ClientSession(Generic[C, R]):
             await asyncio.sleep(_PAUSE_SECONDS)
 
     def _unanswered(self, number: int) -> str:
-        """Return why an earlier attempt at the command has no answer; empty if there is none."""
+        """Return why an earlier attempt got no response, or an empty string."""
         elsewhere = self._answered_through < number < self._first_own
-        before = "what came of it before the session was taken over is not known here"
+        before = "the outcome of attempts made before the session was resumed is unknown"
         return self._unknown.get(number, before if elsewhere else "")
 
 
 def told(error: RaftError, number: int, unanswered: str) -> RaftError:
-    """Return what the caller of a command is told when the last attempt at it has ended so.
+    """Return the exception to raise for a command whose last attempt failed with `error`.
 
-    `unanswered` says why an earlier attempt under this number has no answer; empty if all have.
-    What is returned says that the command had no effect only if no attempt can have had one.
+    `unanswered` is the reason why an earlier attempt with this number got no response, or an empty
+    string. The returned exception reports that the command had no effect only if no attempt can
+    have had one.
     """
     if isinstance(error, CommandRejected):
         if error.code == "result_not_kept":
@@ -185,8 +204,8 @@ def told(error: RaftError, number: int, unanswered: str) -> RaftError:
             return UnknownOutcome(error.message)
         if error.code == "session_expired" and unanswered:
             return UnknownOutcome(
-                f"{unanswered}; the session has expired since. Look at the state, then open a new"
-                " session"
+                f"{unanswered}; the session has since expired: check the state, then open a new "
+                "session"
             )
         return error
     if isinstance(error, UnknownOutcome):
@@ -195,14 +214,14 @@ def told(error: RaftError, number: int, unanswered: str) -> RaftError:
 
 
 def _is_answer(error: BaseException) -> bool:
-    """Whether the session has told what came of the command itself."""
+    """Return whether the error is the command's final outcome."""
     if isinstance(error, CommandRejected):
         return error.code not in {"session_expired", "session_full"}
     return isinstance(error, ResultNotKept)
 
 
 def _may_pass(error: RaftError) -> bool:
-    """Whether the same node may answer the same command a little later."""
+    """Return whether a retry on the same node may succeed shortly."""
     return isinstance(error, UnknownOutcome | Busy | NotReady) or (
         isinstance(error, NotLeader) and error.leader_id is None
     )
@@ -212,10 +231,10 @@ def _may_pass(error: RaftError) -> bool:
 async def client_session(
     propose: Propose, ttl: float, resume: SessionToken | None, timeout: float
 ) -> AsyncIterator[ClientSession[Any, Any]]:
-    """Open a session, or go on with one; close it in the end, unless it was detached."""
+    """Open or resume a session, and close it on exit unless it was detached."""
     if not TTL_MIN_MS <= ttl * 1000 <= TTL_MAX_MS:
         seconds = f"{TTL_MIN_MS / 1000:g} to {TTL_MAX_MS // 1000} s"
-        raise ValueError(f"ttl is {ttl:g} s; a session may wait {seconds} for its next command")
+        raise ValueError(f"ttl is {ttl:g} s, but must be in the range {seconds}")
     if resume is None:
         resume = SessionToken(await propose(OpenSession(int(ttl * 1000)), timeout), 1, 0)
     session: ClientSession[Any, Any] = ClientSession(propose, resume, timeout)
@@ -223,5 +242,5 @@ async def client_session(
         yield session
     finally:
         if not session.detached:
-            with suppress(RaftError):  # What is not closed expires.
+            with suppress(RaftError):  # A session that is not closed expires.
                 await propose(CloseSession(session.session_id), timeout)

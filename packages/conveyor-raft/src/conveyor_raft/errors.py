@@ -1,24 +1,24 @@
-"""Every way in which conveyor-raft says no, named after the caller's next move.
+"""The exceptions of conveyor-raft, organized by what the caller should do next.
 
-What for: somebody who proposes a command must know one thing above all, whether the command may
-still take effect. There are three outcomes and the tree follows them:
+A caller that proposes a command needs to know whether the command can still take effect. There are
+three outcomes:
 
-* a result: the command was committed and applied;
-* `RejectedError`: the command surely had no effect and never will; trying again is safe
-  (`retry_safe` is true), for `NotLeader` at the address that the error carries;
-* `UnknownOutcome`: the command was appended, and whether it will be committed is not known here.
-  Trying again may apply it twice (`retry_safe` is false), unless the command itself is idempotent.
+* A result: the command was committed and applied.
+* `RejectedError`: the command had no effect and never will, so retrying is safe. `NotLeader`
+carries the address to retry at.
+* `UnknownOutcome`: the command was appended to the log, but this node does not know whether it will
+be committed. Retrying may apply it twice, so retry only idempotent commands or use a session.
 
-`CommandRejected` is the state machine's own, deterministic refusal: committed, seen by every node,
-and without effect on the state.
+`CommandRejected` is a deterministic rejection by the state machine. The command is committed on
+every node but does not change the state.
 
-`StorageError` and `FormationError` concern the node rather than a command: they keep it from
-starting, or stop it, and say what an operator can do.
+`StorageError` and `FormationError` concern the node, not a command. They stop the node or prevent
+it from starting, and their messages tell the operator what to do.
 
-This module is pure: the core may import it.
+This module performs no I/O, so the core may import it.
 """
 
-# The names are sentences about the outcome, as in the specification, so they do not end in "Error".
+# The names describe outcomes, as in the specification, so they do not end in "Error".
 # ruff: noqa: N818
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from typing import Any, ClassVar
 
 
 class RaftError(Exception):
-    """The root of everything that conveyor-raft raises on purpose."""
+    """The base class of all conveyor-raft exceptions."""
 
     retry_safe: ClassVar[bool] = False
-    """Whether trying the same command again can never apply it twice."""
+    """True if retrying the command cannot apply it twice."""
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle what the error says, whatever it was made of."""
+        """Pickle the message and attributes, whatever arguments the constructor takes."""
         return _remake, (type(self), self.args), self.__dict__
 
 
@@ -42,21 +42,28 @@ def _remake(kind: type[RaftError], args: tuple[object, ...]) -> RaftError:
 
 
 class RejectedError(RaftError):
-    """The command surely had no effect: it was refused before it was appended."""
+    """The command had no effect, because it was rejected before it was appended."""
 
     retry_safe: ClassVar[bool] = True
 
 
 class ChangeRefused(RejectedError):
-    """A change of the membership does not take place, for the reason that it names."""
+    """The membership change is not possible now. The message gives the reason."""
 
 
 class InvalidChange(RejectedError):
-    """A change of the membership that makes no sense for the membership as it is."""
+    """The membership change is not valid for the current membership."""
 
 
 class NotLeader(RejectedError):
-    """This node does not lead; the error carries who does, as far as this node knows."""
+    """This node is not the leader.
+
+    Attributes:
+        leader_id: The ID of the leader, or None if this node knows no leader.
+        leader_raft_address: The leader's Raft address, if known.
+        leader_client_address: The leader's `RaftConfig.client_address`, if known.
+        term: This node's current term.
+    """
 
     def __init__(
         self,
@@ -66,10 +73,13 @@ class NotLeader(RejectedError):
         term: int = 0,
     ) -> None:
         if leader_id is None:
-            text = f"this node is not the leader and knows none in term {term}; try again soon"
+            text = f"this node is not the leader and knows no leader in term {term}; retry shortly"
         else:
             where = leader_client_address or leader_raft_address or "an unknown address"
-            text = f"this node is not the leader of term {term}; node {leader_id} at {where} is"
+            text = (
+                f"this node is not the leader; the leader of term {term} is node {leader_id} at "
+                f"{where}"
+            )
         super().__init__(text)
         self.leader_id = leader_id
         self.leader_raft_address = leader_raft_address
@@ -78,11 +88,11 @@ class NotLeader(RejectedError):
 
 
 class TransferInProgress(NotLeader):
-    """The leader hands its leadership over; the error carries to whom. Try there, soon."""
+    """Leadership is being transferred. Retry shortly at the target, which is `leader_id`."""
 
 
 class TransferFailed(RaftError):
-    """Leadership was not handed over as wished; who leads now is what `leader_id` says."""
+    """The leadership transfer failed. `RaftNode.leader_id` gives the current leader."""
 
     retry_safe: ClassVar[bool] = True
 
@@ -96,53 +106,57 @@ class ForkedProcess(RaftError, RuntimeError):
 
 
 class ReadError(RaftError):
-    """A read could not be answered as consistently as it was asked for; nothing has happened."""
+    """The read could not be served at the requested consistency. Retrying is safe."""
 
     retry_safe: ClassVar[bool] = True
 
 
 class NoQuorum(ReadError):
-    """No majority has confirmed the leader in time; try again, or read locally."""
+    """A quorum did not confirm the leader in time. Retry, or use a local read."""
 
 
 class LeaseUnavailable(ReadError):
-    """The leader holds no lease at the moment."""
+    """The leader does not currently hold a lease."""
 
 
 class TooStale(ReadError):
-    """This node's state may be older than the reader allows; ask another node, or wait."""
+    """The node's state may be older than `max_staleness`. Wait, or read on another node."""
 
 
 class Busy(RejectedError):
-    """Too much is on its way already; try again after a pause."""
+    """A queue is full. Retry after a delay."""
 
 
 class PayloadTooLarge(RejectedError):
-    """The encoded command is larger than the node accepts; make it smaller."""
+    """The encoded command exceeds `RaftConfig.max_payload_bytes`."""
 
     retry_safe: ClassVar[bool] = False
 
     def __init__(self, size: int, limit: int) -> None:
         super().__init__(
-            f"the encoded command has {size} bytes, the limit is {limit}"
-            " (RaftConfig.max_payload_bytes); propose something smaller"
+            f"the encoded command has {size} bytes, but the limit is {limit}; propose a smaller "
+            "command or raise RaftConfig.max_payload_bytes"
         )
         self.size = size
         self.limit = limit
 
 
 class NotReady(RejectedError):
-    """The node has not started, or its cluster is not formed yet; try again later."""
+    """The node has not started, or its cluster has not formed yet. Retry later."""
 
 
 class ShuttingDown(RejectedError):
-    """The node is stopping; try another node."""
+    """The node is shutting down. Retry on another node."""
 
 
 class CommandRejected(RaftError):
-    """The state machine refused the command: it is committed, and changed nothing, on every node.
+    """The state machine rejected the command, which is committed but changed nothing.
 
-    Raise it from `StateMachine.apply`, before anything was changed. `code` is for programs.
+    Raise it from `StateMachine.apply` before you modify the state.
+
+    Attributes:
+        code: A stable identifier that programs can match.
+        message: A description for people.
     """
 
     def __init__(self, code: str, message: str) -> None:
@@ -152,23 +166,24 @@ class CommandRejected(RaftError):
 
 
 class SessionExpired(CommandRejected):
-    """The session has ended, or never was; this command was not applied, and will not be.
+    """The session has expired or never existed, so the command was not applied.
 
-    What else was proposed in the session and has no answer stays unknown for ever: it may have
-    taken effect. Look at the state, then open a new session.
+    Earlier commands of the session that got no response may have taken effect, and their outcome
+    can no longer be retrieved. Check the state, then open a new session.
     """
 
     def __init__(self, session_id: int) -> None:
         super().__init__(
             "session_expired",
-            f"session {session_id} has expired or was closed; nothing was applied. Commands of it"
-            " that have no answer may have taken effect: look, then open a new session",
+            f"session {session_id} has expired or was closed, so the command was not applied; "
+            "earlier commands without a response may have taken effect: check the state, then "
+            "open a new session",
         )
         self.session_id = session_id
 
 
 class UnknownOutcome(RaftError):
-    """The command was appended and may or may not be committed; look before trying again."""
+    """The command may or may not be committed. Check the state before you retry."""
 
     def __init__(self, reason: str, index: int | None = None, term: int | None = None) -> None:
         where = "" if index is None else f" (index {index}, term {term})"
@@ -179,28 +194,28 @@ class UnknownOutcome(RaftError):
 
 
 class UnknownInSession(UnknownOutcome):
-    """The outcome is unknown, but the command has a number: propose it again under that number."""
+    """The outcome of a session command is unknown. Retry it with the same `number`."""
 
     retry_safe: ClassVar[bool] = True
 
     def __init__(self, number: int, reason: str) -> None:
         super().__init__(
-            f"{reason} (number {number}: propose it again under this number, here or with the same"
-            " session on the leader; it takes effect once)"
+            f"{reason} (retry with number {number} in the same session, here or on the leader; "
+            "the command is applied at most once)"
         )
         self.number = number
 
 
 class ResultNotKept(UnknownOutcome):
-    """The command took effect, once; what it returned is not known any more."""
+    """The command was applied exactly once, but its result is no longer available."""
 
 
 class InvariantViolation(RaftError):
-    """A rule that the algorithm depends on is broken; this node stops before it does harm."""
+    """An invariant of the algorithm was violated. The node stops to protect the data."""
 
 
 class NodeStopped(RaftError):
-    """The node has stopped by itself; the cause is chained, and `reason` says it in one line."""
+    """The node stopped because of an error, which is chained and summarized in `reason`."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"the node has stopped: {reason}")
@@ -208,55 +223,55 @@ class NodeStopped(RaftError):
 
 
 class ListenError(RaftError):
-    """The node cannot listen where it was told to."""
+    """The node cannot bind its listen address."""
 
 
 class TlsError(RaftError):
-    """The node's certificate, its key or its authorities cannot be used."""
+    """The node's certificate, private key or CA file cannot be used."""
 
 
 class FormationError(RaftError):
-    """The cluster cannot be formed, or joined, with what this node was told."""
+    """The node cannot form or join a cluster with the given peers."""
 
 
 class Unreachable(RaftError):
-    """A node that was asked from outside does not answer, or not in the way of a node."""
+    """A remote node did not respond, or the address does not belong to a Raft node."""
 
     retry_safe: ClassVar[bool] = True
 
 
 class BackupError(RaftError):
-    """A backup was not taken, kept or restored; nothing has changed."""
+    """A backup could not be created, stored or restored. The state is unchanged."""
 
     retry_safe: ClassVar[bool] = True
 
 
 class BackupNotFound(BackupError):
-    """There is no such backup on this node."""
+    """The backup does not exist on this node."""
 
 
 class BackupDamaged(BackupError):
-    """What should be a backup is none, or not all of one."""
+    """The file is not a backup, or is truncated or corrupt."""
 
 
 class BackupUnsuitable(BackupError):
-    """The backup is whole, and cannot become the state of this cluster, for the reason it names."""
+    """The backup is intact but cannot be restored into this cluster."""
 
 
 class BackupFailed(BackupError):
-    """The disk has no room for the backup, or refused it."""
+    """The backup could not be written because of a full disk or an I/O error."""
 
 
 class StorageError(RaftError):
-    """The node's own disk cannot be used, or no longer be trusted."""
+    """The node's storage cannot be used or can no longer be trusted."""
 
 
 class Missing(StorageError):
-    """There is nothing where a data directory, or a backup, was said to be."""
+    """The data directory or backup file does not exist."""
 
 
 class Locked(StorageError):
-    """Another process uses the data directory."""
+    """Another process is using the data directory."""
 
 
 class WrongIdentity(StorageError):
@@ -264,12 +279,12 @@ class WrongIdentity(StorageError):
 
 
 class Corrupt(StorageError):
-    """What is on disk is not what was written there, or less than was acknowledged."""
+    """The stored data is corrupt, or is missing data that the node has acknowledged."""
 
 
 class Failed(StorageError):
-    """The disk refused a write or a flush; after that nothing it says about the past is trusted."""
+    """A write or flush failed, so the contents of the storage can no longer be trusted."""
 
 
 class DiskFull(StorageError):
-    """There is no room; nothing was written, nothing is lost, and it may be tried again."""
+    """The disk is full. The write had no effect, no data is lost, and it can be retried."""

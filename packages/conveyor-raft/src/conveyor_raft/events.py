@@ -1,13 +1,12 @@
-"""What happens to a node, under codes that do not change: for logs, alarms and operators.
+"""Node events with stable codes, for logs, alerts and operators.
 
-What for: a log line is read by people and reworded by releases; a code is matched by programs. Each
-event has a code, a name, a severity and named fields, goes to the log as one line (with the same
-as attributes of the log record: `raft_event`, `raft_code` and `raft_fields`), is counted, and is
-kept for whoever looks later.
+Releases may reword a log line, but programs can rely on its code. Each event has a code, a name, a
+severity and named fields. It is logged as one line, counted, and kept in a bounded history. The log
+record carries the attributes `raft_event`, `raft_code` and `raft_fields`.
 
-Rules kept: a code is never given to anything else; what is kept is bounded, and so is what waits
-for a slow listener, who sees by the sequence numbers that something is missing; telling an event
-never waits and never fails. `docs/operate-raft.md` has the table, and a test holds both equal.
+A code is never reused. Recording an event never blocks or fails. A slow listener misses events,
+which it can detect by a gap in the sequence numbers. A test keeps the table in
+`docs/operate-raft.md` in sync with this module.
 """
 
 from __future__ import annotations
@@ -27,79 +26,83 @@ _INFO, _WARNING, _ERROR = logging.INFO, logging.WARNING, logging.ERROR
 
 
 class RaftEvent(enum.Enum):
-    """Everything that can happen: code, severity, and the sentence, with its fields in braces."""
+    """The kinds of event, each with a code, a severity and a message template."""
 
-    NODE_STARTED = ("E1001", _INFO, "listens at {address}")
-    CLUSTER_JOINED = ("E1002", _INFO, "is in the cluster {cluster}")
+    NODE_STARTED = ("E1001", _INFO, "is listening on {address}")
+    CLUSTER_JOINED = ("E1002", _INFO, "is a member of cluster {cluster}")
     NODE_STOPPED = ("E1003", _INFO, "was shut down")
-    NODE_FAILED = ("E1004", _ERROR, "stops by itself: {reason}")
-    ADDRESS_CHANGED = ("E1005", _WARNING, "is known as {known}, and is now at {now}")
+    NODE_FAILED = ("E1004", _ERROR, "stopped because of an error: {reason}")
+    ADDRESS_CHANGED = ("E1005", _WARNING, "changed its address from {known} to {now}")
 
-    BECAME_LEADER = ("E2001", _INFO, "leads in term {term}")
-    FOLLOWS = ("E2002", _INFO, "follows node {leader} in term {term}")
-    CAMPAIGNS = ("E2003", _INFO, "stands for election in term {term}")
-    LOST_LEADER = ("E2004", _WARNING, "knows no leader in term {term}")
-    TRANSFER_BEGAN = ("E2005", _INFO, "hands leadership over to {to}")
-    TRANSFER_ENDED = ("E2006", _INFO, "handed leadership over to node {leader}")
-    TRANSFER_FAILED = ("E2007", _WARNING, "did not hand leadership over: {reason}")
+    BECAME_LEADER = ("E2001", _INFO, "became leader in term {term}")
+    FOLLOWS = ("E2002", _INFO, "is following node {leader} in term {term}")
+    CAMPAIGNS = ("E2003", _INFO, "started an election in term {term}")
+    LOST_LEADER = ("E2004", _WARNING, "has no leader in term {term}")
+    TRANSFER_BEGAN = ("E2005", _INFO, "is transferring leadership to {to}")
+    TRANSFER_ENDED = ("E2006", _INFO, "transferred leadership to node {leader}")
+    TRANSFER_FAILED = ("E2007", _WARNING, "failed to transfer leadership: {reason}")
 
-    MEMBERS_CHANGED = ("E3001", _INFO, "has the members {members} in force")
-    PEER_CONNECTED = ("E3002", _INFO, "is connected to node {peer}")
+    MEMBERS_CHANGED = ("E3001", _INFO, "now has the membership {members}")
+    PEER_CONNECTED = ("E3002", _INFO, "connected to node {peer}")
     PEER_LOST = ("E3003", _WARNING, "lost the connection to node {peer}")
-    STANDING_CHANGED = ("E3004", _INFO, "is a {standing} by its newest configuration")
-    REMOVED = ("E3005", _WARNING, "is no member of the cluster any more")
+    STANDING_CHANGED = ("E3004", _INFO, "is a {standing} in its latest configuration")
+    REMOVED = ("E3005", _WARNING, "was removed from the cluster")
 
     SUSPECT = (
         "E4001",
         _ERROR,
-        "may have lost what it promised, and does not vote until it caught up: {reason}",
+        "may have lost acknowledged data and will not vote until it has caught up: {reason}",
     )
-    TRUSTED = ("E4002", _INFO, "has caught up and votes again")
+    TRUSTED = ("E4002", _INFO, "has caught up and can vote again")
     DISK_HINDERED = ("E4003", _ERROR, "cannot write: {reason}")
     DISK_FREED = ("E4004", _INFO, "can write again")
 
-    SNAPSHOT_TAKEN = ("E5001", _INFO, "keeps a snapshot at index {index}")
-    SNAPSHOT_FAILED = ("E5002", _ERROR, "has no snapshot at index {index}: {reason}")
-    SNAPSHOT_SENT = ("E5003", _INFO, "sent the snapshot to node {peer}")
-    SNAPSHOT_NOT_SENT = ("E5004", _WARNING, "could not send the snapshot to node {peer}: {reason}")
-    SNAPSHOT_INSTALLED = ("E5005", _INFO, "restored the snapshot at index {index} from the leader")
+    SNAPSHOT_TAKEN = ("E5001", _INFO, "took a snapshot at index {index}")
+    SNAPSHOT_FAILED = ("E5002", _ERROR, "failed to take a snapshot at index {index}: {reason}")
+    SNAPSHOT_SENT = ("E5003", _INFO, "sent a snapshot to node {peer}")
+    SNAPSHOT_NOT_SENT = ("E5004", _WARNING, "failed to send a snapshot to node {peer}: {reason}")
+    SNAPSHOT_INSTALLED = ("E5005", _INFO, "installed the leader's snapshot at index {index}")
 
-    BACKUP_TAKEN = ("E6001", _INFO, "wrote the backup {backup} at index {index}")
-    BACKUP_FAILED = ("E6002", _ERROR, "wrote no backup: {reason}")
-    BACKUP_UPLOADED = ("E6003", _INFO, "received the backup {backup}")
-    BACKUP_DELETED = ("E6004", _INFO, "deleted the backup {backup}")
-    RESTORE_BEGAN = ("E6005", _WARNING, "begins to restore the backup {backup}")
-    RESTORE_FAILED = ("E6006", _ERROR, "did not restore the backup {backup}: {reason}")
-    GENERATION_BEGAN = ("E6007", _WARNING, "is in generation {generation}: the state was replaced")
+    BACKUP_TAKEN = ("E6001", _INFO, "wrote backup {backup} at index {index}")
+    BACKUP_FAILED = ("E6002", _ERROR, "failed to write a backup: {reason}")
+    BACKUP_UPLOADED = ("E6003", _INFO, "received backup {backup}")
+    BACKUP_DELETED = ("E6004", _INFO, "deleted backup {backup}")
+    RESTORE_BEGAN = ("E6005", _WARNING, "started restoring backup {backup}")
+    RESTORE_FAILED = ("E6006", _ERROR, "failed to restore backup {backup}: {reason}")
+    GENERATION_BEGAN = (
+        "E6007",
+        _WARNING,
+        "entered generation {generation}: the state was replaced",
+    )
 
-    LOOP_STALLED = ("E7001", _WARNING, "stood still for {late_ms} ms: {where}")
+    LOOP_STALLED = ("E7001", _WARNING, "had its event loop blocked for {late_ms} ms: {where}")
     CANNOT_KEEP_UP = ("E7002", _WARNING, "cannot keep up: {trouble}")
-    KEEPS_UP = ("E7003", _INFO, "has overcome this trouble: {trouble}")
+    KEEPS_UP = ("E7003", _INFO, "is no longer overloaded: {trouble}")
     APPLICATION_STALLED = (
         "E7004",
         _WARNING,
-        "goes on, but applied nothing for {late_ms} ms, because its application was busy: {where}",
+        "applied no entries for {late_ms} ms because its application was blocked: {where}",
     )
 
     @property
     def code(self) -> str:
-        """The code, for programs."""
+        """The stable code, such as `E2001`."""
         return self.value[0]
 
     @property
     def level(self) -> int:
-        """The severity, as `logging` counts it."""
+        """The severity, as a `logging` level."""
         return self.value[1]
 
     @property
     def template(self) -> str:
-        """The sentence, said of a node; its fields are in braces."""
+        """The message, which follows "node N" in the log and has its fields in braces."""
         return self.value[2]
 
 
 @dataclass(frozen=True, slots=True)
 class EventRecord:
-    """One event. Sequence numbers of a node count up by one from 1 at each start."""
+    """One occurrence of an event. Sequence numbers restart at 1 when the node starts."""
 
     sequence: int
     event: RaftEvent
@@ -108,12 +111,12 @@ class EventRecord:
 
     @property
     def message(self) -> str:
-        """The sentence with its fields."""
+        """The message with its fields filled in."""
         return self.event.template.format_map(self.fields)
 
 
 class EventLog:
-    """The events of one node."""
+    """The event history of one node."""
 
     def __init__(self, node_id: int) -> None:
         self._node_id = node_id
@@ -122,16 +125,16 @@ class EventLog:
         self._waiting: set[asyncio.Future[None]] = set()
         self._closed = False
         self.counts: Counter[str] = Counter()
-        """How often each code was told."""
+        """The number of occurrences of each code."""
         self.newest: dict[RaftEvent, EventRecord] = {}
-        """The last of each kind."""
+        """The latest record of each kind of event."""
 
     def tell(self, event: RaftEvent, **fields: object) -> None:
-        """Something happened; the fields are those of the event's sentence."""
+        """Record and log an event. The fields are those of the event's template."""
         self._tell(event, time.time_ns() // 1_000_000, fields)
 
     def repeat(self, record: EventRecord) -> None:
-        """Tell here what was told in another process, with the time that it has there."""
+        """Record an event from another process, keeping its timestamp."""
         self._tell(record.event, record.timestamp_ms, record.fields)
 
     def _tell(self, event: RaftEvent, timestamp_ms: int, fields: Mapping[str, object]) -> None:
@@ -147,13 +150,13 @@ class EventLog:
         self._rouse()
 
     def recent(self, since: int = 0) -> list[EventRecord]:
-        """Return what is kept of the events after a sequence number, oldest first."""
+        """Return the retained events after a sequence number, oldest first."""
         return [record for record in self._kept if record.sequence > since]
 
     async def follow(self, since: int = 0) -> AsyncIterator[EventRecord]:
-        """Yield what is kept after a sequence number, then what happens, until the node stops.
+        """Yield the retained events after `since`, then new ones until the node stops.
 
-        Who is too slow misses the oldest: the sequence numbers then have a gap.
+        A slow consumer misses the oldest events and sees a gap in the sequence numbers.
         """
         while True:
             for record in self.recent(since):
@@ -171,7 +174,7 @@ class EventLog:
                 self._waiting.discard(wake)
 
     def close(self) -> None:
-        """Nothing more will happen: those who follow come to an end."""
+        """End all `follow` iterators once they have yielded the remaining events."""
         self._closed = True
         self._rouse()
 

@@ -1,15 +1,15 @@
-"""`RaftNetwork`: whom this node knows, and how it finds its cluster at start.
+"""`RaftNetwork`: a node's address book, and cluster discovery at startup.
 
-What for: an address book that begins with what the operator wrote and ends with what the log says.
+The address book starts with the configured peers. Once the node has a stored membership, that takes
+precedence and the configured peers are only hints. The pure state machines in `bootstrap` decide
+which cluster the node belongs to; this module sends their requests. It logs the peers that it is
+waiting for whenever they change, as a warning if the wait lasts longer than a moment.
 
-Rules kept: the stored membership wins over the listed peers, which are hints from then on; the
-decision is the pure machine's (`formation`), this module only asks and waits; whoever is waited for
-is named in the log, once for each change, as a warning when it takes longer than a moment.
-
-Members that have moved: a node that starts with data says hello to the listed peers, and so each
-hears where the other is (`hear`). The transport reaches whoever has answered, so that there can be
-a leader although the log names old addresses; the leader makes sure (`moved`), and writes the new
-ones into the log. What was heard of a member counts until the log says something new about it.
+Address changes: a node that restarts with data sends `Hello` to its configured peers, so both sides
+learn each other's current address (`hear`). The transport uses those addresses, which lets the
+cluster elect a leader even though the log has the old ones. The leader then verifies the new
+addresses (`moved`) and writes them to the log. A learned address is valid until the log changes
+that member.
 """
 
 from __future__ import annotations
@@ -33,19 +33,19 @@ _HINT_SECONDS_MAX = 30.0
 _TIMEOUT_SECONDS = 2.0
 
 Peers = Sequence[str] | Mapping[int, str] | Sequence[tuple[int, str]] | None
-"""Raft addresses of the other nodes: plain, or with their ids. One's own entry is ignored.
+"""The Raft addresses of the members, with or without their node IDs.
 
-None is as good as an empty list: there are no others.
+The node's own entry is not treated as a peer. None is equivalent to an empty list.
 """
 
 
 class RaftNetwork:
-    """The members as far as this node knows them."""
+    """The members of the cluster and their addresses, as known to one node."""
 
     def __init__(self, node_id: int, peers: Peers = ()) -> None:
         self.node_id = node_id
         self.own_address: str | None = None
-        """The address that the peers give for this node itself, if they do."""
+        """This node's own address, if the peer list includes it."""
         self.waiting_for: tuple[str, ...] = ()
         self.boot = secrets.token_bytes(8)
         self._listed: dict[str, int | None] = {}
@@ -53,17 +53,17 @@ class RaftNetwork:
         self._heard: dict[NodeId, Member] = {}
         self._formation: Formation | Joining | None = None
         self.joining = False
-        """Whether the listed ones are a cluster that is to take this node in."""
+        """Whether the configured peers are an existing cluster that this node joins."""
         self.expect(peers)
 
     def expect(self, peers: Peers) -> None:
-        """Add addresses that the operator wrote.
+        """Add configured peer addresses.
 
         Raises:
-            FormationError: they cannot be meant so.
+            FormationError: The peer list is not valid.
         """
         if isinstance(peers, str):
-            raise FormationError(f"the peers are a string; make them a list: [{peers!r}]")
+            raise FormationError(f"peers must be a list, not a string; use [{peers!r}]")
         peers = peers or ()
         pairs = peers.items() if isinstance(peers, Mapping) else [_pair(peer) for peer in peers]
         owners: dict[str, int] = {}
@@ -74,23 +74,23 @@ class RaftNetwork:
                 self.own_address = address
             elif peer_id is not None and peer_id in self._listed.values():
                 raise FormationError(
-                    f"the node id {peer_id} is listed twice among the peers; every node needs an"
-                    " id of its own"
+                    f"the node ID {peer_id} is listed twice among the peers; give every node a "
+                    "unique ID"
                 )
             else:
                 self._listed[address] = peer_id
 
     @property
     def listed(self) -> list[str]:
-        """The addresses of the others, as the operator wrote them."""
+        """The configured addresses of the other nodes."""
         return list(self._listed)
 
     def forget_own(self, address: str) -> None:
-        """Take this node's own address out of the list of the others."""
+        """Remove this node's own address from the configured peers."""
         self._listed.pop(address, None)
 
     def meet(self, members: Sequence[Member]) -> None:
-        """Let the log's members replace whatever the book had."""
+        """Replace the known members with the membership from the log."""
         before, self._members = self._members, {member.node_id: member for member in members}
         self._heard = {
             node_id: now
@@ -99,7 +99,7 @@ class RaftNetwork:
         }
 
     def hear(self, node: Member) -> None:
-        """Note the addresses that a member says it has, if the log has others."""
+        """Record the addresses that a member reports, if they differ from the log."""
         known = self._members.get(node.node_id)
         if known is None or known.incarnation not in {b"", node.incarnation}:
             return
@@ -114,9 +114,9 @@ class RaftNetwork:
     async def moved(
         self, transport: RaftTransport, own: Member, cluster_id: ClusterId
     ) -> tuple[Member, ...]:
-        """Return the members whose addresses in the log are wrong, with the right ones.
+        """Return the members whose addresses in the log are outdated, with the new ones.
 
-        An address in the log that still leads to its member stays: it may be a name.
+        An address that still reaches its member is kept, because it may be a DNS name.
         """
         pairs = [(self._members[node_id], now) for node_id, now in self._heard.items()]
         addresses = {member.raft_address for pair in pairs for member in pair}
@@ -142,48 +142,48 @@ class RaftNetwork:
         return tuple(moved)
 
     def add_peer(self, member: Member) -> None:
-        """Put a member into the book, or replace it."""
+        """Add or replace a member in the address book."""
         self._members[member.node_id] = member
 
     def remove_peer(self, node_id: NodeId) -> None:
-        """Take a member out of the book."""
+        """Remove a member from the address book."""
         self._members.pop(node_id, None)
         self._heard.pop(node_id, None)
 
     def get_peer(self, node_id: NodeId) -> Member | None:
-        """Return a member."""
+        """Return the member with the given ID, or None."""
         return self._members.get(node_id)
 
     def list_peers(self) -> list[Member]:
-        """Return all members, ordered by id."""
+        """Return all members, ordered by ID."""
         return [self._members[node_id] for node_id in sorted(self._members)]
 
     def answer(self, own: Member, identity: Identity | None) -> Answer | None:
-        """Say who this node is, to whoever asks; None until it knows."""
+        """Return this node's response to `Hello`, or None before discovery has started."""
         if identity is not None:
             return Answer(own, self.boot, identity.cluster_id, tuple(self.list_peers()))
         return None if self._formation is None else self._formation.answer()
 
     def check_asker(self, asker: Member) -> None:
-        """Refuse to form a cluster while another node with this node's id tries the same.
+        """Check that a node that sent `Hello` during formation does not have this node's ID.
 
         Raises:
-            FormationError: the asker has this node's id.
+            FormationError: The sender has the same ID.
         """
         formation = self._formation
         same_id = asker.node_id == self.node_id
         if formation is not None and same_id and asker.incarnation != formation.own.incarnation:
             raise FormationError(
-                f"a node at {asker.raft_address} has the node id {asker.node_id} as well;"
-                " give every node an id of its own"
+                f"the node at {asker.raft_address} also has the node ID {asker.node_id}; give "
+                "every node a unique ID"
             )
 
     async def form(self, transport: RaftTransport, own: Member) -> FormationDecision:
-        """Ask the listed peers until it is certain which cluster this node belongs to.
+        """Poll the configured peers until this node's cluster is determined.
 
         Raises:
-            FormationError: it can never become certain with these peers.
-            WrongIdentity: the cluster knows this node with another data directory.
+            FormationError: These peers can never form a cluster.
+            WrongIdentity: The cluster knows this node ID with another data directory.
         """
         formation = self._formation = (
             Joining(own, self.boot, self._listed)
@@ -209,7 +209,7 @@ class RaftNetwork:
             if waiting != self.waiting_for:
                 pause = _ROUND_SECONDS
             if waiting != self.waiting_for or level != told:
-                _logger.log(level, "node %s waits for %s", own.node_id, "; ".join(waiting))
+                _logger.log(level, "node %s is waiting for %s", own.node_id, "; ".join(waiting))
             self.waiting_for, told = waiting, level
             await asyncio.sleep(pause)
             pause = min(pause * 1.5, _ROUND_SECONDS_MAX)
@@ -220,12 +220,13 @@ class RaftNetwork:
     async def check_hints(
         self, transport: RaftTransport, own: Member, cluster_id: ClusterId
     ) -> None:
-        """Ask the listed peers, each until it answers, whether they share this node's cluster.
+        """Poll each configured peer until it responds, and compare cluster IDs.
 
-        They hear where this node is; if the log has it elsewhere, they are told until it has not.
+        The requests also announce this node's address. If the log has a different one, polling
+        continues until the log is updated.
 
         Raises:
-            WrongIdentity: most of them are in another cluster.
+            WrongIdentity: Most of the peers belong to another cluster.
         """
         known: dict[str, Answer] = {}
         pause = _ROUND_SECONDS
@@ -233,7 +234,7 @@ class RaftNetwork:
             unknown = [address for address in self._listed if address not in known]
             answers = await _ask(transport, own, unknown or self.listed)
             found = {a: answer for a, answer in answers.items() if isinstance(answer, Answer)}
-            known = found | known  # what an address has said first is what it is judged by
+            known = found | known  # Only an address's first response counts.
             check_hints(cluster_id, self.listed, known)
             for answer in found.values():
                 if answer.cluster_id == cluster_id:
@@ -242,12 +243,12 @@ class RaftNetwork:
             pause = min(pause * 2, _HINT_SECONDS_MAX)
 
     def check_single(self, members: Sequence[Member]) -> None:
-        """Refuse to turn a cluster of one into a member of something else by its peers alone."""
+        """Reject configured peers if the stored cluster has only one member."""
         if len(members) == 1 and self._listed:
             raise FormationError(
-                "the data directory belongs to a cluster of one node, and peers are listed"
-                f" ({', '.join(self._listed)}); start it without peers, or with an empty data"
-                " directory to form a new cluster with them"
+                "the data directory belongs to a single-node cluster, but peers are configured "
+                f"({', '.join(self._listed)}); start the node without peers, or with an empty "
+                "data directory to form a new cluster with them"
             )
 
 
@@ -256,22 +257,22 @@ def _pair(peer: str | tuple[int, str]) -> tuple[int | None, str]:
 
 
 def _check_entry(peer_id: object, address: str, owners: dict[str, int]) -> None:
-    """Refuse an id that is no number, and an address that another id has already."""
+    """Reject an ID that is not an integer, or an address that another ID already has."""
     if not isinstance(peer_id, int):
         raise FormationError(
-            f"the peers have the id {peer_id!r}, which is no number; write {{1: {address!r}}}, with"
-            " the number that is the node's RaftConfig.node_id"
+            f"the peer ID {peer_id!r} is not an integer; use the node's RaftConfig.node_id, as in "
+            f"{{1: {address!r}}}"
         )
     owner = owners.setdefault(address, peer_id)
     if owner != peer_id:
         raise FormationError(
-            f"the peers name {address} for node {owner} and for node {peer_id}; give each node its"
-            " own address"
+            f"the peer list has {address} for both node {owner} and node {peer_id}; give each "
+            "node its own address"
         )
 
 
 def is_host_and_port(address: str) -> bool:
-    """Whether gRPC can take this for an address of a node; port 0 is one to listen at."""
+    """Return whether an address has the form HOST:PORT. Port 0 is valid for listening."""
     host, _, port = address.rpartition(":")
     known = bool(host) and not host.startswith(("http:", "https:"))
     return known and port.isdecimal() and int(port) < 65_536
@@ -280,7 +281,7 @@ def is_host_and_port(address: str) -> bool:
 async def _ask(
     transport: RaftTransport, own: Member, addresses: Sequence[str], *, joining: bool = False
 ) -> dict[str, Answer | str]:
-    """Say hello to all addresses at once; a string says why one did not answer."""
+    """Send `Hello` to all addresses concurrently, and return each response or error."""
 
     async def ask(address: str) -> Answer | str:
         try:

@@ -1,20 +1,20 @@
-"""`RaftNode`: one member of a cluster, from its start to its end.
+"""`RaftNode`: one member of a Raft cluster, and the entry point of the library.
 
-What for: this is what a user of conveyor-raft holds. It opens the disk, binds the port, finds its
-cluster, lets the driver run, and puts the outcome of everything into words.
+A node opens its storage, binds its port, finds its cluster and runs the driver.
 
-Rules kept:
+Invariants:
 
-* Whoever waits is told, whatever ends the node: shutdown, a failed disk, a broken state machine.
-* A fatal error stops this node, says why, and leaves the process to its owner (`wait_stopped`).
-* `start` returns when the disk is open and the port is bound; forming a cluster with others goes on
-  in the background, because they may start much later. `wait_for_leader` waits for it.
-* A change of the membership returns when it is in force for good, and says otherwise whether it may
-  still come about.
-* Upkeep (a snapshot now, a shorter log, other settings) changes nothing that the cluster has agreed
-  upon, works on any node, and survives nothing: what is to stay is written in the `RaftConfig`.
+* Every pending call completes when the node stops, whether the cause is a shutdown, a disk failure
+or an exception in the state machine.
+* A fatal error stops the node but not the process. `wait_stopped` reports the cause.
+* `start` returns once the storage is open and the port is bound. The cluster forms in the
+background, because peers may start much later. `wait_for_leader` waits for it.
+* A membership change returns once it is committed. If it fails, the exception says whether it can
+still take effect.
+* Maintenance calls (`snapshot`, `compact`, `reconfigure`) work on any node and never change the
+replicated state. Settings that must survive a restart belong in `RaftConfig`.
 
-Theory: Raft (Ongaro and Ousterhout, 2014); the names of the methods are those of its clients.
+See Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (2014).
 """
 
 from __future__ import annotations
@@ -79,8 +79,8 @@ T = TypeVar("T")
 ReadConsistency = Literal["local", "lease", "linearizable"]
 _CONSISTENCIES = get_args(ReadConsistency)
 _ASYNC_READ = (
-    "read takes a function that returns at once, and this one is `async def`; have it return what"
-    " you need of the state, and go on with that after the read"
+    "read needs a synchronous function, but this one is `async def`; return the data that you "
+    "need from the state and await after the read"
 )
 _NODES: WeakValueDictionary[int, RaftNode[Any, Any, Any]] = WeakValueDictionary()
 
@@ -94,11 +94,26 @@ os.register_at_fork(after_in_child=_disable_nodes_in_child)
 
 
 class RaftNode(Generic[C, R, S]):
-    """One member of a cluster. Use it as `async with`, or call `start` and `shutdown`.
+    """One member of a Raft cluster.
 
-    `peers` are the raft addresses of the members that form the cluster together; a node without is
-    a cluster of one. `bootstrap` and `join` are other ways to begin. `storage` and `transport`
-    default to what the config says: SQLite in `data_dir` or memory, and gRPC on `listen_address`.
+    Use it as an async context manager, or call `start` and `shutdown`. `bootstrap` and `join` are
+    alternatives to `start`.
+
+    ```python
+    config = RaftConfig(node_id=1, data_dir="data")
+    async with RaftNode(config, KeyValueStateMachine()) as node:
+        await node.propose(KeyValueCommand.put("color", b"green"))
+        color = await node.read(lambda state: state.get("color"))
+    ```
+
+    Args:
+        config: The node's settings.
+        state_machine: The state machine that committed commands are applied to.
+        peers: The Raft addresses of the initial members. Without peers, the node forms a
+            single-node cluster.
+        storage: The log storage. Defaults to SQLite in `config.data_dir`, or to memory if there is
+            no data directory.
+        transport: The transport. Defaults to gRPC on `config.listen_address`.
     """
 
     def __init__(
@@ -127,64 +142,83 @@ class RaftNode(Generic[C, R, S]):
         storage: LogStorage | None = None,
         transport: RaftTransport | None = None,
     ) -> Self:
-        """Construct and start a node."""
+        """Create a node and start it."""
         node = cls(config, state_machine, peers, storage=storage, transport=transport)
         await node.start()
         return node
 
-    # ------------------------------------------------------------------ life
+    # ------------------------------------------------------------------ lifecycle
 
     async def start(self) -> None:
-        """Open the disk and bind the port; a cluster of one leads when this returns.
+        """Open the storage and bind the port.
+
+        The node of a single-node cluster is the leader when this returns. Other clusters form in
+        the background; use `wait_for_leader` to wait for them.
 
         Raises:
-            StorageError: the data directory is in use, belongs to somebody else, or is damaged.
-            ListenError: the port is taken.
-            FormationError: the peers cannot be this node's.
+            StorageError: The data directory is in use, belongs to another node or is corrupt.
+            ListenError: The port cannot be bound.
+            FormationError: The peer list is not valid for this node.
         """
         await self._life.start()
 
     async def bootstrap(self, members: Peers, *, timeout: float | None = None) -> None:
-        """Start as one of the first members of a new cluster, and wait until it has a leader.
+        """Start as an initial member of a new cluster and wait for a leader.
 
-        Instead of `start`, and of `peers`: each member calls it with the same members, itself
-        among them or not, and nobody begins before all are there. A node that belongs to the
-        cluster already goes on with what it has.
+        Use this instead of `start` and `peers`. The cluster forms once every member has called it
+        with the same list. A node that already belongs to the cluster resumes from its stored
+        state.
+
+        Args:
+            members: The initial members. The list may include this node.
+            timeout: The time to wait in seconds, or None to wait indefinitely.
 
         Raises:
-            TimeoutError: not all came in time; the node goes on waiting for them.
-            NodeStopped: the members cannot form this cluster; the cause says why.
-            FormationError, StorageError, ListenError: as for `start`.
+            TimeoutError: Not all members started in time. The node keeps waiting for them.
+            NodeStopped: The members cannot form a cluster. The chained exception says why.
+            FormationError: See `start`.
+            StorageError: See `start`.
+            ListenError: See `start`.
         """
         self._life.list_peers(members)
         await self.start()
         await self.wait_for_leader(timeout)
 
     async def join(self, seeds: Sequence[str], *, timeout: float | None = None) -> None:
-        """Start as a new member of a cluster that exists, and wait until it has taken this node in.
+        """Start as a new member of an existing cluster and wait to be admitted.
 
-        Instead of `start`, and of `peers`: `seeds` are addresses of any of its members. The leader
-        adds this node as a learner, unless its `RaftConfig.admit_learners` forbids it; then this
-        waits for `add_learner`. A learner has no vote: `promote` gives it one. A node that belongs
-        to the cluster already goes on with what it has.
+        Use this instead of `start` and `peers`. The leader adds the node as a learner, which has no
+        vote until you call `promote`. If `RaftConfig.admit_learners` is off on the leader, this
+        waits for a call to `add_learner`. A node that already belongs to the cluster resumes from
+        its stored state.
+
+        Args:
+            seeds: The Raft addresses of one or more current members.
+            timeout: The time to wait in seconds, or None to wait indefinitely.
 
         Raises:
-            TimeoutError: it was not taken in in time; `status().waiting_for` says why, and the node
-                goes on trying.
-            NodeStopped: it never can be: the seeds belong to different clusters, or the node's id
-                is taken, or known with another data directory; the cause says which.
-            FormationError, StorageError, ListenError: as for `start`.
+            TimeoutError: The node was not admitted in time. It keeps retrying, and
+                `status().waiting_for` gives the reason.
+            NodeStopped: The node can never be admitted: the seeds belong to different clusters, or
+                its ID is in use or registered with another data directory. The chained exception
+                says which.
+            FormationError: See `start`.
+            StorageError: See `start`.
+            ListenError: See `start`.
         """
         self._life.list_peers(seeds, joining=True)
         await self.start()
         await self.wait_for_leader(timeout)
 
     async def shutdown(self, *, transfer: bool = True) -> None:
-        """Stop: refuse what is new, tell everybody who waits, release port and disk.
+        """Stop the node and release its port and storage.
 
-        A leader hands its leadership over first, if a majority is connected, so that the others
-        need not miss it; `transfer=False` leaves that out. Safe to call twice. Commands under way
-        end as `UnknownOutcome`.
+        New requests are rejected, and commands in flight fail with `UnknownOutcome`. Calling this
+        twice is safe.
+
+        Args:
+            transfer: Whether a leader that is connected to a quorum first transfers leadership,
+                which spares the cluster an election timeout.
         """
         if transfer:
             await self._life.resign()
@@ -192,7 +226,7 @@ class RaftNode(Generic[C, R, S]):
         self._deadlines.cancel()
 
     async def __aenter__(self) -> Self:
-        if not self._life.started or self._life.closing:  # of one that has ended, start says so
+        if not self._life.started or self._life.closing:  # `start` raises if it has stopped.
             await self.start()
         return self
 
@@ -206,20 +240,28 @@ class RaftNode(Generic[C, R, S]):
             await self.shutdown(transfer=error is None)
 
     async def wait_stopped(self) -> None:
-        """Return when the node was shut down; raise `NodeStopped` when it stopped by itself."""
+        """Wait until the node has stopped.
+
+        Raises:
+            NodeStopped: The node stopped because of an error, not because of `shutdown`.
+        """
         await self._life.wait()
 
     # ------------------------------------------------------------------ commands
 
     async def propose(self, command: C, *, timeout: float | None = None) -> R:
-        """Have the command agreed and applied; return what `apply` returned. Leader only.
+        """Replicate a command and return the result of `StateMachine.apply`.
 
-        `timeout` is in seconds; without one it is `RaftConfig.propose_timeout_ms`.
+        Only the leader accepts proposals.
+
+        Args:
+            command: The command to apply.
+            timeout: The time to wait in seconds. Defaults to `RaftConfig.propose_timeout_ms`.
 
         Raises:
-            RejectedError: the command surely had and will have no effect.
-            UnknownOutcome: it may have; a time-out is one of these.
-            CommandRejected: the state machine refused it.
+            RejectedError: The command had no effect and never will.
+            UnknownOutcome: The command may or may not take effect, for example after a timeout.
+            CommandRejected: The state machine rejected the command.
         """
         span = propose_span(self._life.own.node_id)
         if span is not None:
@@ -231,19 +273,27 @@ class RaftNode(Generic[C, R, S]):
         return await within(timeout, future)
 
     def propose_nowait(self, command: C) -> asyncio.Future[R]:
-        """As `propose`, with a future and without a time limit. Some refusals raise at once."""
+        """Submit a command and return a future for its result, without a timeout.
+
+        The outcomes are those of `propose`. Some rejections are raised immediately instead of
+        through the future.
+        """
         return self._propose(command, None)
 
     async def propose_many(
         self, commands: Sequence[C], *, timeout: float | None = None
     ) -> list[R | RaftError]:
-        """Propose commands in order, as cheaply as possible; return one outcome for each.
+        """Propose several commands in order, with less overhead than separate calls.
 
-        They are not atomic: another node may lead after some of them, and those that find no room
-        (`RaftConfig.max_uncommitted_entries`, `max_uncommitted_bytes`) have a `Busy` as outcome.
+        The call is not atomic: leadership can change after some of the commands. Commands that
+        exceed `RaftConfig.max_uncommitted_entries` or `max_uncommitted_bytes` get `Busy` as their
+        outcome.
+
+        Returns:
+            One result or `RaftError` for each command.
 
         Raises:
-            RejectedError: none of them was accepted; one that is too large is enough.
+            RejectedError: No command was accepted. One oversized command rejects the whole call.
         """
         driver = self._life.running()
         payloads = self._encode_all(commands)
@@ -254,7 +304,7 @@ class RaftNode(Generic[C, R, S]):
             async with asyncio.timeout(seconds):
                 if futures:
                     with suppress(RaftError):
-                        await futures[-1]  # which is answered last, as a rule
+                        await futures[-1]  # The last future usually completes last.
                 with suppress(RaftError, asyncio.InvalidStateError):
                     return [future.result() for future in futures]
                 for future in futures:
@@ -263,24 +313,30 @@ class RaftNode(Generic[C, R, S]):
                     except RaftError as error:
                         outcomes.append(error)
         except TimeoutError:
-            late = UnknownOutcome(f"no answer within {seconds:g} s")
+            late = UnknownOutcome(f"no response within {seconds:g} s")
             outcomes += [_outcome(future, late) for future in futures[len(outcomes) :]]
         return outcomes
 
     def session(
         self, ttl: float = 60.0, *, resume: SessionToken | None = None
     ) -> AbstractAsyncContextManager[ClientSession[C, R]]:
-        """Open a session: in it, a command that is proposed again takes effect once. Leader only.
+        """Open a client session, in which a retried command is applied at most once.
 
-            async with node.session() as session:
-                await session.propose(command)
+        Only the leader accepts sessions. The session closes at the end of the `async with` block.
 
-        It ends when nothing was proposed in it for `ttl` seconds of the log's time, or with the
-        `async with`. `resume` goes on with one that was detached from another node.
+        ```python
+        async with node.session() as session:
+            await session.propose(command)
+        ```
+
+        Args:
+            ttl: The idle time after which the session expires, in seconds of log time.
+            resume: A token from `ClientSession.detach`, to continue a session that was opened on
+                another node.
 
         Raises:
-            RejectedError: it was not opened.
-            UnknownOutcome: it may have been opened; it will expire by itself.
+            RejectedError: The session was not opened.
+            UnknownOutcome: The session may have been opened. If so, it expires after `ttl`.
         """
         return client_session(
             self._propose_in_session, ttl, resume, self.config.propose_timeout_ms / 1000
@@ -295,10 +351,10 @@ class RaftNode(Generic[C, R, S]):
         max_staleness: float | None = None,
         timeout: float | None = None,
     ) -> S:
-        """Return this node's applied state, by default as it is here; it must not be changed.
+        """Return this node's applied state, by default without consulting the leader.
 
-        What `read` says about the arguments and the errors holds here, too. What is returned is
-        the state itself: it goes on changing with the next `await`.
+        The return value is the live state, not a copy. Do not modify it, and expect it to change at
+        the next `await`. The arguments and exceptions are those of `read`.
         """
         return await self.read(
             lambda state: state,
@@ -315,26 +371,34 @@ class RaftNode(Generic[C, R, S]):
         max_staleness: float | None = None,
         timeout: float | None = None,
     ) -> T:
-        """Return what the function returns for this node's state; on any node of the cluster.
+        """Call a function on this node's state and return its result.
 
-        `linearizable`: the state holds everything that was acknowledged, anywhere, before the call;
-        it costs a round of messages that all reads of the moment share. `lease`: the same without
-        messages, on a leader only and if `RaftConfig.lease_reads` allows it; as safe as the clocks.
-        `local`: the state as it is here, perhaps behind; with `max_staleness`, in seconds, only if
-        this node has heard of its leader (and a leader of its quorum) since then, and has applied
-        all that it knows to be agreed. The function must neither change the state nor keep a
-        reference to it, and is no `async def`: the state changes with every `await`. `timeout` is
-        in seconds.
+        Any node can serve reads. There are three consistency levels:
+
+        * `linearizable`: the state includes every command acknowledged by any node before the call.
+        This costs one round of heartbeats, which concurrent reads share.
+        * `lease`: the same guarantee without messages, provided that clock drift is bounded. It
+        works only on the leader and requires `RaftConfig.lease_reads`.
+        * `local`: this node's state, which may be stale.
+
+        Args:
+            function: A synchronous function of the state. It must not modify the state or keep a
+                reference to it, because the state can change at every `await`.
+            consistency: The consistency level.
+            max_staleness: For local reads, the maximum time in seconds since this node heard from
+                its leader (or, on the leader, from a quorum). The node must also have applied every
+                entry that it knows to be committed.
+            timeout: The time to wait in seconds. Defaults to `RaftConfig.propose_timeout_ms`.
 
         Raises:
-            NoQuorum: no majority has confirmed the leader in time.
-            LeaseUnavailable: there is no lease at the moment.
-            NotLeader: nobody is known to lead, or this node does not and was asked for its lease.
-            TooStale: a local read, and the state may be older than `max_staleness`.
-            Busy: too many reads wait.
+            NoQuorum: A quorum did not confirm the leader in time.
+            LeaseUnavailable: The leader does not currently hold a lease.
+            NotLeader: No leader is known, or a lease read was made on a follower.
+            TooStale: The local state may be older than `max_staleness`.
+            Busy: Too many reads are pending.
         """
         if consistency not in _CONSISTENCIES:
-            raise ValueError(f"there is no consistency {consistency!r}, only {_CONSISTENCIES}")
+            raise ValueError(f"unknown consistency {consistency!r}; use one of {_CONSISTENCIES}")
         if inspect.iscoroutinefunction(function):
             raise TypeError(_ASYNC_READ)
         if consistency != "local":
@@ -350,7 +414,7 @@ class RaftNode(Generic[C, R, S]):
         elif max_staleness is not None:
             self._life.running().pending_requests.check_staleness(max_staleness)
         found = function(self._life.state_machine.state)
-        if inspect.iscoroutine(found):  # of a lambda around an `async def`
+        if inspect.iscoroutine(found):  # A lambda can wrap an `async def`.
             found.close()
             raise TypeError(_ASYNC_READ)
         return found
@@ -360,53 +424,62 @@ class RaftNode(Generic[C, R, S]):
     async def change_membership(
         self, change: MembershipChange, *, timeout: float | None = None
     ) -> None:
-        """Change who belongs to the cluster; return when that is in force for good. Leader only.
+        """Change the cluster's membership and wait until the change is committed.
 
-        Whoever is promoted must catch up first, so this can take as long as a snapshot does;
-        `timeout` is in seconds, and without one this waits.
+        Only the leader accepts membership changes. A learner must catch up before it is promoted,
+        so the call can take as long as a snapshot transfer.
+
+        Args:
+            change: The members to add, promote, demote, remove or update.
+            timeout: The time to wait in seconds, or None to wait indefinitely.
 
         Raises:
-            RejectedError: the change does not take place; `InvalidChange` says that it never could,
-                `ChangeRefused` why it does not now.
-            UnknownOutcome: it may take place.
+            RejectedError: The change did not take effect. `InvalidChange` means that it is not
+                valid, and `ChangeRefused` that it is not possible now.
+            UnknownOutcome: The change may or may not take effect.
         """
         _check(change)
         future = self._life.running().change_membership(change)
         await (future if timeout is None else within(timeout, future))
 
     async def add_learner(self, node_id: int, raft_address: str, client_address: str = "") -> None:
-        """Let a node belong to the cluster without a vote; start it afterwards, with an empty disk.
+        """Add a node as a learner, which receives the log but has no vote.
 
-        Its peers are then any members of the cluster. A node that calls `join` is added by itself.
+        Then start the node with an empty data directory and any current members as its peers. A
+        node that calls `join` is added automatically.
         """
         member = Member(NodeId(node_id), raft_address, client_address)
         await self.change_membership(MembershipChange(add=(member,)))
 
     async def promote(self, node_id: int) -> None:
-        """Give a learner a vote, once it has caught up."""
+        """Promote a learner to a voter once it has caught up."""
         await self.change_membership(MembershipChange(promote=(NodeId(node_id),)))
 
     async def remove(self, node_id: int) -> None:
-        """Let a node belong to the cluster no longer; the leader itself then hands over."""
+        """Remove a member. A leader that removes itself then transfers leadership."""
         await self.change_membership(MembershipChange(remove=(NodeId(node_id),)))
 
     async def transfer_leadership(self, to: int | None = None) -> NodeId:
-        """Hand leadership over, to the most advanced voter unless one is named; return who has it.
+        """Transfer leadership to another voter and return the new leader's ID.
 
-        Until it has ended, two of the longest election timeouts at most, proposals and reads are
-        refused with `TransferInProgress`. Naming the leader itself changes nothing.
+        The transfer takes at most twice the maximum election timeout. Meanwhile, proposals and
+        reads fail with `TransferInProgress`.
+
+        Args:
+            to: The target's node ID. Defaults to the most up-to-date voter. Naming the current
+                leader has no effect.
 
         Raises:
-            NotLeader: this node does not lead.
-            TransferInProgress: another transfer is under way.
-            InvalidChange: there is no such other voter.
-            TransferFailed: it has not worked; this node, or another one, leads.
+            NotLeader: This node is not the leader.
+            TransferInProgress: Another transfer is in progress.
+            InvalidChange: The target is not a voter, or there is no other voter.
+            TransferFailed: The target did not become leader. This node or a third one leads.
         """
         driver = self._life.running()
         if to == self.node_id and self.is_leader:
             return self.node_id
         events, target = self.events, None if to is None else NodeId(to)
-        whom = "the most advanced voter" if to is None else f"node {to}"
+        whom = "the most up-to-date voter" if to is None else f"node {to}"
         events.tell(RaftEvent.TRANSFER_BEGAN, to=whom)
         try:
             leader_id: NodeId = await driver.pending_requests.transfer(target)
@@ -416,39 +489,42 @@ class RaftNode(Generic[C, R, S]):
         events.tell(RaftEvent.TRANSFER_ENDED, leader=leader_id)
         return leader_id
 
-    # ------------------------------------------------------------------ upkeep of this node
+    # ------------------------------------------------------------------ local maintenance
 
     async def snapshot(self) -> LogIndex:
-        """Take a snapshot of everything that is applied by now; return its index when it is kept.
+        """Take a snapshot of the applied state and return its index once it is durable.
 
-        Nodes do so by themselves (`RaftConfig.snapshot_interval_entries`); call this before a
-        backup, or before the process is moved.
+        Nodes take snapshots automatically (see `RaftConfig.snapshot_interval_entries`). Call this
+        before a backup or before moving the process.
 
         Raises:
-            StorageError: the disk has refused it; nothing is lost.
-            NotReady: there is no cluster yet.
+            StorageError: The snapshot could not be written. No data is lost.
+            NotReady: The cluster has not formed yet.
         """
         meta = await self._life.running().snapshots.ask()
         return meta.index
 
     async def open_snapshot(self) -> tuple[SnapshotMeta, OpenSnapshot]:
-        """Take a snapshot as `snapshot` does, and open it: the state as a file, for backups.
+        """Take a snapshot and open it for reading, for example to write a backup.
 
         Raises:
-            StorageError: the disk has refused it; nothing is lost.
-            NotReady: there is no cluster yet.
+            StorageError: The snapshot could not be written. No data is lost.
+            NotReady: The cluster has not formed yet.
         """
         keeper = self._life.running().snapshots
         return await keeper.newest(await keeper.ask())
 
     async def compact(self, keep: int | None = None) -> LogIndex:
-        """Take a snapshot, and free the log behind it; return the first entry that is kept.
+        """Take a snapshot, compact the log and return the index of the first entry kept.
 
-        `keep` entries stay for followers that are a little late, by default
-        `RaftConfig.snapshot_trailing_entries`; what a live follower still needs stays in any case.
+        Entries that a live follower still needs are always kept.
+
+        Args:
+            keep: The number of entries to keep for followers that lag slightly. Defaults to
+                `RaftConfig.snapshot_trailing_entries`.
 
         Raises:
-            StorageError: the disk has refused the snapshot; nothing was freed.
+            StorageError: The snapshot could not be written, so the log was not compacted.
         """
         if keep is not None and keep < 0:
             raise ValueError(f"keep is {keep}; it must not be negative")
@@ -459,36 +535,39 @@ class RaftNode(Generic[C, R, S]):
         )
 
     async def reconfigure(self, **fields: Any) -> RaftConfig:
-        """Change settings while the node runs; return all of them as they are now.
+        """Change settings of the running node and return the resulting configuration.
 
-        `config.RECONFIGURABLE` names those that can change: timeouts, limits, the rhythm of
-        snapshots. Give every member the same timeouts.
+        `conveyor_raft.config.RECONFIGURABLE` lists the settings that can change: timeouts, limits
+        and snapshot intervals. Use the same timeouts on every member.
 
         Raises:
-            ValueError: a setting that cannot change or does not exist, or a value that makes no
-                sense; nothing has changed.
+            ValueError: A setting is unknown, cannot change at run time or has an invalid value.
+                Nothing was changed.
         """
         for name in fields:
             if name not in RaftConfig.model_fields:
                 raise ValueError(f"RaftConfig has no setting {name!r}")
             if name not in RECONFIGURABLE:
-                raise ValueError(f"{name} cannot change while the node runs; restart it with it")
+                raise ValueError(
+                    f"{name} cannot change while the node is running; restart the node with the "
+                    "new value"
+                )
         config = RaftConfig(**{**dict(self.config), **fields})
         self._life.reconfigure(config)
         self.config = config
         self._deadlines.seconds = config.propose_timeout_ms / 1000
         return config
 
-    # ------------------------------------------------------------------ what can be seen
+    # ------------------------------------------------------------------ status
 
     async def wait_for_leader(self, timeout: float | None = None) -> Member:
-        """Return the leader as soon as this node knows one.
+        """Wait until this node knows a leader, and return the leader.
 
         Raises:
-            TimeoutError: there was none in time; `status().waiting_for` may say why.
-            NodeStopped: the node has stopped by itself.
+            TimeoutError: No leader was known in time. `status().waiting_for` may give the reason.
+            NodeStopped: The node stopped because of an error.
         """
-        self._life.raise_failure()  # The last leader that it knew is no news.
+        self._life.raise_failure()  # A failed node's last known leader is stale.
         async with asyncio.timeout(timeout):
             async for _ in self.watch():
                 if (leader := self.leader_member) is not None:
@@ -497,7 +576,7 @@ class RaftNode(Generic[C, R, S]):
         raise ShuttingDown("the node was shut down")
 
     async def wait_applied(self, index: int, timeout: float | None = None) -> None:
-        """Return when everything up to the index is in this node's state."""
+        """Wait until this node has applied the log up to `index`."""
         async with asyncio.timeout(timeout):
             async for event in self.watch():
                 if isinstance(event, Applied) and event.index >= index:
@@ -506,16 +585,17 @@ class RaftNode(Generic[C, R, S]):
         raise ShuttingDown("the node was shut down")
 
     def watch(self) -> Watcher:
-        """Return an async iterator over `NodeEvent`: the levels of now, then every change.
+        """Return an async iterator of `NodeEvent`: the current values, then each change.
 
-        A slow watcher sees the newest level, not each step. It ends when the node stops.
+        A slow consumer skips intermediate values and sees only the latest. The iterator ends when
+        the node stops.
         """
         driver = self._life.driver
         leadership = _NOBODY if driver is None else driver.leadership()
         return self._life.watchers.add(leadership, Applied(self.applied_index))
 
     def status(self) -> RaftStatus:
-        """Return one picture of the node."""
+        """Return the node's current status."""
         driver = self._life.driver
         peers = []
         if driver is not None:
@@ -549,86 +629,86 @@ class RaftNode(Generic[C, R, S]):
         )
 
     def statistics(self) -> dict[str, int]:
-        """Return counters since the start."""
+        """Return the node's counters and gauges. Counters restart with the node."""
         return {} if self._life.driver is None else self._life.driver.statistics()
 
     @property
     def events(self) -> EventLog:
-        """What has happened to this node, under stable codes, and what happens next."""
+        """The node's recent and future events, each with a stable code."""
         return self._life.events
 
     @property
     def machine(self) -> Any:
-        """The state machine that the node was given."""
+        """The state machine that was passed to the constructor."""
         return self._life.state_machine.inner
 
     @property
     def generation(self) -> int:
-        """How often the state was replaced by one that is not its continuation, from 1.
+        """The generation of the state, starting at 1.
 
-        A restored backup begins a generation, and so does a recovered cluster; what a client holds
-        of an earlier one (sessions, cached state) is void.
+        Restoring a backup or recovering a cluster replaces the state and increments the generation.
+        Sessions and cached state from an earlier generation are invalid.
         """
         return self._life.state_machine.generation
 
     @property
     def index_shift(self) -> int:
-        """What `Entry.index` is ahead of the log's index, since a state came from elsewhere."""
+        """The offset that is added to the log index to give `Entry.index` after a restore."""
         return self._life.state_machine.shift
 
     @property
     def node_id(self) -> NodeId:
-        """This node."""
+        """The ID of this node."""
         return self._life.own.node_id
 
     @property
     def address(self) -> str:
-        """The raft address that the peers are told; empty before the start."""
+        """The advertised Raft address. Empty before the node has started."""
         return self._life.own.raft_address
 
     @property
     def cluster_id(self) -> str:
-        """The cluster, as hexadecimal digits; empty while there is none."""
+        """The cluster ID in hexadecimal. Empty until the cluster has formed."""
         return "" if self._life.driver is None else self._life.driver.identity.cluster_id.hex()
 
     @property
     def role(self) -> RaftRole:
-        """What this node is at the moment."""
+        """The node's current role."""
         return RaftRole.FOLLOWER if self._life.driver is None else self._life.driver.core.role
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads, as far as it knows."""
+        """Whether this node believes that it is the leader."""
         return self.role is RaftRole.LEADER
 
     @property
     def term(self) -> Term:
-        """The newest term that this node has seen."""
+        """The latest term that this node has seen."""
         return Term(0) if self._life.driver is None else self._life.driver.core.term
 
     @property
     def leader_id(self) -> NodeId | None:
-        """Who leads, as far as this node knows."""
+        """The ID of the leader, or None if this node knows no leader."""
         return None if self._life.driver is None else self._life.driver.core.leader_id
 
     @property
     def leader_member(self) -> Member | None:
-        """The leader with its addresses."""
+        """The leader and its addresses, or None if this node knows no leader."""
         return None if self._life.driver is None else self._life.driver.member(self.leader_id)
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The membership in force; empty while there is no cluster."""
+        """The current members. Empty until the cluster has formed."""
         return () if self._life.driver is None else self._life.driver.members
 
     @property
     def commit_index(self) -> LogIndex:
-        """Everything up to here is agreed, as far as this node knows."""
+        """The highest index that this node knows to be committed."""
         return LogIndex(0) if self._life.driver is None else self._life.driver.core.commit_index
 
     @property
     def applied_index(self) -> LogIndex:
-        """Everything up to here is in this node's state."""
+        """The highest index that this node has applied."""
         return LogIndex(0) if self._life.driver is None else self._life.driver.applier.index
 
     @property
@@ -643,7 +723,7 @@ class RaftNode(Generic[C, R, S]):
         snapshot = None if self._life.driver is None else self._life.driver.core.snapshot
         return LogIndex(0) if snapshot is None else snapshot.index
 
-    # ------------------------------------------------------------------ inside
+    # ------------------------------------------------------------------ internals
 
     def _new_life(
         self,
@@ -684,8 +764,8 @@ class RaftNode(Generic[C, R, S]):
             payload = self._life.state_machine.encode_command(command)
         except (AttributeError, TypeError) as error:
             raise TypeError(
-                f"the command {command!r:.200} cannot be encoded ({error}); check the types"
-                " of what is in it"
+                f"cannot encode the command {command!r:.200} ({error}); check the types of its "
+                "fields"
             ) from error
         if len(payload) > self.config.max_payload_bytes:
             raise PayloadTooLarge(len(payload), self.config.max_payload_bytes)
@@ -695,7 +775,7 @@ class RaftNode(Generic[C, R, S]):
         try:
             payloads = self._life.state_machine.encode_commands(commands)
         except (AttributeError, TypeError):
-            return [self._encode(command) for command in commands]  # which names the wrong one
+            return [self._encode(command) for command in commands]  # This names the bad command.
         largest = max(map(len, payloads), default=0)
         if largest > self.config.max_payload_bytes:
             raise PayloadTooLarge(largest, self.config.max_payload_bytes)
@@ -717,7 +797,7 @@ class RaftNode(Generic[C, R, S]):
 
 
 def _outcome(future: asyncio.Future[R], late: RaftError) -> R | RaftError:
-    """Return how a command has ended; for one that has not, `late`, and nobody waits any more."""
+    """Return a command's outcome. If it is still pending, cancel it and return `late`."""
     if not future.done():
         future.cancel()
     try:
@@ -727,11 +807,11 @@ def _outcome(future: asyncio.Future[R], late: RaftError) -> R | RaftError:
 
 
 def _check(change: MembershipChange) -> None:
-    """Refuse ids that are no numbers here, before they reach the core: it would stop the leader."""
+    """Reject node IDs that are not integers, which would crash the leader's core."""
     added = [member.node_id for member in (*change.add, *change.update)]
     for node_id in (*added, *change.promote, *change.demote, *change.remove):
         if not isinstance(node_id, int):
-            raise InvalidChange(f"the node id {node_id!r} is no number; write it as an int")
+            raise InvalidChange(f"the node ID {node_id!r} is not an integer")
 
 
 def _peer(driver: Driver[Any, Any, Any], member: Member) -> PeerStatus:

@@ -1,14 +1,10 @@
-"""`RemoteNode`: a running node, asked from outside over its raft port.
+"""`RemoteNode`: an administrative client for the Raft port of a running node.
 
-    async with RemoteNode("10.0.0.1:7001") as node:
-        print((await node.status()).role)
-        await node.create_backup("before the upgrade")
+Operator tools such as the `conveyor-raft` command use it. It does not carry application commands;
+the application provides its own API for those.
 
-What for: operators' tools, the `conveyor-raft` command first of all. Commands of an application do
-not go this way: they are its own affair.
-
-Rules kept: every call has a deadline; what the node refuses is raised as the node has raised it;
-with `tls` the caller presents a node's certificate, and speaks only with a node of the same domain.
+Every call has a deadline, and errors are re-raised with the type that the node raised. With `tls`,
+the client presents a node certificate and connects only to nodes of the same trust domain.
 """
 
 from __future__ import annotations
@@ -34,14 +30,26 @@ from conveyor_raft.wire import admin_pb2, admin_pb2_grpc, backup_pb2_grpc
 from conveyor_raft.wire import backup_pb2 as pb
 
 _OPTIONS = {"grpc.min_reconnect_backoff_ms": 10_000}
-"""There is one node to reach: it may take its time to answer."""
+"""There is no other node to fail over to, so allow a slow connection."""
 _PIECE_BYTES = 256 * 1024
 _FILE_SECONDS = 3_600.0
 _RESTORE_SECONDS = 600.0
 
 
 class RemoteNode:
-    """One node at an address; `timeout` is in seconds, for each call that moves no file."""
+    """An administrative client for one running node.
+
+    ```python
+    async with RemoteNode("10.0.0.1:7001") as node:
+        print((await node.status()).role)
+        await node.create_backup("before the upgrade")
+    ```
+
+    Args:
+        address: The node's Raft address.
+        tls: The certificate of any node, if the cluster uses mutual TLS.
+        timeout: The deadline in seconds for calls that do not create, transfer or restore a backup.
+    """
 
     def __init__(
         self, address: str, *, tls: TlsConfig | None = None, timeout: float = 10.0
@@ -64,13 +72,13 @@ class RemoteNode:
         if self._channel is not None:
             await self._channel.close()
 
-    # ------------------------------------------------------------------ the node
+    # ------------------------------------------------------------------ status and membership
 
     async def status(self) -> admin_pb2.GetStatusResponse:
-        """Return one picture of the node.
+        """Return the node's current status.
 
         Raises:
-            Unreachable: nobody answers there, or no node.
+            Unreachable: No Raft node responds at the address.
         """
         try:
             return await self._admin.GetStatus(admin_pb2.GetStatusRequest(), timeout=self._timeout)
@@ -78,7 +86,7 @@ class RemoteNode:
             raise raised(error, self.address) from error
 
     async def transfer_leadership(self, to: int | None = None) -> int:
-        """Have the node hand leadership over; return who leads then. It must lead."""
+        """Transfer leadership away from this node and return the new leader's ID."""
         request = admin_pb2.TransferLeadershipRequest(to=to or 0)
         try:
             answer = await self._admin.TransferLeadership(request, timeout=self._timeout)
@@ -94,10 +102,10 @@ class RemoteNode:
         remove: Sequence[int] = (),
         update: Sequence[Member] = (),
     ) -> None:
-        """Have the node change the membership; it must lead.
+        """Change the membership. The node must be the leader.
 
-        `update`: members with other addresses; without a client address they keep theirs.
-        Whoever is promoted must catch up first, so this may take as long as `timeout` allows.
+        `update` gives members new addresses; a member without a client address keeps its current
+        one. A learner must catch up before it is promoted, so the call can take the full timeout.
         """
         request = admin_pb2.ChangeMembershipRequest(
             add=map(encode_member, add),
@@ -110,12 +118,12 @@ class RemoteNode:
         except grpc.aio.AioRpcError as error:
             raise raised(error, self.address, changes=True) from error
 
-    # ------------------------------------------------------------------ its backups
+    # ------------------------------------------------------------------ backups
 
     async def create_backup(
         self, description: str = "", *, allow_stale: bool = False
     ) -> pb.SnapshotInfo:
-        """Have the node take a backup into its own directory."""
+        """Create a backup in the node's backup directory."""
         request = pb.CreateSnapshotRequest(description=description, allow_stale=allow_stale)
         try:
             answer = await self._backups.CreateSnapshot(request, timeout=_RESTORE_SECONDS)
@@ -124,7 +132,7 @@ class RemoteNode:
         return answer.snapshot
 
     async def list_backups(self) -> list[pb.SnapshotInfo]:
-        """Return what the node keeps, the newest first."""
+        """Return the backups stored on the node, newest first."""
         try:
             answer = await self._backups.ListSnapshots(
                 pb.ListSnapshotsRequest(), timeout=self._timeout
@@ -134,7 +142,7 @@ class RemoteNode:
         return list(answer.snapshots)
 
     async def delete_backup(self, snapshot_id: str) -> None:
-        """Have the node delete a backup."""
+        """Delete a backup from the node."""
         request = pb.DeleteSnapshotRequest(snapshot_id=snapshot_id)
         try:
             await self._backups.DeleteSnapshot(request, timeout=self._timeout)
@@ -142,7 +150,7 @@ class RemoteNode:
             raise raised(error, self.address) from error
 
     async def state_metadata(self) -> pb.StateMetadata:
-        """Return what a backup taken now would stand for."""
+        """Return the metadata that a backup taken now would have."""
         try:
             answer = await self._backups.GetStateMetadata(
                 pb.GetStateMetadataRequest(), timeout=self._timeout
@@ -157,10 +165,10 @@ class RemoteNode:
         path: Path,
         compression: pb.Compression.ValueType = pb.COMPRESSION_GZIP,
     ) -> BackupFile:
-        """Copy a backup of the node into a file, checked and durable on return.
+        """Download a backup to a file, which is verified and durable when this returns.
 
         Raises:
-            BackupError: it did not arrive whole, or this disk refused it; there is no file.
+            BackupError: The download was incomplete or could not be written. No file is left.
         """
         request = pb.StreamSnapshotRequest(snapshot_id=snapshot_id, compression=compression)
         inflating = Inflating(compression)
@@ -179,7 +187,7 @@ class RemoteNode:
                 else:
                     await asyncio.to_thread(append, answer.data)
             if upload is None:
-                raise Unreachable(f"{self.address} ended the stream without a word")
+                raise Unreachable(f"{self.address} closed the stream without sending any data")
             return await asyncio.to_thread(upload.finish)
         except grpc.aio.AioRpcError as error:
             raise raised(error, self.address) from error
@@ -190,10 +198,11 @@ class RemoteNode:
     async def upload_backup(
         self, path: Path, compression: pb.Compression.ValueType = pb.COMPRESSION_GZIP
     ) -> pb.SnapshotInfo:
-        """Copy a file into the node's directory of backups; it is checked here before.
+        """Verify a backup file and upload it to the node's backup directory.
 
         Raises:
-            BackupError: it is no whole backup, or the node has no room; nothing has changed.
+            BackupError: The file is not an intact backup, or the node's disk is full. Nothing was
+                changed.
         """
         backup = await asyncio.to_thread(read_backup, path)
 
@@ -216,7 +225,7 @@ class RemoteNode:
     async def restore_backup(
         self, snapshot_id: str, *, validate_only: bool = False
     ) -> pb.RestoreSnapshotResponse:
-        """Make a backup in the node's directory the state of the cluster. The node must lead."""
+        """Restore the cluster from a backup stored on the node, which must be the leader."""
         request = pb.RestoreSnapshotRequest(snapshot_id=snapshot_id, validate_only=validate_only)
         try:
             return await self._backups.RestoreSnapshot(request, timeout=_RESTORE_SECONDS)
@@ -242,11 +251,13 @@ async def _dial(address: str, tls: TlsConfig | None) -> grpc.aio.Channel:
             operator_credentials,
         )
     except ImportError as error:
-        raise TlsError("TLS needs the package cryptography; install conveyor-raft[tls]") from error
+        raise TlsError(
+            "TLS requires the cryptography package; install conveyor-raft with the `tls` extra"
+        ) from error
     credentials = operator_credentials(tls)
     try:
         node_id = await credentials.identify(address)
     except OSError as error:
-        raise Unreachable(f"no answer from {address} by TLS: {error}") from error
+        raise Unreachable(f"cannot connect to {address} over TLS: {error}") from error
     channel: grpc.aio.Channel = credentials.channel(address, node_id, _OPTIONS)
     return channel

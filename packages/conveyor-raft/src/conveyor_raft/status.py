@@ -1,8 +1,8 @@
-"""What a node says about itself: one picture (`RaftStatus`) and a stream of changes (`NodeEvent`).
+"""A node's status (`RaftStatus`) and its change notifications (`NodeEvent`).
 
-Rules kept: both are plain frozen records, cheap to make and safe to keep. The events are levels,
-not a journal: a watcher that was slow sees the newest term and the newest applied index, and never
-makes the node hold a backlog for it.
+Both are frozen dataclasses that are cheap to create and safe to keep. Notifications are
+level-triggered: a slow watcher sees the latest term and applied index, so the node never holds a
+backlog for it.
 """
 
 from __future__ import annotations
@@ -15,20 +15,26 @@ from conveyor_raft.core.types import LogIndex, Member, MembershipStatus, NodeId,
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """One of the others."""
+    """The connection and replication status of one peer."""
 
     node_id: NodeId
     raft_address: str
     connected: bool
     match_index: LogIndex | None = None
-    """Up to here its log is known to equal the leader's; a leader alone knows."""
+    """The highest index known to be replicated on the peer. Only the leader knows it."""
     state: str = ""
-    """How a leader sends it entries: probe, replicate or snapshot."""
+    """The leader's replication mode for the peer: `probe`, `replicate` or `snapshot`."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeHealth:
-    """Whether a node keeps up: the latest of its last turns, what waits, and what is wrong."""
+    """Indicators of whether a node keeps up with its load.
+
+    Attributes:
+        loop_lag_ms: The highest recent lag of the event loop.
+        inbox: The number of messages that are queued for the driver.
+        troubles: The overload conditions that currently apply.
+    """
 
     loop_lag_ms: int = 0
     inbox: int = 0
@@ -37,7 +43,7 @@ class NodeHealth:
 
 @dataclass(frozen=True, slots=True)
 class RaftStatus:
-    """One node at one moment."""
+    """The status of a node at one point in time."""
 
     node_id: NodeId
     cluster_id: str
@@ -51,27 +57,27 @@ class RaftStatus:
     members: tuple[Member, ...]
     peers: tuple[PeerStatus, ...]
     waiting_for: tuple[str, ...] = ()
-    """While the cluster is not formed: whom the node waits for, and why."""
+    """Before the cluster has formed: the peers that the node is waiting for, and why."""
     suspect: bool = False
-    """Whether its disk may have lost something that it promised; then it votes for nobody."""
+    """Whether the storage may have lost acknowledged data. A suspect node does not vote."""
     disk_obstacle: str = ""
-    """Why its disk cannot finish a write at the moment; empty if it can."""
+    """The reason why writes are currently blocked, or an empty string."""
     standing: MembershipStatus = MembershipStatus.STRANGER
-    """What the node is to its cluster by all that it knows: voter, learner, removed, or nothing."""
+    """The node's membership according to its own log: voter, learner, removed or none."""
     stopped_because: str | None = None
     health: NodeHealth = NodeHealth()
     statistics: Mapping[str, int] = field(default_factory=dict)
     generation: int = 1
-    """How often the state was replaced by one that is not its continuation, from 1."""
+    """The generation of the state. See `RaftNode.generation`."""
     parts: Mapping[NodeId, str] = field(default_factory=dict)
-    """What each member is: voter, learner, or leaving."""
+    """The kind of each member: `voter`, `learner` or `leaving`."""
     suspicion: str = ""
-    """Why it is suspect, and what can be done about it; empty if it is not."""
+    """Why the node is suspect and how to fix it, or an empty string."""
 
 
 @dataclass(frozen=True, slots=True)
 class LeadershipChanged:
-    """Role, term or leader changed."""
+    """The node's role, term or leader changed."""
 
     role: RaftRole
     term: Term
@@ -80,7 +86,7 @@ class LeadershipChanged:
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """Everything up to `index` is in the state now (a restored snapshot included)."""
+    """The node has applied the log up to `index`, possibly by restoring a snapshot."""
 
     index: LogIndex
 

@@ -1,8 +1,8 @@
-"""Watching a node: levels, not a journal.
+"""Level-triggered notifications of leadership changes and applied entries.
 
-Rules kept: a watcher costs the node one flag; whatever happened while it was busy is one event with
-the newest value; it sees the level at the moment of `watch` first, so there is no gap between
-looking and watching; a watcher that nobody refers to is forgotten.
+A watcher stores only the latest value of each kind, so a slow consumer costs the node no memory.
+Its first events are the values at the time of `watch`, which leaves no gap between reading and
+watching. The node holds watchers by weak reference.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from conveyor_raft.status import Applied, LeadershipChanged, NodeEvent
 
 
 class Watcher:
-    """An async iterator over `NodeEvent`; it ends when the node stops."""
+    """An async iterator of `NodeEvent` that ends when the node stops."""
 
     def __init__(self, leadership: LeadershipChanged, applied: Applied) -> None:
         self._leadership: LeadershipChanged | None = leadership
@@ -27,7 +27,7 @@ class Watcher:
         return self
 
     async def __anext__(self) -> NodeEvent:
-        """Return the newest change of leadership if there is one, else of the applied index."""
+        """Return the latest leadership change if there is one, else the applied index."""
         while self._leadership is None and self._applied is None:
             if self._ended:
                 raise StopAsyncIteration
@@ -42,7 +42,7 @@ class Watcher:
         return event
 
     def notify(self, event: NodeEvent | None) -> None:
-        """Replace what the watcher has not seen yet; None ends it."""
+        """Replace the pending event of the same kind. None ends the iteration."""
         match event:
             case LeadershipChanged():
                 self._leadership = event
@@ -62,9 +62,9 @@ class Watchers:
         self._ended = False
 
     def add(self, leadership: LeadershipChanged, applied: Applied) -> Watcher:
-        """Return a new watcher, which begins with these levels."""
+        """Return a new watcher that yields these values first."""
         if len(self._all) >= self._max:
-            raise Busy(f"the node has {self._max} watchers already (RaftConfig.watchers_max)")
+            raise Busy(f"the node already has {self._max} watchers (RaftConfig.watchers_max)")
         watcher = Watcher(leadership, applied)
         if self._ended:
             watcher.notify(None)
@@ -72,7 +72,7 @@ class Watchers:
         return watcher
 
     def notify(self, event: NodeEvent | None) -> None:
-        """Tell all; None ends them."""
+        """Notify all watchers. None ends them."""
         self._ended = self._ended or event is None
         if self._all:
             for watcher in list(self._all):
