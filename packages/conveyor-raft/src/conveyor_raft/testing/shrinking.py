@@ -2,8 +2,8 @@
 
 Delta debugging (Zeller and Hildebrandt, 2002) over the script of a seed: faults are calmed one kind
 after the other, then faults and proposals are left out in ever smaller groups, as long as the same
-rule breaks. What a run draws for one event does not depend on another (`omissions`), so most of what
-is left out was not needed, and what remains reads as the story of the bug.
+rule breaks. What a run draws for one event does not depend on another (`omissions`), so most of
+what is left out was not needed, and what remains reads as the story of the bug.
 """
 
 from __future__ import annotations
