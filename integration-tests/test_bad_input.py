@@ -210,7 +210,7 @@ async def test_an_unknown_service_is_waited_for_by_name(world: World) -> None:
         (CYCLE, "left -> right -> left"),
         ("a: [b", "manifest.yaml:1"),
         ("apiVersion: conveyor/v1\nkind: Pipelin\nmetadata: {name: a}", "did you mean 'Pipeline'"),
-        (LATER.manifest.replace("keep", "Keep It"), "is not a name"),
+        (LATER.manifest.replace("keep", "Keep It"), "is not a valid name"),
         (LATER.manifest.replace("sink:", "snk:"), "did you mean 'sink'"),
         ("&a [*a]", "manifest.yaml:1"),
     ],

@@ -49,7 +49,7 @@ async def test_a_running_cluster_takes_other_settings(tmp_path: Path) -> None:
         await wait_until(lambda: said(sidecar, by_first), "the other worker", needs=[sidecar])
 
         refused = await running.conveyor("set", "router/1", "backup.keep=1", expect=1)
-        assert "backup.keep=1: '1' is too small; allowed is 2 to 10000" in refused
+        assert "backup.keep=1: '1' is too small; allowed values: 2 to 10000" in refused
         unknown = await running.conveyor("set", "router/1", "log.levl=info", expect=1)
         assert "did you mean 'log.level'?" in unknown
         twice = await running.conveyor("set", "router/1", "a=1", "a=2", expect=2)

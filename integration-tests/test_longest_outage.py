@@ -26,7 +26,7 @@ kind: Sink
 metadata: {name: staged}
 spec: {declares: {transactional: true}}
 ---"""
-TOO_SHORT = "gives up prepared rows after 15m, and the pipeline is to survive an outage of"
+TOO_SHORT = "aborts prepared transactions after 15m, but the pipeline must survive an outage of"
 
 
 async def test_a_time_out_is_checked_at_apply_and_when_the_sink_comes_later(tmp_path: Path) -> None:

@@ -34,187 +34,191 @@ spec:
                 pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
           spec:
             type: object
-            description: 'Stages and edges, or the short form: `source`, `steps` and `sink`.'
+            description: 'Definition of the pipeline: either `stages` and `edges`, or the short form with `source`, `steps`
+              and `sink`.'
             properties:
               delivery:
                 type: string
-                description: '`at-least-once`: a record may come again after a failure. `effectively-once`: its effect does
-                  not, because sources and sinks declare what that needs. `exactly-once`: sinks commit it together with the
-                  note that it is written, and write no record again. Default: at-least-once.'
+                description: 'Delivery guarantee: with `at-least-once`, records may be redelivered after a failure; `effectively-once`
+                  makes redelivery harmless by requiring stable source offsets and idempotent sinks. With `exactly-once`,
+                  sinks commit each record together with a deduplication record and never write it twice. Default: at-least-once.'
                 enum:
                 - at-least-once
                 - effectively-once
                 - exactly-once
               maxOutage:
                 type: string
-                description: 'With `exactly-once`: the longest outage of a sink or its target after which the pipeline is
-                  to go on by itself; 1h without it. A target that commits in two phases has to keep what is prepared for
-                  longer. Range: 1s to 365d.'
+                description: 'With `exactly-once`, the longest outage of a sink or its destination from which the pipeline
+                  must recover automatically (default 1h). A two-phase commit destination must retain prepared transactions
+                  for longer than this. Range: 1s to 365d.'
                 pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
               enabled:
                 type: boolean
-                description: 'With `false` the pipeline drains and stops. It goes on from its positions when it is enabled
-                  again. Default: true.'
+                description: 'Set to `false` to drain and pause the pipeline. When enabled again, it resumes from its committed
+                  positions. Default: true.'
               stages:
                 type: array
-                description: 'The nodes, 1 to 256: at least a source and a sink.'
+                description: The 1 to 256 stages of the pipeline, including at least one source and one sink.
                 maxItems: 256
                 minItems: 1
                 items:
                   type: object
-                  description: 'A node of a pipeline: one service, named by exactly one of the four kinds.'
+                  description: 'A pipeline step that runs one service: a source, transform, sink or lookup.'
                   properties:
                     id:
                       type: string
-                      description: The stage's name, unique in the pipeline; edges, status and dead letters use it.
+                      description: ID of the stage, unique within the pipeline. Edges, status output and dead letters refer
+                        to the stage by this ID.
                       pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                     source:
                       type: string
-                      description: The source that brings records here.
+                      description: Name of the source service, which reads records into the pipeline.
                       pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                     transform:
                       type: string
-                      description: The transform that is given each record and returns any number.
+                      description: Name of the transform service, which receives each record and emits zero or more records.
                       pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                     sink:
                       type: string
-                      description: The sink that writes the records; they end here.
+                      description: Name of the sink service, which writes records to their destination.
                       pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                     lookup:
                       type: string
-                      description: The lookup that is asked for each record's key; what it finds is added to the record's
-                        headers.
+                      description: Name of the lookup service, which is queried with each record's key. The result is added
+                        to the record's headers.
                       pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                     parallelism:
                       type: integer
-                      description: 'Instances that are wanted. Without it: all that are registered, or one if the service
-                        has a static `endpoint`. With fewer registered the pipeline runs and says so.'
+                      description: Desired number of instances; if fewer are registered, the pipeline runs with those and
+                        reports the shortfall. Defaults to all registered instances, or to one if the service has a static
+                        `endpoint`.
                       minimum: 1
                       maximum: 1024
                     retry:
                       type: object
-                      description: What happens to records that the service fails on. Not for sources, which are asked again
-                        until they can read.
+                      description: Retry policy for records that the service fails to process. Does not apply to sources,
+                        which are retried until they can read.
                       properties:
                         attempts:
                           type: integer
-                          description: 'Deliveries of a record, the first included. After the last one has failed the record
-                            becomes a dead letter. A service that is away or busy costs none. Default: 5.'
+                          description: 'Maximum number of delivery attempts, including the first, after which the record is
+                            dead-lettered. Calls to an unavailable or busy service do not count. Default: 5.'
                           minimum: 1
                           maximum: 100
                         backoff:
                           type: string
-                          description: 'Pause before the second delivery; it doubles with each further one. Range: 1ms to
-                            1h. Default: 100ms.'
+                          description: 'Delay before the first retry. It doubles with each further retry. Range: 1ms to 1h.
+                            Default: 100ms.'
                           pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
                         max:
                           type: string
-                          description: 'The longest pause, also where a service asks for a longer one; not below `backoff`.
-                            Range: 1ms to 1h. Default: 10s.'
+                          description: 'Maximum delay between attempts, even if the service requests a longer one. Must be
+                            at least `backoff`. Range: 1ms to 1h. Default: 10s.'
                           pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
                         jitter:
                           type: number
-                          description: 'Share by which a pause is longer or shorter at random, so that records which failed
-                            together do not all come back together. Default: 0.2.'
+                          description: 'Fraction by which each delay is randomly lengthened or shortened, so that records
+                            that failed together are not all retried together. Default: 0.2.'
                           minimum: 0
                           maximum: 1
                     config:
                       type: object
-                      description: Texts that the service is given with every call (`ctx.config` in Python), over those of
-                        its document.
+                      description: String settings passed to the service with every call (`ctx.config` in Python). They override
+                        the `config` of the service document key by key.
                       maxProperties: 256
                       additionalProperties:
                         x-kubernetes-preserve-unknown-fields: true
                     timeout:
                       type: string
-                      description: 'How long a call with one record may take before it has failed and is tried again; one
-                        with several has twice the time. Without it: the document''s, else what the service says of itself,
-                        else 30s. Not for sources. Range: 1ms to 10m.'
+                      description: 'Timeout of a single-record call, doubled for a batch; a call that times out is retried
+                        (does not apply to sources). Defaults to the service document''s timeout, then the service''s own,
+                        then 30s. Range: 1ms to 10m.'
                       pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
                     batch:
                       type: object
-                      description: How much one call carries, over what the service's document says. Not for sources.
+                      description: Size limits of one call, which override those of the service document. Does not apply to
+                        sources.
                       properties:
                         records:
                           type: integer
-                          description: Records in one call at most; 2000 if neither stage nor document says. The service's
-                            own limit holds where it is lower.
+                          description: Maximum number of records per call; the service's own limit applies if it is lower.
+                            Defaults to 2000 if neither the stage nor the service document sets it.
                           minimum: 1
                           maximum: 10000
                         bytes:
                           type: string
-                          description: 'Bytes of records in one call at most; 1MiB if neither stage nor document says. A larger
-                            record travels alone. Range: 1B to 4032KiB.'
+                          description: 'Maximum total size of the records in one call; a larger record is sent alone. Defaults
+                            to 1MiB if neither the stage nor the service document sets it. Range: 1B to 4032KiB.'
                           pattern: ^\s*([0-9]{1,15}(\.0{1,6})?B|[0-9]{1,15}(\.[0-9]{1,6})?(KiB|MiB|GiB))\s*$
                         linger:
                           type: string
-                          description: 'Accepted and without effect: a sidecar finds out itself what is worth waiting for,
-                            and for how long. Range: 0ms to 60s.'
+                          description: 'Accepted but ignored. The sidecar decides automatically how long to wait for a batch
+                            to fill. Range: 0ms to 60s.'
                           pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
                     cache:
                       type: string
-                      description: 'Of a lookup: how long an answer is used for later records with the same key. Without it
-                        each call asks anew. Range: 0ms to 1d.'
+                      description: 'For lookups, how long a result is reused for later records with the same key. If unset,
+                        results are not cached between calls. Range: 0ms to 1d.'
                       pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
                     miss:
                       type: string
-                      description: 'Of a lookup: what happens to a record whose key has no value. `pass` (as without it):
-                        it goes on as it is. `retry`: it is tried again as after a failure. `dead-letter`: it becomes one
-                        at once.'
+                      description: For lookups, what to do with a record whose key has no value. `pass` (the default) forwards
+                        it unchanged, `retry` treats the miss as a failure and retries, and `dead-letter` dead-letters it
+                        immediately.
                       enum:
                       - pass
                       - retry
                       - dead-letter
                     watermark:
                       type: object
-                      description: 'Of a source: what is expected of the event times of its records.'
+                      description: For sources, how the watermark is derived from the event times of the records.
                       properties:
                         maxOutOfOrderness:
                           type: string
-                          description: 'How much older than one before it in its partition a record may be. The watermark
-                            stays so far behind the newest record; what is older still is late. Range: 0ms to 7d. Default:
-                            5s.'
+                          description: 'How far the watermark lags behind the newest event time in a partition. A record that
+                            is older than the watermark is late. Range: 0ms to 7d. Default: 5s.'
                           pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
                         idleTimeout:
                           type: string
-                          description: 'A partition without a record for so long does not hold the watermark, until it has
-                            one again. Range: 1s to 366d. Default: 1m.'
+                          description: 'Time without records after which a partition is idle and no longer holds back the
+                            watermark. The partition counts again from its next record. Range: 1s to 366d. Default: 1m.'
                           pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
                     abandonDatabase:
                       x-kubernetes-preserve-unknown-fields: true
                     renamedFrom:
                       type: string
-                      description: The stage's previous `id`. Its state, positions, deduplication records and dead letters
+                      description: Previous `id` of the stage, whose state, positions, deduplication records and dead letters
                         are carried over. You can remove the key once the change is applied.
                       pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                   required:
                   - id
               edges:
                 type: array
-                description: The arrows between stages, at most 1024. Without them each stage leads to the next.
+                description: Up to 1024 connections between stages. If omitted, each stage is connected to the next one in
+                  the list.
                 maxItems: 1024
                 items:
                   type: object
-                  description: An arrow from one stage to another; at most one for each pair.
+                  description: A connection from one stage to another. Each pair of stages has at most one edge.
                   properties:
                     from:
                       type: string
-                      description: The id of the stage that sends.
+                      description: ID of the upstream stage.
                       pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                     to:
                       type: string
-                      description: The id of the stage that receives.
+                      description: ID of the downstream stage.
                       pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                     when:
                       type: string
-                      description: Which records the edge takes, such as `type == "order" && headers["region"] != "eu"`; without
-                        it all of them. After `cel:` an expression in CEL.
+                      description: Condition that selects the records for this edge, such as `type == "order" && headers["region"]
+                        != "eu"`, or a CEL expression prefixed with `cel:`. If unset, the edge carries all records.
                       maxLength: 4096
                       minLength: 1
                     order:
                       type: string
-                      description: 'What order is kept. `none`: any instance takes the next records. `key`: records with equal
-                        keys go to one instance, one after another. `partition`: so do those of one source partition. Default:
+                      description: 'Ordering guarantee of the edge. With `none`, any instance may receive any record; with
+                        `key` or `partition`, records with the same key or source partition go to one instance in order. Default:
                         none.'
                       enum:
                       - none
@@ -222,8 +226,8 @@ spec:
                       - partition
                     slow:
                       type: string
-                      description: 'What happens when the consumer does not keep up. `block`: the producer waits. `spill`:
-                        records wait on disk. `dead-letter`: they become dead letters. `drop`: they are lost. Default: block.'
+                      description: 'What to do when the downstream stage cannot keep up. `block` applies backpressure, `spill`
+                        buffers records on disk, `dead-letter` dead-letters them, and `drop` discards them. Default: block.'
                       enum:
                       - block
                       - spill
@@ -231,54 +235,56 @@ spec:
                       - drop
                     spill:
                       type: object
-                      description: 'Bounds of `slow: spill`.'
+                      description: 'Disk limit for `slow: spill`.'
                       properties:
                         bytes:
                           type: string
-                          description: 'Disk that the edge may take at each instance of its producer. When it is full, the
-                            edge blocks. Range: 64KiB to 1024GiB. Default: 1GiB.'
+                          description: 'Maximum disk space that the edge may use at each upstream instance. At the limit,
+                            the edge applies backpressure. Range: 64KiB to 1024GiB. Default: 1GiB.'
                           pattern: ^\s*([0-9]{1,15}(\.0{1,6})?B|[0-9]{1,15}(\.[0-9]{1,6})?(KiB|MiB|GiB))\s*$
                     deadLetterAfter:
                       type: string
-                      description: 'With `slow: dead-letter`: how long a record may be on the edge before it becomes one;
-                        10m without it. Range: 1s to 7d.'
+                      description: 'With `slow: dead-letter`, how long a record may remain on the edge before it is dead-lettered.
+                        Defaults to 10m. Range: 1s to 7d.'
                       pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
                     allowLoss:
                       type: boolean
-                      description: 'Consent that `slow: drop` needs. Default: false.'
+                      description: 'Confirm that this edge may lose records. Required for `slow: drop`. Default: false.'
                   required:
                   - from
                   - to
               deadLetters:
                 type: object
-                description: How long and how many dead letters are kept.
+                description: Retention time and disk limit for dead letters.
                 properties:
                   keep:
                     type: string
-                    description: 'Age at which a dead letter is removed. Range: 1s to 366d. Default: 7d.'
+                    description: 'How long a dead letter is retained before it is deleted. Range: 1s to 366d. Default: 7d.'
                     pattern: ^\s*([0-9]{1,15}(\.0{1,6})?ms|[0-9]{1,15}(\.[0-9]{1,6})?(s|m|h|d))\s*$
                   bytes:
                     type: string
-                    description: 'Disk that the pipeline''s dead letters may take on each sidecar. When it is full, the stage
-                      that has another one blocks; nothing is dropped. Range: 64KiB to 1024GiB. Default: 1GiB.'
+                    description: 'Maximum disk space for the pipeline''s dead letters on each sidecar. At the limit, a stage
+                      that needs to dead-letter a record blocks, so nothing is dropped. Range: 64KiB to 1024GiB. Default:
+                      1GiB.'
                     pattern: ^\s*([0-9]{1,15}(\.0{1,6})?B|[0-9]{1,15}(\.[0-9]{1,6})?(KiB|MiB|GiB))\s*$
               source:
                 type: string
-                description: 'Short form: the source that the stages begin with.'
+                description: In the short form, the name of the source service.
                 pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
               steps:
                 type: array
-                description: 'Short form: transforms between source and sink, in their order.'
+                description: In the short form, the names of the transforms between the source and the sink, in order.
                 items:
                   type: string
                   pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
               sink:
                 type: string
-                description: 'Short form: the sink that the stages end with.'
+                description: In the short form, the name of the sink service.
                 pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
               renamedFrom:
                 type: object
-                description: 'Short form: the previous name of each renamed source, step or sink, by its new name.'
+                description: In the short form, a mapping from the new name of each renamed source, step or sink to its previous
+                  name.
                 additionalProperties:
                   type: string
                   pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$

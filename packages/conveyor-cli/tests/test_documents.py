@@ -67,7 +67,7 @@ def test_apply_is_all_or_nothing(run: Run, data: Data, clean: Path) -> None:
     """A promise that cannot be kept refuses the whole file."""
     clean.write_text(clean.read_text().replace("spec:", "spec:\n  delivery: effectively-once", 1))
     result = run("apply", "-f", str(clean), code=1)
-    assert f"{clean}:6: error: spec.stages[0].source: effectively-once needs the Source" in (
+    assert f"{clean}:6: error: spec.stages[0].source: effectively-once requires the Source" in (
         result.stderr
     )
     assert "Pipeline default/flights refused" in result.stdout
@@ -171,7 +171,7 @@ def test_variables_are_filled_in(run: Run, clean: Path) -> None:
     text = clean.read_text()
     clean.write_text(text.replace("country: NO", "country: ${COUNTRY}, price: $${COUNTRY}"))
     result = run("apply", "-f", str(clean), code=1)
-    assert "the variable COUNTRY is not set here" in result.stderr
+    assert "the variable COUNTRY is not set;" in result.stderr
     run("apply", "-f", str(clean), COUNTRY="SE")
     shown = run("get", "documents", "-o", "yaml").stdout
     assert yaml.safe_load_all(shown)

@@ -51,7 +51,7 @@ def test_what_would_be_refused_is_exit_code_1(run: Run, deployed: Path, tmp_path
     path.write_text(deployed.read_text().replace("spec:", "spec:\n  delivery: effectively-once"))
     result = run("plan", "-f", str(path), code=1)
     assert "! Pipeline default/flights is rejected" in result.stdout
-    assert f"{path}:6: error: spec.stages[0].source: effectively-once needs" in result.stderr
+    assert f"{path}:6: error: spec.stages[0].source: effectively-once requires" in result.stderr
 
 
 def test_a_dry_delete_tells_what_stops(run: Run, data: Data, deployed: Path) -> None:

@@ -45,17 +45,17 @@ async def test_a_changed_file_is_taken_over(
     assert value(live, "log.level") == ("info", f"{file}:3")
     async with live.followed():
         file.write_text("node_id: 1\nlog:\n  level: debug\ncluster: {snapshot_interval: 7}\n")
-        await until(lambda: "count from the next start" in caplog.text)
+        await until(lambda: "require a restart" in caplog.text)
         assert seen == ["info", "debug"]
         assert value(live, "backup.keep") == ("50", "")
         assert live.present.cluster.snapshot_interval == 10_000
-        assert caplog.messages[-1].endswith("next start: cluster.snapshot_interval")
+        assert caplog.messages[-1].endswith("require a restart: cluster.snapshot_interval")
         file.write_text("node_id: 1\nlog:\n  leval: warning\n")
-        await until(lambda: "change nothing" in caplog.text)
+        await until(lambda: "ignoring invalid settings" in caplog.text)
         assert f"{file}:3: log.leval: unknown key 'leval'" in caplog.text
         assert live.present.log.level == "debug"
         live.look_soon()
-        await until(lambda: caplog.text.count("change nothing") == 2)
+        await until(lambda: caplog.text.count("ignoring invalid settings") == 2)
 
 
 @pytest.mark.asyncio
@@ -96,12 +96,12 @@ def test_an_empty_value_puts_back_what_the_file_says(file: Path) -> None:
 @pytest.mark.parametrize(
     ("key", "text", "problem"),
     [
-        ("log.levl", "debug", "log.levl: no setting that can change has this name (did you mean"),
+        ("log.levl", "debug", "log.levl: unknown live setting (did you mean"),
         ("log.level", "loud", "log.level=loud: 'loud' is not one of: debug, info, warning, error"),
-        ("backup.keep", "1", "backup.keep=1: '1' is too small; allowed is 2 to 10000"),
-        ("node_id", "2", "node_id: counts from the next start"),
-        ("cluster.snapshot_interval", "2", "counts from the next start"),
-        ("x", "2", "no setting that can change has this name; there are log.format, log.level"),
+        ("backup.keep", "1", "backup.keep=1: '1' is too small; allowed values: 2 to 10000"),
+        ("node_id", "2", "node_id: cannot be changed at run time"),
+        ("cluster.snapshot_interval", "2", "cannot be changed at run time"),
+        ("x", "2", "unknown live setting; live settings: log.format, log.level"),
     ],
 )
 def test_what_is_wrong_changes_nothing(file: Path, key: str, text: str, problem: str) -> None:

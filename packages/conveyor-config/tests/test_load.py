@@ -118,14 +118,14 @@ def test_an_absent_file_that_was_named_is_an_error(tmp_path: Path) -> None:
         ("clster: {}\n", 1, "did you mean 'cluster'?"),
         ("cluster:\n  election_timeout: 5\n", 2, "did you mean 'election_timeout_ms'?"),
         ("cluster:\n  election_timeout_ms: fast\n", 2, "'fast' is not a whole number"),
-        ("buffer:\n  max_per_stage: 1\n  backpressure_threshold: 80\n", 3, "the most is 1"),
+        ("buffer:\n  max_per_stage: 1\n  backpressure_threshold: 80\n", 3, "the maximum is 1"),
         ("cluster:\n  heartbeat_interval_ms: 200\n", 1, "at least twice"),
         ("node_id: 0\n", 1, "too small"),
-        ("insecure: yes\n", 1, "write true or false"),
-        ("cluster: 5\n", 1, "a mapping is needed"),
+        ("insecure: yes\n", 1, "expected true or false"),
+        ("cluster: 5\n", 1, "expected a mapping"),
         ("listen_addr: 0.0.0.0:50051\n", 0, "set advertise_addr"),
         ("peers: [a]\n", 1, "not host:port"),
-        ("- a\n", 1, "settings are a mapping"),
+        ("- a\n", 1, "settings must be a mapping"),
         ("log: {level: loud}\n", 1, "is not one of: debug, info, warning, error"),
         ("registry:\n  sidecar_lease_secs: 6\n", 1, "at least twice"),
     ],
@@ -165,7 +165,7 @@ def test_an_override_of_a_broken_section_does_not_hide_it(tmp_path: Path) -> Non
     path = tmp_path / "r.yaml"
     path.write_text("cluster: 5\n")
     environ = {"CONVEYOR_NODE_ID": "1", "CONVEYOR_CLUSTER__SNAPSHOT_INTERVAL": "7"}
-    with pytest.raises(SettingsRefused, match="a mapping is needed"):
+    with pytest.raises(SettingsRefused, match="expected a mapping"):
         router(file=path, environ=environ)
 
 
@@ -173,8 +173,8 @@ def test_an_override_of_a_broken_section_does_not_hide_it(tmp_path: Path) -> Non
     ("variable", "problem"),
     [
         ("CONVEYOR_CLUSTER__ELECTION_TIMEOUT", "'CONVEYOR_CLUSTER__ELECTION_TIMEOUT_MS'"),
-        ("CONVEYOR_CLUTSER__ELECTION_TIMEOUT_MS", "no section"),
-        ("CONVEYOR_XYZZY__PLUGH", "no section"),
+        ("CONVEYOR_CLUTSER__ELECTION_TIMEOUT_MS", "unknown settings section"),
+        ("CONVEYOR_XYZZY__PLUGH", "unknown settings section"),
         ("CONVEYOR_LISTEN_ADR", "'CONVEYOR_LISTEN_ADDR'"),
     ],
 )
@@ -212,7 +212,7 @@ def test_a_mistake_in_a_variable_or_flag_names_it() -> None:
         "environment variable CONVEYOR_NODE_ID: node_id: 'one' is not a whole number",
         "--listen-addr: listen_addr: '50051' is not host:port",
         "environment variable CONVEYOR_CLUSTER__SNAPSHOT_INTERVAL: cluster.snapshot_interval: "
-        "'0' is too small; the least is 1",
+        "'0' is too small; the minimum is 1",
     ]
 
 
@@ -288,13 +288,13 @@ def test_the_sidecars_variables_and_defaults() -> None:
         ({"GRPC_PORT": "70000"}, "too large"),
         (
             {"CLUSTER_ENDPOINT": ""},
-            "CLUSTER_ENDPOINT: cluster_endpoint: 0 given; needed at least 1",
+            "CLUSTER_ENDPOINT: cluster_endpoint: 0 given; the minimum is 1",
         ),
         ({"CLUSTER_ENDPOINT": "router"}, "not host:port"),
-        ({"DISCOVERY_END_PORT": "50000"}, "lies before DISCOVERY_START_PORT"),
+        ({"DISCOVERY_END_PORT": "50000"}, "must not be lower than DISCOVERY_START_PORT"),
         ({"DISCOVERY_END_PORT": "51075"}, "more than 1024 ports"),
         ({"HEARTBEAT_INTERVAL_SECS": "0"}, "too small"),
-        ({"SIDECAR_ID": "Sidecar 1"}, "is not a name"),
+        ({"SIDECAR_ID": "Sidecar 1"}, "is not a valid name"),
         ({"CONVEYOR_DATA_DR": "x"}, "did you mean 'CONVEYOR_DATA_DIR'"),
     ],
 )
@@ -430,6 +430,6 @@ def test_manifests_do_not_reach_what_is_the_sidecars_own(
     """Its folder of secrets has nothing else in it."""
     folder = tmp_path / "secrets"
     environ = {name: value.format(folder) for name, value in own.items()}
-    with pytest.raises(SettingsRefused, match="the sidecar's own"):
+    with pytest.raises(SettingsRefused, match="private to the sidecar"):
         sidecar(CONVEYOR_SECRETS_DIR=str(folder), **environ)
     assert sidecar(CONVEYOR_SECRETS_DIR=str(tmp_path / "others"), **environ).secrets_dir

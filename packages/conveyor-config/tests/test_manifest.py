@@ -108,7 +108,7 @@ def test_json_is_read(tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", ["absent.yaml", "."])
 def test_what_cannot_be_read_is_named(tmp_path: Path, name: str) -> None:
     """An absent file and a folder without manifests are errors."""
-    with pytest.raises(FileUnreadable, match=r"No such file|has no \.yaml"):
+    with pytest.raises(FileUnreadable, match=r"No such file|contains no \.yaml"):
         load_manifests([tmp_path / name])
 
 
@@ -133,7 +133,7 @@ def test_all_mistakes_of_all_files_come_at_once(tmp_path: Path) -> None:
         in (found[0])
     )
     assert "did you mean 'Sink'?" in found[3]
-    assert "spec.steps[1]: 'Enrich' is not a name" in found[4]
+    assert "spec.steps[1]: 'Enrich' is not a valid name" in found[4]
 
 
 def test_the_graph_is_checked_too(tmp_path: Path) -> None:
@@ -163,7 +163,7 @@ def test_a_predicate_shows_its_caret(tmp_path: Path) -> None:
 def test_the_same_document_twice_is_refused(tmp_path: Path) -> None:
     """The second names the place of the first."""
     (found,) = refused(tmp_path, a=SHORT, b=SHORT)
-    assert found.startswith("b.yaml:4: metadata: Pipeline default/short stands already at ")
+    assert found.startswith("b.yaml:4: metadata: Pipeline default/short is already defined at ")
     assert found.endswith("a.yaml:1")
 
 

@@ -42,7 +42,9 @@ def test_values_are_filled_in(written: str, read: object) -> None:
 
 def test_all_variables_that_are_missing_are_named() -> None:
     """With the place of the first, and the lines of the others."""
-    with pytest.raises(YamlRefused, match=r"NONE is not set here.*nor are OTHER \(line 3\)") as it:
+    with pytest.raises(
+        YamlRefused, match=r"NONE is not set;.*also not set: OTHER \(line 3\)"
+    ) as it:
         read_yaml(b"a: 1\nb: ${NONE}\nc: ${OTHER} ${NONE}\n", "a.yaml", environment={})
     assert (it.value.line, it.value.column) == (2, 4)
 
@@ -50,7 +52,7 @@ def test_all_variables_that_are_missing_are_named() -> None:
 @pytest.mark.parametrize("written", ["'${a b}'", "'${secret:HOST}'", "'${}'"])
 def test_what_names_no_variable_is_refused(written: str) -> None:
     """A mistake is not taken for a text."""
-    with pytest.raises(YamlRefused, match="names no variable; write"):
+    with pytest.raises(YamlRefused, match="is not a valid variable reference; write"):
         value(f"a: {written}")
 
 
@@ -79,9 +81,9 @@ def test_references_to_secrets_stay_in_config(written: str, stored: str) -> None
 
 def test_references_to_secrets_are_refused_elsewhere_and_without_an_end() -> None:
     """With the place."""
-    with pytest.raises(YamlRefused, match="in `config` alone"):
+    with pytest.raises(YamlRefused, match="only in `config`"):
         value("a: ${env:HOST}")
-    with pytest.raises(YamlRefused, match="has no end") as refused:
+    with pytest.raises(YamlRefused, match="unterminated secret reference") as refused:
         read_yaml(b"config:\n  a: ${env:HOST", environment={})
     assert refused.value.line == 2
 

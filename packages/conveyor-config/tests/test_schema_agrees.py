@@ -104,7 +104,7 @@ VALUES = """
 30s 30S 1.5h 0.5ms 1.0s 30 '30' 30_s '_30s_' 1KiB 1kib 0.5B -1 0 1.5 true 'true' yes ~ [] [1]
 {} {a:_b} {a:_} {-:_b} Abc a.b:80 PASS retry '' 9999999999999999999 0.1234567s
 """
-UNTOLD = re.compile(r"too (large|small)|not a whole number of|is in no other one")
+UNTOLD = re.compile(r"too (large|small)|not a whole number of|cannot belong to another namespace")
 """What the schema cannot tell: a duration or size beyond its range, and a Namespace in another."""
 DOUBTED = "true"
 """A name that an editor takes for a flag."""

@@ -840,7 +840,7 @@ def test_a_time_out_that_is_told_after_the_apply_holds_the_pipeline_up(world, by
     world.settle()
     phase, reason = world.phase()
     assert phase is PipelinePhase.PENDING
-    assert "gives up prepared rows after 1m" in reason
+    assert "aborts prepared transactions after 1m" in reason
     assert not world.readers()
     world.pipeline(update=True, maxOutage="30s", **spec)
     world.settle()

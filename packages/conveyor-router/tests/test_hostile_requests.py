@@ -20,10 +20,10 @@ pytestmark = pytest.mark.asyncio
 MIB = 1 << 20
 ELSEWHERE = {
     "unix:/run/docker.sock": "not host:port",
-    "xds:443": "a way to find addresses",
+    "xds:443": "a resolver scheme",
     "169.254.169.254:80": "link-local",
     "2130706433:80": "four decimal numbers",
-    "[::ffff:127.0.0.1]:80": "write the address of IPv4",
+    "[::ffff:127.0.0.1]:80": "embeds an IPv4 address",
     "host:80\r\nx: y": "not host:port",
 }
 

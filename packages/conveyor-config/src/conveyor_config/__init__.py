@@ -1,8 +1,8 @@
-"""Text into typed objects: settings, manifests, JSON Schema."""
+"""Load and validate Conveyor's settings and manifests, and export their JSON Schema."""
 
 import lazy_loader
 
 __version__ = "0.3.0"
 
-# `__init__.pyi` says where each name is from; its module is imported when the name is first used.
+# `__init__.pyi` maps each name to its module, which is imported when the name is first used.
 __getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

@@ -1,4 +1,4 @@
-"""Text into typed objects: settings, manifests, JSON Schema."""
+"""Load and validate Conveyor's settings and manifests, and export their JSON Schema."""
 
 from .binds import check_bind, is_loopback, is_wildcard
 from .errors import (

@@ -1,19 +1,19 @@
-"""Which addresses may be bound, and which may be told to others.
+"""Checks for listen addresses and advertised addresses.
 
-Without certificates a process talks to anybody who can reach it, so it binds loopback alone unless
-the operator says ``CONVEYOR_INSECURE=true`` in so many words. An address that others are told must
-name one host: a wildcard names none.
+A process without certificates accepts any client that can reach it, so it binds only to loopback
+unless the operator explicitly sets `CONVEYOR_INSECURE=true`. An advertised address must identify
+one host, so it cannot be a wildcard.
 """
 
 import ipaddress
 
 from conveyor_config.errors import InsecureBindRefused
-from conveyor_registry.model import is_loopback as is_loopback  # noqa: PLC0414 - offered here, too
+from conveyor_registry.model import is_loopback as is_loopback  # noqa: PLC0414 - re-exported
 from conveyor_registry.model import split_endpoint
 
 
 def is_wildcard(address: str) -> bool:
-    """Whether the address (``host:port``) stands for all of a machine's own."""
+    """Return whether `host:port` is a wildcard address, such as `0.0.0.0:9091`."""
     try:
         return ipaddress.ip_address(split_endpoint(address)[0]).is_unspecified
     except ValueError:
@@ -21,10 +21,10 @@ def is_wildcard(address: str) -> bool:
 
 
 def check_bind(address: str, *, insecure: bool) -> None:
-    """Refuse an address that others could reach without certificates.
+    """Check that a process without certificates may bind to an address.
 
     Raises:
-        InsecureBindRefused: naming the address and both ways out.
+        InsecureBindRefused: The address is not a loopback address and `insecure` is false.
     """
     if not insecure and not is_loopback(address):
         raise InsecureBindRefused(address)

@@ -1,7 +1,7 @@
-"""What the models say of their fields: the text below each of them in the source.
+"""Read field descriptions from the docstrings below the fields of a model.
 
-Pydantic can collect these texts, too, but does so whenever a model is imported, which every command
-and process would pay for. Only a schema needs them.
+Pydantic can collect these docstrings too, but it does so at import time, which would slow down
+every command and process. Only schema generation needs them.
 """
 
 import ast
@@ -13,7 +13,7 @@ from pydantic import BaseModel
 
 
 def descriptions(model: type[BaseModel]) -> dict[str, str]:
-    """The description of each field that has one, inherited fields included, by field name."""
+    """Return the field descriptions by field name, including inherited fields."""
     found: dict[str, str] = {}
     for owner in reversed(model.__mro__):
         if issubclass(owner, BaseModel) and owner is not BaseModel:
@@ -23,7 +23,7 @@ def descriptions(model: type[BaseModel]) -> dict[str, str]:
 
 @cache
 def _classes(module: str) -> dict[str, dict[str, str]]:
-    """The texts below the attributes of a module's classes."""
+    """Return the attribute docstrings of a module's classes, by class and attribute."""
     tree = ast.parse(inspect.getsource(sys.modules[module]))
     return {node.name: _texts(node) for node in tree.body if isinstance(node, ast.ClassDef)}
 

@@ -1,4 +1,4 @@
-"""What can be wrong with text: one tree, each error with its place and the next move."""
+"""Errors in settings and manifests. Each one reports its location and how to fix it."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -7,13 +7,13 @@ from conveyor_registry.model import Problem, Severity
 
 
 class ConfigError(Exception):
-    """Root of this package's errors. Nothing was done; correct the text and try again."""
+    """Base class of this package's errors. Nothing was changed; fix the input and retry."""
 
     retry_safe = True
 
 
 class FileUnreadable(ConfigError):  # noqa: N818
-    """A file that was asked for is absent, unreadable or not a file."""
+    """A requested file is missing, unreadable or not a regular file."""
 
     def __init__(self, file: str, reason: str) -> None:
         self.file = file
@@ -21,7 +21,7 @@ class FileUnreadable(ConfigError):  # noqa: N818
 
 
 class YamlRefused(ConfigError):  # noqa: N818
-    """Text that is not YAML, or YAML outside the bounds and the subset that is read."""
+    """The input is not valid YAML, exceeds a limit, or uses an unsupported YAML feature."""
 
     def __init__(self, file: str, line: int, column: int, reason: str) -> None:
         self.file = file
@@ -33,18 +33,18 @@ class YamlRefused(ConfigError):  # noqa: N818
 
 @dataclass(frozen=True, slots=True)
 class Located:
-    """A problem and where its text stands: ``file:line``, a variable or a flag."""
+    """A problem with its location: `file:line`, an environment variable or a flag."""
 
     place: str
     problem: Problem
 
     @property
     def is_error(self) -> bool:
-        """Whether the problem refuses the text."""
+        """Whether the problem is an error rather than a warning."""
         return self.problem.severity is Severity.ERROR
 
     def __str__(self) -> str:
-        """One line; a predicate's caret adds two."""
+        """Format the problem as one line, plus two for the caret of a predicate error."""
         where = f"{self.problem.where}: " if self.problem.path else ""
         severity = "" if self.is_error else "warning: "
         return f"{self.place}: {severity}{where}{self.problem.text}"
@@ -57,20 +57,20 @@ class _ProblemsError(ConfigError):
 
 
 class SettingsRefused(_ProblemsError):  # noqa: N818
-    """Settings that are not valid; carries every problem."""
+    """The settings are invalid. `problems` lists every problem found."""
 
 
 class ManifestsRefused(_ProblemsError):  # noqa: N818
-    """Manifests of which at least one is not valid; carries every problem of all."""
+    """At least one manifest is invalid. `problems` lists the problems of all files."""
 
 
 class InsecureBindRefused(ConfigError):  # noqa: N818
-    """An address that others can reach, without certificates."""
+    """A process without certificates was configured to listen beyond loopback."""
 
     def __init__(self, address: str) -> None:
         self.address = address
         super().__init__(
-            f"{address} can be reached by other machines, and without certificates anybody there "
-            "could command this process: bind a loopback address such as 127.0.0.1, or set "
-            "CONVEYOR_INSECURE=true if the network itself is trusted"
+            f"{address} is reachable from other machines, and without certificates any client "
+            "could control this process; bind to a loopback address such as 127.0.0.1, or set "
+            "CONVEYOR_INSECURE=true if the network is trusted"
         )

@@ -1,11 +1,14 @@
-"""Settings of a process that runs: which can change, what they are at the moment, and why.
+"""Live settings: the settings that can change while a process is running.
 
-A field is marked with `Live` where the code behind it reads it anew or can be told. There are two
-ways to change one. The settings file, which is looked at each second: what else has changed in it
-counts from the next start, and the log says so. And a command (`conveyor set`), which outweighs
-everything, for a while or until the process ends; nothing of it is written anywhere.
+A field is marked `Live` if the code that uses it rereads it or subscribes to changes. There are two
+ways to change a live setting:
 
-A file that is not valid changes nothing. For one event loop; only the file is read in a thread.
+- Edit the settings file, which is polled every second. Changes to other settings take effect at the
+  next start, and a warning is logged. An invalid file is ignored.
+- Run `conveyor set`. This override takes precedence over all other sources, for a given duration or
+  until the process exits. It is not persisted.
+
+Use these objects from one event loop. Only the file is read in a thread.
 """
 
 from __future__ import annotations
@@ -33,34 +36,35 @@ from conveyor_registry.model.validation_problems import problems_of
 S = TypeVar("S", bound=ProcessSettings)
 
 LOOK_S = 1.0
-"""Seconds between two looks at the settings file, and at what is over."""
+"""Seconds between checks of the settings file and of expired overrides."""
 BY_COMMAND = "conveyor set"
 
 logger = logging.getLogger(__name__)
 
 
 class LiveKey(NamedTuple):
-    """A setting that can change while its process runs."""
+    """The section and field name of a live setting."""
 
     section: str
     field: str
 
     def __str__(self) -> str:
-        """As it is written: `log.level`."""
+        """Return the dotted name, such as `log.level`."""
         return f"{self.section}.{self.field}"
 
 
 @dataclass(frozen=True, slots=True)
 class LiveSetting:
-    """What is known of one at the moment.
+    """The current state of a live setting.
 
     Attributes:
-        key: `log.level`.
-        value: As one writes it.
-        source: File and line, variable or flag that it comes from; empty: it is the default.
-        left_s: When it will be put back; None: not by itself.
-        allowed: What it may be, in words.
-        description: What it does.
+        key: The dotted name, such as `log.level`.
+        value: The current value, formatted as in a settings file.
+        source: The file and line, variable, flag or command that set the value. Empty for the
+            default.
+        left_s: Seconds until the override expires, or None if the value does not expire.
+        allowed: A description of the allowed values.
+        description: What the setting does.
     """
 
     key: str
@@ -77,11 +81,11 @@ class _Override:
     by: str
     until_s: float | None
     lasting: _Override | None = None
-    """What counts when the time is over; None: the file."""
+    """The override to restore on expiry, or None to restore the loaded value."""
 
 
 def live_keys(model: type[ProcessSettings]) -> dict[str, LiveKey]:
-    """Return the settings of a process that can change while it runs, by the marks of the model."""
+    """Return the fields of a settings model that are marked `Live`, by dotted name."""
     found = {}
     for name, field in model.model_fields.items():
         section = section_of(field)
@@ -93,21 +97,21 @@ def live_keys(model: type[ProcessSettings]) -> dict[str, LiveKey]:
 
 
 class LiveSettings(Generic[S]):
-    """The settings of this process, as they are at the moment.
+    """The current settings of a running process, including overrides.
 
     Args:
-        settings: As the process has begun with them.
-        places: Where each value comes from.
-        reread: Reads them anew; None: there is nothing to read.
-        file: What `reread` reads besides the environment and the flags.
-        now: Monotonic seconds.
+        settings: The settings at startup.
+        places: The source of each value.
+        reread: Reloads the settings. None disables reloading.
+        file: The file that `reread` reads, in addition to the environment and flags.
+        now: A monotonic clock, in seconds.
 
     Attributes:
-        present: All settings; another object after each change.
+        present: The current settings. Each change replaces the object.
     """
 
     refusals = SettingsRefused
-    """What `change` raises."""
+    """The exception type that `change` raises."""
 
     def __init__(
         self,
@@ -138,7 +142,7 @@ class LiveSettings(Generic[S]):
         flags: Mapping[str, Any] | None = None,
         notify: Callable[[str], None] = logger.info,
     ) -> LiveSettings[S]:
-        """Load the settings of this process, as `load_settings` does, which raises the same."""
+        """Load this process's settings. Raises the same errors as `load_settings`."""
         environ = dict(os.environ)
 
         def read(notify: Callable[[str], None]) -> tuple[S, Mapping[DataPath, str]]:
@@ -150,15 +154,15 @@ class LiveSettings(Generic[S]):
         return cls(*read(notify), reread, file or model.default_file)
 
     def on_change(self, listener: Callable[[S], None]) -> None:
-        """Call `listener` with the settings now, and after each change."""
+        """Call `listener` with the settings now and after each change."""
         self._listeners.append(listener)
         listener(self.present)
 
-    # By command
+    # Overrides from `conveyor set`
 
     def listed(self) -> Iterator[LiveSetting]:
-        """Yield what can change, as it is."""
-        from conveyor_config.schema import live_words  # noqa: PLC0415 - seldom needed
+        """Yield the current state of each live setting."""
+        from conveyor_config.schema import live_words  # noqa: PLC0415 - rarely needed
 
         words = live_words(type(self.present))
         for name, key in self._keys.items():
@@ -172,15 +176,15 @@ class LiveSettings(Generic[S]):
             yield LiveSetting(name, _text(self.present, key), source, left_s, *words[name])
 
     def change(self, values: Mapping[str, str], for_s: float | None = None, by: str = "") -> None:
-        """Set all of these, or none; an empty value puts back what file and environment say.
+        """Override settings atomically: either all values are applied or none is.
 
         Args:
-            values: Texts by key.
-            for_s: Put them back after so many seconds; None: they stay until the process ends.
-            by: Who wants it, for those who ask.
+            values: The new values as strings, by dotted name. An empty string removes the override.
+            for_s: Seconds until the overrides expire. With None they last until the process exits.
+            by: The name of the caller, for the log and for `listed`.
 
         Raises:
-            SettingsRefused: with each key that cannot be set and each value that is none.
+            SettingsRefused: A key is not a live setting, or a value is invalid.
         """
         problems: list[Located] = []
         wanted: dict[LiveKey, _Override | None] = {}
@@ -211,35 +215,39 @@ class LiveSettings(Generic[S]):
 
     def _unknown(self, name: str) -> Problem:
         if name in _names(type(self.present)):
-            return Problem.error((), "counts from the next start; set it there, and start it again")
+            return Problem.error(
+                (),
+                "cannot be changed at run time; change it in the process's configuration and "
+                "restart",
+            )
         close = nearest(name, self._keys)
-        known = "" if close else f"; there are {', '.join(self._keys)}"
-        return Problem.error((), f"no setting that can change has this name{known}", close)
+        known = "" if close else f"; live settings: {', '.join(self._keys)}"
+        return Problem.error((), f"unknown live setting{known}", close)
 
     def _parsed(self, key: LiveKey, text: str) -> Any:
         section = type(getattr(self.present, key.section))
         return getattr(section.model_validate({key.field: text}), key.field)
 
     def _refused(self, key: LiveKey, text: str, error: ValidationError) -> Iterator[Problem]:
-        from conveyor_config.schema import live_words  # noqa: PLC0415 - seldom needed
+        from conveyor_config.schema import live_words  # noqa: PLC0415 - rarely needed
 
         allowed, _ = live_words(type(self.present))[str(key)]
         section = type(getattr(self.present, key.section))
         for problem in problems_of(error, section, {key.field: text}):
             message = problem.message.partition("; ")[0]
             if "is not one of" not in message:
-                message += f"; allowed is {allowed}"
+                message += f"; allowed values: {allowed}"
             yield Problem.error((), message, problem.nearest)
 
-    # By file
+    # Reloading the settings file
 
     def look_soon(self) -> None:
-        """Read the file at once, whether it has changed or not."""
+        """Trigger an immediate reload, even if the file has not changed."""
         self._asked.set()
 
     @asynccontextmanager
     async def followed(self) -> AsyncIterator[None]:
-        """Do what `follow` does for as long as this lasts."""
+        """Run `follow` in a background task for the duration of the context."""
         following = asyncio.create_task(self.follow(), name="settings")
         try:
             yield
@@ -247,9 +255,9 @@ class LiveSettings(Generic[S]):
             following.cancel()
 
     async def follow(self) -> None:
-        """Take over what changes in the file, and put back what is over, for ever.
+        """Apply changes to the file and expire overrides, until cancelled.
 
-        A file that has just changed is read at the next look: somebody may still write it.
+        A modified file is read only at the following poll, because it may still be being written.
         """
         seen = self._stamp
         while True:
@@ -265,11 +273,11 @@ class LiveSettings(Generic[S]):
                 if asked or (is_whole and stamp != self._stamp):
                     self._stamp = stamp
                     await self._take_over()
-            except Exception:  # whatever is wrong with them, the next ones are looked at
-                logger.exception("changed settings cannot be taken over")
+            except Exception:  # One failed reload must not stop later reloads.
+                logger.exception("cannot apply the changed settings")
 
     def _look(self) -> tuple[int, int, int] | None:
-        """Return what is another one when the file is; None: there is none."""
+        """Return a fingerprint that changes with the file, or None if there is no file."""
         if self._file is None:
             return None
         try:
@@ -284,14 +292,14 @@ class LiveSettings(Generic[S]):
         try:
             read, places = await asyncio.to_thread(self._reread)
         except ConfigError as error:
-            logger.error("the settings are not valid any more, and change nothing: %s", error)
+            logger.error("ignoring invalid settings and keeping the current ones: %s", error)
             return
         later = [name for name in _differing(self._read, read) if name not in self._keys]
         self._read, self._places = read, dict(places)
         if not self._settle(str(self._file)) and not later:
-            logger.info("the settings are read again: nothing has changed")
+            logger.info("reloaded the settings: nothing has changed")
         if later:
-            logger.warning("changed settings that count from the next start: %s", ", ".join(later))
+            logger.warning("changed settings that require a restart: %s", ", ".join(later))
 
     def _put_back(self) -> None:
         now_s = self._now()
@@ -305,10 +313,10 @@ class LiveSettings(Generic[S]):
             if lasting is not None:
                 self._overrides[key] = lasting
         if over:
-            self._settle("the time is over")
+            self._settle("override expired")
 
     def _settle(self, why: str) -> bool:
-        """Put in force what counts; tell whether anything has changed."""
+        """Apply the effective values and return whether any of them changed."""
         update: dict[str, dict[str, Any]] = {}
         for key in self._keys.values():
             override = self._overrides.get(key)
@@ -334,8 +342,8 @@ class LiveSettings(Generic[S]):
 
 
 def _text(settings: ProcessSettings, key: LiveKey) -> str:
-    """Return a value as one writes it."""
-    from conveyor_config.schema import written  # noqa: PLC0415 - seldom needed
+    """Format a value as it is written in a settings file."""
+    from conveyor_config.schema import written  # noqa: PLC0415 - rarely needed
 
     section = getattr(settings, key.section)
     value = written(type(section).model_fields[key.field], getattr(section, key.field))
@@ -343,12 +351,12 @@ def _text(settings: ProcessSettings, key: LiveKey) -> str:
 
 
 def _named(by: str) -> str:
-    """Return what a change by command is called."""
+    """Return the source label of an override."""
     return f"{BY_COMMAND}, by {by}" if by else BY_COMMAND
 
 
 def _names(model: type[ProcessSettings]) -> Iterator[str]:
-    """Yield the names of all settings, as they are written."""
+    """Yield the dotted names of all settings."""
     for name, field in model.model_fields.items():
         section = section_of(field)
         if section is None:
@@ -358,7 +366,7 @@ def _names(model: type[ProcessSettings]) -> Iterator[str]:
 
 
 def _differing(before: ProcessSettings, after: ProcessSettings) -> Iterator[str]:
-    """Yield the names of settings that are others."""
+    """Yield the names of the settings that differ."""
     for name in _names(type(before)):
         find = attrgetter(name)
         if find(before) != find(after):

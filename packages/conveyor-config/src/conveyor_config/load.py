@@ -1,15 +1,14 @@
-"""Settings from a file, the environment and flags; each outweighs the one before it.
+"""Load settings from a file, the environment and flags, in increasing precedence.
 
-Values are collected per setting together with where they came from, laid over each other and
-validated once, so that a mistake is reported with its file and line, its variable or its flag, and
-all mistakes at once. Unknown keys are refused: a setting that is silently ignored is found out in
-production.
+The loader records the source of each value, merges the sources and validates the result once. It
+therefore reports all errors together, each with its file and line, variable or flag. Unknown keys
+are rejected, because a silently ignored setting is otherwise discovered in production.
 
-In the environment, a variable with a section (``CONVEYOR_CLUSTER__…``) must be known. One without
-is refused only when it resembles a known one, because other programs put their own variables under
-the same prefix. What Kubernetes sets to announce a Service is never ours, whatever its name: one
-named ``conveyor-router`` makes ``CONVEYOR_ROUTER_SERVICE_HOST``, one named ``metrics``
-``METRICS_PORT=tcp://…``.
+An unknown environment variable with a section (`CONVEYOR_CLUSTER__…`) is always rejected. An
+unknown variable without a section is rejected only if it resembles a known one, because other
+programs use the same prefix. The service discovery variables of Kubernetes are always ignored: a
+Service named `conveyor-router` defines `CONVEYOR_ROUTER_SERVICE_HOST`, and a Service named
+`metrics` defines `METRICS_PORT=tcp://…`.
 """
 
 import logging
@@ -59,20 +58,23 @@ def load_settings(
     flags: Mapping[str, Any] | None = None,
     notify: Callable[[str], None] = logger.info,
 ) -> S:
-    """The settings of a process.
+    """Load and validate the settings of a router or sidecar.
+
+    Flags override environment variables, which override the file.
 
     Args:
-        model: ``RouterSettings`` or ``SidecarSettings``.
-        file: a file that must exist; None takes the model's default file if it exists.
-        environ: the variables; None takes the process's own.
-        flags: values by field (``"node_id"``) or by section and field
-            (``"cluster.snapshot_interval"``); None values count as absent.
-        notify: gets one sentence when the default file is absent.
+        model: `RouterSettings` or `SidecarSettings`.
+        file: A settings file, which must exist. With None, the model's default file is used if it
+            exists.
+        environ: The environment variables. Defaults to `os.environ`.
+        flags: Values by field name (`"node_id"`) or dotted name (`"cluster.snapshot_interval"`).
+            None values are ignored.
+        notify: Called with a message if the default file does not exist.
 
     Raises:
-        FileUnreadable: the file that was asked for cannot be read.
-        YamlRefused: a file is not YAML.
-        SettingsRefused: with every problem and its place.
+        FileUnreadable: The file cannot be read.
+        YamlRefused: The file is not valid YAML.
+        SettingsRefused: The settings are invalid. The error lists every problem with its location.
     """
     return load_with_places(model, file=file, environ=environ, flags=flags, notify=notify)[0]
 
@@ -85,7 +87,7 @@ def load_with_places(
     flags: Mapping[str, Any] | None = None,
     notify: Callable[[str], None] = logger.info,
 ) -> tuple[S, Mapping[DataPath, str]]:
-    """Do what `load_settings` does, and tell where each value that is no default comes from."""
+    """Like `load_settings`, but also return the source of each explicitly set value."""
     collected = _Collected(model)
     document = _settings_file(model, file, notify)
     if document is not None:
@@ -96,7 +98,7 @@ def load_with_places(
 
 
 def variables(model: type[ProcessSettings]) -> dict[str, DataPath]:
-    """Every variable that a process reads, with the path of its setting."""
+    """Return the environment variables that a process reads, mapped to setting paths."""
     known: dict[str, DataPath] = {}
     for name, field in model.model_fields.items():
         section = section_of(field)
@@ -109,7 +111,7 @@ def variables(model: type[ProcessSettings]) -> dict[str, DataPath]:
 
 
 def _is_announced(variable: str, value: str) -> bool:
-    """Whether Kubernetes has set the variable, to announce a Service."""
+    """Return whether this is a service discovery variable set by Kubernetes."""
     return _ANNOUNCEMENT.fullmatch(f"{variable}={value}") is not None
 
 
@@ -121,9 +123,10 @@ def _variable_of(name: str, field: FieldInfo) -> str:
 
 
 def _nearest_variable(variable: str, known: Iterable[str]) -> str | None:
-    """The known variable that was meant; what all have in common says nothing about it.
+    """Return the known variable that the user probably meant, ignoring the common prefix.
 
-    Some have no prefix, and common names: there somebody else's variable may well resemble ours.
+    Variables without the prefix have generic names that another program's variables may resemble,
+    so they must match more closely.
     """
     word, names = variable.removeprefix(PREFIX), set(known)
     plain = {name for name in names if not name.startswith(PREFIX)}
@@ -133,7 +136,7 @@ def _nearest_variable(variable: str, known: Iterable[str]) -> str | None:
 
 
 def section_of(field: FieldInfo) -> type[Section] | None:
-    """Return the section that a field of the settings is; None: it is a setting itself."""
+    """Return the section class of a field, or None if the field is a plain setting."""
     annotation = field.annotation
     if isinstance(annotation, type) and issubclass(annotation, Section):
         return annotation
@@ -155,15 +158,15 @@ def _settings_file(
     documents = read_yaml(read_bounded(path), str(path))
     if len(documents) > 1:
         line = documents[1].line_of(())
-        raise YamlRefused(str(path), line, 1, "a settings file has one document")
+        raise YamlRefused(str(path), line, 1, "a settings file must contain only one YAML document")
     return documents[0] if documents else None
 
 
 def read_bounded(path: Path) -> bytes:
-    """A file's bytes, at most one more than are read as YAML.
+    """Read a file, up to one byte more than the YAML size limit.
 
     Raises:
-        FileUnreadable: with the system's reason.
+        FileUnreadable: The operating system reported an error.
     """
     try:
         with path.open("rb") as stream:
@@ -173,7 +176,7 @@ def read_bounded(path: Path) -> bytes:
 
 
 class _Collected:
-    """Values laid over each other, with the place that each came from."""
+    """Merged setting values, with the source of each."""
 
     def __init__(self, model: type[ProcessSettings]) -> None:
         self._model = model
@@ -183,7 +186,9 @@ class _Collected:
 
     def add_file(self, document: YamlDocument) -> None:
         if not isinstance(document.value, dict):
-            self._refuse(document.place_of(), (), "settings are a mapping of keys to values")
+            self._refuse(
+                document.place_of(), (), "the settings must be a mapping of keys to values"
+            )
             return
         for path in document.lines:
             self.places[path] = document.place_of(path)
@@ -214,9 +219,9 @@ class _Collected:
             sectioned = "__" in variable
             if not sectioned and close is None:
                 continue
-            message = "no setting has this name"
+            message = "unknown setting"
             if sectioned and not variable.startswith(tuple(sections)):
-                message = "no section of the settings has this name"
+                message = "unknown settings section"
             self._refuse(f"environment variable {variable}", (), message, close)
 
     def add_flags(self, flags: Mapping[str, Any]) -> None:
@@ -258,11 +263,11 @@ class _Collected:
         return f"{self._model.title} settings"
 
     def _hinted(self, problem: Problem) -> Problem:
-        """A missing setting says how to give it."""
+        """Add instructions to the error for a missing `node_id`."""
         if problem.path != ("node_id",) or "missing" not in problem.message:
             return problem
         message = (
-            "node_id is missing: every router needs a number of its own; "
-            "give --node-id, CONVEYOR_NODE_ID or node_id in the file"
+            "node_id is missing: every router needs a unique number; set --node-id, "
+            "CONVEYOR_NODE_ID or node_id in the settings file"
         )
         return Problem.error((), message)

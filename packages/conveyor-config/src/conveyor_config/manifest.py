@@ -1,8 +1,8 @@
-"""Files of YAML into documents of the cluster, with the place of every mistake.
+"""Load manifests from YAML files and report each error with its location.
 
-All files are read and all documents checked before anything is said, so that an author sees every
-mistake at once; what the cluster alone can know (which services exist) is left to it, and
-:meth:`Manifests.place_of` translates its findings back into ``file:line``.
+All files are read and all documents are validated before anything is reported, so the author sees
+every error at once. Checks that need cluster state, such as which services exist, are left to the
+router. `Manifest.place_of` maps the paths in the router's findings back to `file:line`.
 """
 
 import os
@@ -35,19 +35,19 @@ STDIN = "-"
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """A document and the text that it came from."""
+    """A validated document together with the YAML that it was parsed from."""
 
     document: AnyDocument
     text: YamlDocument
 
     def place_of(self, path: DataPath = ()) -> str:
-        """``file:line`` of a path in the document."""
+        """Return the `file:line` of a path in the document."""
         return self.text.place_of(_written(path, self.text))
 
 
 @dataclass(frozen=True, slots=True)
 class Manifests:
-    """What was read, in the order of reading; keys are unique."""
+    """The loaded manifests, in input order. Their document keys are unique."""
 
     items: tuple[Manifest, ...]
     warnings: tuple[Located, ...] = ()
@@ -60,7 +60,7 @@ class Manifests:
 
     @property
     def documents(self) -> tuple[AnyDocument, ...]:
-        """All documents."""
+        """All documents, in input order."""
         return tuple(item.document for item in self.items)
 
     @property
@@ -70,18 +70,21 @@ class Manifests:
 
     @property
     def services(self) -> tuple[ServiceDocument, ...]:
-        """The documents of sources, transforms, sinks and lookups."""
+        """The documents of kind Source, Transform, Sink or Lookup."""
         return tuple(d for d in self.documents if isinstance(d, ServiceDocument))
 
 
 def load_manifests(paths: Iterable[Path | str]) -> Manifests:
-    """Read and check the documents in files, folders (not their subfolders) and ``-`` (stdin).
+    """Load and validate the manifests in files, directories and `-` (standard input).
 
-    ``${NAME}`` in a value is filled in from the environment of this process.
+    Directories are not searched recursively. `${NAME}` in a value is replaced with the environment
+    variable of the calling process.
 
     Raises:
-        FileUnreadable: a path is absent or unreadable, or a folder holds no manifest.
-        ManifestsRefused: with every problem of all files, each with ``file:line`` and path.
+        FileUnreadable: A path is missing or unreadable, a directory contains no manifest, or there
+            are too many files or documents.
+        ManifestsRefused: A manifest is invalid. The error lists the problems of all files, each
+            with `file:line` and its path in the document.
     """
     items: list[Manifest] = []
     problems: list[Located] = []
@@ -107,13 +110,13 @@ def load_manifests(paths: Iterable[Path | str]) -> Manifests:
     if len(items) > DOCUMENTS_MAX:
         raise FileUnreadable(
             items[-1].text.file,
-            f"{len(items):,} documents in all; at most {DOCUMENTS_MAX:,} at a time",
+            f"{len(items):,} documents in total; the limit is {DOCUMENTS_MAX:,} at a time",
         )
     return Manifests(tuple(items), tuple(problems))
 
 
 def _located(problems: Iterable[Problem], text: YamlDocument) -> list[Located]:
-    """Problems of a document with the places in its text."""
+    """Attach a `file:line` to each problem of a document."""
     found: dict[tuple[str, str], Located] = {}
     for problem in problems:
         path = _written(problem.path, text)
@@ -136,7 +139,7 @@ def _duplicates(items: list[Manifest]) -> list[Located]:
     for item in items:
         key = item.document.key
         if key in first:
-            message = f"{key} stands already at {first[key].place_of()}"
+            message = f"{key} is already defined at {first[key].place_of()}"
             problems.append(
                 Located(item.place_of(("metadata", "name")), Problem.error(("metadata",), message))
             )
@@ -158,10 +161,10 @@ def _texts(paths: Iterable[Path | str]) -> Iterator[tuple[str, bytes]]:
 
 
 def files_at(path: Path) -> list[Path]:
-    """The file itself, or the manifests of a folder, not those of its subfolders.
+    """Return the path itself if it is a file, or the manifests directly in a directory.
 
     Raises:
-        FileUnreadable: the folder cannot be read or has no manifest.
+        FileUnreadable: The directory cannot be read or contains no manifest.
     """
     if not path.is_dir():
         return [path]
@@ -170,5 +173,5 @@ def files_at(path: Path) -> list[Path]:
     except OSError as error:
         raise FileUnreadable(str(path), error.strerror or str(error)) from None
     if not found:
-        raise FileUnreadable(str(path), f"the folder has no {', '.join(SUFFIXES)} file")
+        raise FileUnreadable(str(path), f"the directory contains no {', '.join(SUFFIXES)} file")
     return found

@@ -1,15 +1,17 @@
-"""``${NAME}`` in manifests: texts from the environment of whoever applies them.
+"""Environment variable substitution (`${NAME}`) in manifests.
 
-``${NAME}`` is the value of a variable, ``${NAME:-text}`` the text where it is not set or empty, and
-``$$`` a dollar. Every other dollar stays. Only values are filled in, after the document has been
-read, so that no value can change what the document says around it.
+`${NAME}` expands to a variable of the process that applies the manifest. `${NAME:-text}` expands to
+`text` if the variable is unset or empty, and `$$` is a literal dollar sign. Any other dollar sign
+is left as it is. Substitution applies only to values and runs after parsing, so a variable cannot
+change the structure of the document.
 
-In `config`, `tls` and `token` there are references to secrets, too (``${env:NAME}``), which stay as
-they are: the sidecar that calls the service knows their values, and whoever applies a manifest
-needs not.
+`config`, `tls` and `token` may also contain secret references (`${env:NAME}`), which are left
+unexpanded. The sidecar that calls the service resolves them, so the user who applies the manifest
+does not need their values.
 
-Braces mean a mapping to YAML. So that ``{name: ${NAME}}`` needs no quotes, the document is read
-with characters in their place that nobody writes (``hide``); ``fill`` and ``show`` know them.
+In YAML, braces start a mapping. To let `{name: ${NAME}}` work without quotes, `hide` replaces the
+delimiters with private-use characters before parsing, and `fill` and `show` recognise those
+characters.
 """
 
 import re
@@ -19,9 +21,9 @@ from typing import Any
 from conveyor_registry.model.secret_references import ENDLESS, Reference, join, split
 
 OF_ENDPOINTS = (("spec", "tls"), ("spec", "token"))
-"""Where references stand besides a `config`."""
+"""The paths outside `config` that may contain secret references."""
 
-_BEGIN, _END = "\ue000\ue001", "\ue002"  # as long as `${` and `}`: columns stay right
+_BEGIN, _END = "\ue000\ue001", "\ue002"  # Same lengths as `${` and `}`, to preserve column numbers.
 _BRACES = str.maketrans("{}", "\ue003\ue004")
 _BRACES_AGAIN = str.maketrans("\ue003\ue004", "{}")
 _WRITTEN = re.compile(r"\$\$\{[^{}\n]*\}|\$\$|\$\{([^{}\n]*)\}")
@@ -33,10 +35,10 @@ _NEEDS_DOLLAR = re.compile(r"\$(?=[${])")
 
 
 class PlaceholderError(ValueError):
-    """A placeholder that cannot be filled in.
+    """A placeholder cannot be expanded.
 
     Attributes:
-        missing: The variable that is not set; empty if that is not the cause.
+        missing: The name of the unset variable, or an empty string if the cause is different.
     """
 
     def __init__(self, reason: str, missing: str = "") -> None:
@@ -45,7 +47,7 @@ class PlaceholderError(ValueError):
 
 
 def hide(text: str) -> str:
-    """Return a YAML text in which placeholders are ordinary letters to YAML."""
+    """Replace placeholder delimiters with characters that have no meaning in YAML."""
 
     def hidden(match: re.Match[str]) -> str:
         if match[1] is None:
@@ -56,27 +58,27 @@ def hide(text: str) -> str:
 
 
 def show(text: str) -> str:
-    """Return a text with its placeholders as they were written."""
+    """Restore the placeholder delimiters that `hide` replaced."""
     return text.replace(_BEGIN, "${").replace(_END, "}").translate(_BRACES_AGAIN)
 
 
 def fill(value: str, environment: Mapping[str, str], *, is_config: bool = False) -> str:
-    """Return a value of a hidden text with its placeholders filled in.
+    """Expand the placeholders in a value.
 
     Args:
-        value: Of the hidden text.
-        environment: The variables.
-        is_config: It stands in a `config`, where references to secrets stay.
+        value: A value parsed from the output of `hide`.
+        environment: The environment variables.
+        is_config: Whether the value may contain secret references, which are left unexpanded.
 
     Raises:
-        PlaceholderError: a variable is not set, or the braces hold no name of one.
+        PlaceholderError: A variable is unset, or a placeholder is malformed.
     """
     parts: list[str | Reference] = []
     end = 0
     for found in (*_HIDDEN.finditer(value), None):
         text = value[end : found.start() if found else None].translate(_BRACES_AGAIN)
         if _BEGIN in text:
-            raise PlaceholderError("a text with ${…} and any of , : { } [ ] needs quotes")
+            raise PlaceholderError("quote a value that contains ${…} and any of , : { } [ ]")
         if is_config and _ENDLESS.search(text):
             raise PlaceholderError(ENDLESS)
         parts.append(text)
@@ -90,18 +92,19 @@ def fill(value: str, environment: Mapping[str, str], *, is_config: bool = False)
             parts.append(Reference(secret[1], secret[2]))
         else:
             raise PlaceholderError(
-                f"${{{found[1]}}}: secrets have their place in `config` alone, but for the `tls` "
-                "and `token` of a service"
+                f"${{{found[1]}}}: secret references are allowed only in `config` and in the "
+                "`tls` and `token` of a service"
             )
     return join(parts) if is_config else "".join(map(str, parts))
 
 
 def _text_of(content: str, environment: Mapping[str, str]) -> str:
-    """What the content of braces stands for."""
+    """Return the expansion of the text between `${` and `}`."""
     parsed = _CONTENT.fullmatch(content)
     if parsed is None:
         raise PlaceholderError(
-            f"${{{content}}} names no variable; write $${{{content}}} for the text itself"
+            f"${{{content}}} is not a valid variable reference; write $${{{content}}} for the "
+            "literal text"
         )
     name, instead = parsed.groups()
     found = environment.get(name)
@@ -113,12 +116,12 @@ def _text_of(content: str, environment: Mapping[str, str]) -> str:
 
 
 def literal(data: Any, *, is_config: bool = False, within: str = "") -> Any:
-    """Return plain data so that a manifest with them means the same: dollars are doubled.
+    """Escape dollar signs in plain data, so that it loads unchanged as a manifest.
 
     Args:
-        data: A document, or a part of one.
-        is_config: References to secrets stand in it.
-        within: The key that it stands at.
+        data: A document or part of a document.
+        is_config: Whether `data` may contain secret references.
+        within: The key whose value `data` is.
     """
     if isinstance(data, str):
         return _literal_config(data) if is_config else _NEEDS_DOLLAR.sub("$$", data)
@@ -139,14 +142,14 @@ def literal(data: Any, *, is_config: bool = False, within: str = "") -> Any:
 
 
 def _literal_config(value: str) -> str:
-    """A text of a `config`, whose references are written as they are."""
+    """Escape a `config` value, leaving its secret references intact."""
     parts = split(value)
     text = ""
     for index, part in enumerate(parts):
         if isinstance(part, Reference):
             text += str(part)
         elif index + 1 < len(parts):
-            text += _NEEDS_DOLLAR.sub("$$", part + "$")[:-1]  # a reference begins with a dollar
+            text += _NEEDS_DOLLAR.sub("$$", part + "$")[:-1]  # A reference follows: `${`.
         else:
             text += _NEEDS_DOLLAR.sub("$$", part)
     return text

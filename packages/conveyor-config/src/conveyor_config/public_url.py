@@ -29,7 +29,7 @@ def _normalized(text: str) -> str:
         )
     if (url.path or "/").split("/")[1] in _OWN_PATHS:
         raise PydanticCustomError(
-            "public_url", "its path cannot begin with /static or /events, which the dashboard uses"
+            "public_url", "the path cannot begin with /static or /events, which the dashboard uses"
         )
     return f"{str(url).rstrip('/')}/"
 

@@ -1,9 +1,9 @@
-"""JSON Schema of manifests and settings, generated from the models that read them.
+"""JSON Schema for manifests and settings, generated from the Pydantic models.
 
-For editors (``# yaml-language-server: $schema=…``) and for checks before anything is applied. The
-models remain the authority. A schema sees values as the editor's YAML reader gives them (``True``
-is a flag to it, and a text to us), compares no amounts with units, and says little of what spans
-several keys (cycles, promises).
+The schemas are for editors (`# yaml-language-server: $schema=…`) and for checks before an apply.
+The models remain authoritative. A schema sees values as the editor's YAML parser types them (`True`
+is a boolean there, but a string to Conveyor), cannot compare quantities with units, and covers few
+rules that span several keys, such as cycles and delivery guarantees.
 """
 
 from collections.abc import Mapping
@@ -27,14 +27,14 @@ _MODE: JsonSchemaMode = "validation"
 _SETTINGS: dict[str, type[BaseModel]] = {"router": RouterSettings, "sidecar": SidecarSettings}
 
 SCHEMA_KINDS = ("Manifest", *KINDS, *_SETTINGS)
-"""What there is a schema of; ``Manifest`` is any document."""
+"""The kinds that `json_schema` accepts. `Manifest` matches a document of any kind."""
 
 
 class _Generator(GenerateJsonSchema):
-    """Pydantic's, with what an author needs to know of each key."""
+    """Pydantic's schema generator, extended with descriptions, ranges and defaults."""
 
     def model_schema(self, schema: core_schema.ModelSchema) -> JsonSchemaValue:
-        """Add descriptions, and write defaults as an author would."""
+        """Add descriptions, and format defaults as they are written in a document."""
         made = super().model_schema(schema)
         model: type[BaseModel] = schema["cls"]
         texts = descriptions(model)
@@ -45,7 +45,7 @@ class _Generator(GenerateJsonSchema):
             live = key.pop(LIVE_KEY, False)
             if name in texts:
                 key["description"] = texts[name] + (f" Range: {span}." if span else "")
-                key["description"] += " Can change while the process runs." if live else ""
+                key["description"] += " Can be changed without a restart." if live else ""
             if "default" in key and (default := _default(field)) is not None:
                 key["default"] = default
             else:
@@ -54,12 +54,12 @@ class _Generator(GenerateJsonSchema):
 
 
 def _default(field: FieldInfo) -> Any:
-    """A field's default as it would stand in a document; None if it has no value."""
+    """Return a field's default as it is written in a document, or None if it has none."""
     return written(field, field.get_default())
 
 
 def written(field: FieldInfo, value: Any) -> Any:
-    """A field's value as it would stand in a document."""
+    """Serialise a field's value as it is written in a document."""
     kind: Any = field.annotation
     if field.metadata:
         kind = Annotated[(kind, *field.metadata)]
@@ -68,7 +68,7 @@ def written(field: FieldInfo, value: Any) -> Any:
 
 @cache
 def live_words(model: type[ProcessSettings]) -> Mapping[str, tuple[str, str]]:
-    """What each setting that can change while its process runs may be, and what it does."""
+    """Return the allowed values and the description of each live setting."""
     found = {}
     for name, key in live_keys(model).items():
         section = section_of(model.model_fields[key.section])
@@ -79,7 +79,7 @@ def live_words(model: type[ProcessSettings]) -> Mapping[str, tuple[str, str]]:
 
 
 def _allowed(schema: Mapping[str, Any]) -> str:
-    """The values of a key, in words."""
+    """Describe the values that a key accepts."""
     if "enum" in schema:
         *others, last = schema["enum"]
         return f"{', '.join(others)} or {last}"
@@ -89,10 +89,10 @@ def _allowed(schema: Mapping[str, Any]) -> str:
 
 
 def json_schema(kind: str = "Manifest") -> dict[str, Any]:
-    """The JSON Schema of a kind of document or of a process's settings.
+    """Return the JSON Schema of a document kind, or of the router or sidecar settings.
 
     Raises:
-        ValueError: there is no such kind.
+        ValueError: `kind` is not in `SCHEMA_KINDS`.
     """
     if kind in _SETTINGS:
         schema = _SETTINGS[kind].model_json_schema(mode=_MODE, schema_generator=_Generator)
@@ -120,7 +120,7 @@ _BOUNDS = {
 
 
 def _tidied(schema: Any) -> Any:
-    """Bounds under the dialect's words, and no titles that repeat the key."""
+    """Rename bounds to JSON Schema keywords, and drop titles that only repeat the key."""
     if isinstance(schema, list):
         return [_tidied(item) for item in schema]
     if not isinstance(schema, dict):

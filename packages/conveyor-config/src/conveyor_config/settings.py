@@ -1,10 +1,10 @@
-"""The settings of the two processes, with every default in one place.
+"""The settings of the router and the sidecar, with all their defaults.
 
-Names, variables and defaults are the specification's where it gives them. Values may come as text
-(files and environments hold nothing else); the types of ``conveyor_registry.model`` convert them
-strictly. A setting's variable is ``CONVEYOR_<FIELD>`` or ``CONVEYOR_<SECTION>__<FIELD>``; the
-sidecar's specified ones (``SIDECAR_ID``, ``GRPC_PORT``, …) have no prefix, and ``variable`` in the
-field's extras says so.
+Names, variables and defaults follow the specification where it defines them. Values may arrive as
+strings, because files and environment variables provide nothing else, and the types of
+`conveyor_registry.model` convert them strictly. The variable of a setting is `CONVEYOR_<FIELD>` or
+`CONVEYOR_<SECTION>__<FIELD>`. Some sidecar variables (`SIDECAR_ID`, `GRPC_PORT`, …) have no prefix;
+their fields name them in the `variable` schema extra.
 """
 
 from dataclasses import dataclass
@@ -40,24 +40,27 @@ from conveyor_registry.model.name_fields import Name
 from conveyor_registry.model.units import ByteCount, Count, Flag, Ratio, Within
 
 SNAPSHOT_TRAILING_MAX = 1_000
-"""Log entries kept behind a snapshot for followers that are a little late; fewer where snapshots
-are more frequent, else the log would not get shorter."""
+"""The most log entries retained after a snapshot, for followers that lag slightly. Fewer are
+retained when snapshots are frequent, or the log would never shrink.
+"""
 COMMAND_BYTES_MAX = 4 * 1024 * 1024
-"""The largest command is the registration of a source with as many partitions as there may be, and
-names as long as they may be."""
+"""The size limit of a Raft command. The largest command registers a source with the maximum number
+of partitions, each with a name of the maximum length.
+"""
 DISCOVERY_PORTS_MAX = 1_024
 
 
 @dataclass(frozen=True, slots=True)
 class Live:
-    """Marks a setting that may change while its process runs: what uses it reads it anew, or is
-    told (see `live_settings`).
+    """Marks a setting that can change while the process is running.
+
+    The code that uses the setting must reread it or subscribe to changes (see `live_settings`).
     """
 
     def __get_pydantic_json_schema__(
         self, schema: CoreSchema, handler: GetJsonSchemaHandler
     ) -> dict[str, Any]:
-        """Say so in the schema."""
+        """Mark the field as live in the JSON Schema."""
         return {**handler(schema), LIVE_KEY: True}
 
 
@@ -65,25 +68,27 @@ LIVE_KEY = "x-live"
 
 
 class Section(BaseModel):
-    """Base of settings: frozen, unknown keys refused."""
+    """Base class of settings sections. Sections are immutable and reject unknown keys."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
 class ClusterSection(Section):
-    """Raft's times and snapshots; a follower waits one to two election timeouts."""
+    """Raft timeouts and snapshots."""
 
     election_timeout_ms: Annotated[Count, Field(ge=10, le=300_000)] = 300
-    """Silence of the leader, in milliseconds, after which a follower campaigns; each waits one
-    to two
-    times as long. At least twice the heartbeat."""
+    """Milliseconds without contact from the leader before a follower starts an election; each
+    follower waits a random time between one and two times this value. Must be at least twice
+    `heartbeat_interval_ms`.
+    """
     heartbeat_interval_ms: Annotated[Count, Field(ge=1, le=60_000)] = 100
-    """Milliseconds between the heartbeats of the leader."""
+    """Milliseconds between the leader's heartbeats."""
     snapshot_interval: Annotated[Count, Field(ge=1, le=10_000_000)] = 10_000
-    """Entries of the log between two snapshots."""
+    """Number of Raft log entries between snapshots."""
     accept_copied_data: Flag = False
-    """Start from copied data directories: when the disks of all routers were moved by copying, and
-    no original will run again. For one start; a router does not vote from a copy otherwise."""
+    """Allow the router to vote from a copied data directory. Set it for a single start, after you
+    have copied the disks of all routers and only if none of the originals will run again.
+    """
 
     @model_validator(mode="after")
     def _check_times(self) -> Self:
@@ -98,42 +103,48 @@ class ClusterSection(Section):
 
 
 class BufferSection(Section):
-    """How many records a sidecar may hold; the router hands these to sidecars at registration."""
+    """Limits on the records that a sidecar retains, sent to sidecars when they register."""
 
     max_total_records: Annotated[Count, Field(ge=1, le=100_000_000)] = 100_000
-    """Records that have not ended, in all stages of a sidecar. With more its sources wait."""
+    """Maximum number of unacknowledged records across all stages of a sidecar. At the limit, the
+    sidecar stops reading from its sources.
+    """
     max_per_stage: Annotated[Count, Field(ge=1, le=100_000_000)] = 10_000
-    """The same for one stage instance."""
+    """Maximum number of unacknowledged records in one stage instance."""
     backpressure_threshold: Annotated[Ratio, Field(gt=0, le=1)] = 0.8
-    """Share of these bounds above which new credit is halved."""
+    """Fraction of `max_total_records` or `max_per_stage` above which a sidecar halves the credit
+    that it grants.
+    """
 
 
 class GrpcSection(Section):
-    """Limits of the gRPC server and of the connections to it."""
+    """Limits of the router's gRPC server and its connections."""
 
     caller_requests_per_sec: Annotated[Count, Field(ge=1, le=1_000_000), Live()] = 200
-    """Requests that one caller with a certificate may send to a router in a second, on average:
-    a sidecar, an operator, a reader. Ten times as many may come at once."""
+    """Average number of requests per second that a router accepts from each authenticated caller (a
+    sidecar, operator or reader). Bursts of ten times this number are allowed.
+    """
     max_message_size: Annotated[Count, Field(ge=64 << 10, le=256 << 20)] = 16 << 20
-    """Bytes of one gRPC message at most."""
+    """Maximum size of a gRPC message, in bytes."""
     keepalive_interval_secs: Annotated[Ratio, Field(ge=1, le=3_600)] = 30.0
-    """Seconds without traffic after which a connection is tested."""
+    """Seconds of inactivity after which a connection is checked with a keepalive ping."""
 
 
 class RegistrySection(Section):
-    """Heartbeats and leases of sidecars and of services."""
+    """Heartbeat intervals and lease durations of sidecars and services."""
 
     sidecar_heartbeat_secs: Seconds = 5.0
-    """Seconds between the heartbeats of a sidecar."""
+    """Seconds between a sidecar's heartbeats."""
     sidecar_lease_secs: Seconds = 15.0
-    """Seconds without a heartbeat after which a sidecar's work is given to others. At least
-    twice the
-    heartbeat."""
+    """Seconds without a heartbeat after which a sidecar's stages are reassigned to other sidecars.
+    Must be at least twice `sidecar_heartbeat_secs`.
+    """
     service_heartbeat_secs: Seconds = 10.0
-    """Seconds between the heartbeats of a service that registers itself."""
+    """Seconds between the heartbeats of a service that registers directly with the routers."""
     service_lease_secs: Seconds = 30.0
-    """Seconds without a heartbeat after which a service is unhealthy; after two more leases it is
-    removed. At least twice the heartbeat."""
+    """Seconds without a heartbeat after which a service is marked unhealthy; it is removed after
+    two more lease periods. Must be at least twice `service_heartbeat_secs`.
+    """
 
     @model_validator(mode="after")
     def _check_leases(self) -> Self:
@@ -142,187 +153,216 @@ class RegistrySection(Section):
             if getattr(self, f"{who}_lease_secs") < 2 * heartbeat:
                 raise PydanticCustomError(
                     "registry",
-                    "{who}_lease_secs must be at least twice {who}_heartbeat_secs: "
-                    "one lost heartbeat must not end a lease",
+                    "{who}_lease_secs must be at least twice {who}_heartbeat_secs: one lost "
+                    "heartbeat must not expire a lease",
                     {"who": who},
                 )
         return self
 
 
 class MetricsSection(Section):
-    """Where Prometheus metrics and readiness are served; unset: nowhere."""
+    """The HTTP endpoint for Prometheus metrics and readiness. Disabled by default."""
 
     listen_addr: ListenAddress | None = None
-    """`host:port` of metrics and readiness over HTTP. Without it there are none."""
+    """Address (`host:port`) of the HTTP server for metrics and readiness. If unset, the server is
+    disabled.
+    """
 
 
 class HealthSection(Section):
-    """Where probes are answered by gRPC, in the clear; unset: nowhere."""
+    """The plaintext gRPC endpoint for health probes. Disabled by default."""
 
     listen_addr: ListenAddress | None = None
-    """`host:port` that serves `grpc.health.v1` alone, without certificates. Without it there is
-    none."""
+    """Address (`host:port`) that serves only `grpc.health.v1`, in plaintext. If unset, the endpoint
+    is disabled.
+    """
 
 
 class DashboardSection(Section):
-    """Where browsers see the cluster; unset: nowhere."""
+    """The web dashboard. Disabled by default."""
 
     listen_addr: ListenAddress | None = None
-    """`host:port` of the dashboard over HTTP. On loopback, unless `insecure` is true. Without it
-    there is none."""
+    """Address (`host:port`) of the dashboard's HTTP server, which must be on loopback unless
+    `insecure` is true. If unset, the dashboard is disabled.
+    """
     public_url: PublicUrl | None = None
-    """The address of the dashboard behind a reverse proxy, such as
-    `https://ops.example.com/conveyor/`. Its host name and origin are accepted."""
+    """URL of the dashboard behind a reverse proxy, such as `https://ops.example.com/conveyor/`. The
+    dashboard accepts requests with this host name and origin.
+    """
     proxy_authenticates: Flag = False
-    """The proxy at `public_url` requires a login, and its users may see records and act. Otherwise
-    the dashboard of an unsecured cluster is read-only while `public_url` is set."""
+    """Declare that the proxy at `public_url` requires a login, so its users may view records and
+    perform actions. Otherwise the dashboard of an unsecured cluster is read-only while `public_url`
+    is set.
+    """
 
 
 class BackupSection(Section):
-    """Copies of the state outside of the cluster, which the leader takes by itself; unset: none.
+    """Automatic backups of the cluster state, taken by the leader. Disabled by default.
 
-    Pipelines and services' documents are saved there besides, with each change.
+    Pipeline and service manifests are also saved to the backup location whenever they change.
     """
 
     url: Annotated[str, Field(min_length=1, max_length=2_048)] | None = None
-    """Where the copies go: a folder that is not lost with the routers, or `s3://bucket/prefix`."""
+    """Backup location: `s3://bucket/prefix`, or a directory that survives the loss of the routers.
+    If unset, backups are disabled.
+    """
     interval_secs: Annotated[Seconds, Live()] = 300.0
-    """Seconds between two copies; none is taken while nothing has changed. Another interval counts
-    from the next copy on."""
+    """Seconds between backups; a backup is skipped if nothing has changed. A new interval takes
+    effect after the next backup.
+    """
     keep: Annotated[Count, Field(ge=2, le=10_000), Live()] = 50
-    """How many copies stay."""
+    """Number of backups to retain."""
     passphrase: SecretStr | None = None
-    """With this, the copies of a secured cluster include its certificate authority, encrypted. At
-    least 12 characters."""
+    """Passphrase of at least 12 characters. If set, backups of a secured cluster include its
+    certificate authority, encrypted with this passphrase.
+    """
     passphrase_file: SettingPath | None = None
-    """A file with the passphrase; it takes precedence."""
+    """File that contains the passphrase. Takes precedence over `passphrase`."""
 
 
 class SecuritySection(Section):
-    """Certificates. None has to be made by hand: without these, a cluster makes its own."""
+    """TLS certificates. These settings are optional: a cluster can issue its own."""
 
     trust_domain: Annotated[
         str, Field(pattern=r"^[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?$"), BeforeValidator(lower)
     ] = "conveyor"
-    """The cluster's name in certificates, the same for all of its processes."""
+    """Name of the cluster in certificates. Must be the same for all of its processes."""
     certificate: SettingPath | None = None
-    """PEM file with this process's own certificate, from another authority. It may be renewed at
-    any time."""
+    """PEM file with this process's certificate, issued by an external certificate authority. The
+    file can be renewed while the process is running.
+    """
     key: SettingPath | None = None
-    """PEM file with its key."""
+    """PEM file with the private key of `certificate`."""
     ca: SettingPath | None = None
-    """PEM file with the authorities that are believed."""
+    """PEM file with the trusted CA certificates."""
 
     @model_validator(mode="after")
     def _check_files(self) -> Self:
         if (self.certificate is None) != (self.key is None) or (self.certificate and not self.ca):
             raise PydanticCustomError(
                 "security",
-                "certificate, key and ca belong together: give all three, or neither certificate"
-                " nor key",
+                "certificate, key and ca must be set together: set all three, or neither "
+                "certificate nor key",
             )
         return self
 
 
 class RouterSecuritySection(SecuritySection):
-    """Certificates of a router."""
+    """TLS certificates and Kubernetes authentication of a router."""
 
     ca_key: SettingPath | None = None
-    """PEM file with the key of the first certificate in `ca`: this router issues certificates with
-    it, its own too."""
+    """PEM file with the private key of the first certificate in `ca`. The router uses it to issue
+    certificates, including its own.
+    """
     kubernetes: Flag = False
-    """Sidecars of pods may join with their service-account tokens, which the Kubernetes API checks
-    for this router."""
+    """Allow sidecars in pods to join with their service account tokens, which the router verifies
+    through the Kubernetes API.
+    """
     kubernetes_operators: ServiceAccounts = ()
-    """Service accounts whose pods become operators by that instead, each as `NAMESPACE/NAME`."""
+    """Service accounts, each as `NAMESPACE/NAME`, whose pods join with the operator role instead of
+    the sidecar role.
+    """
 
 
 class SidecarSecuritySection(SecuritySection):
-    """Certificates of a sidecar."""
+    """TLS certificates and Kubernetes authentication of a sidecar."""
 
     service_account_token: SettingPath | None = None
-    """File with the pod's service-account token for the audience `conveyor`: the sidecar joins with
-    it instead of a join token. Needs `ca`."""
+    """File with the pod's service account token for the audience `conveyor`, which the sidecar uses
+    instead of a join token. Requires `ca`.
+    """
 
 
 class TelemetrySection(Section):
-    """Where traces go. All variables of OpenTelemetry (``OTEL_…``) work too."""
+    """Trace export. The standard OpenTelemetry variables (`OTEL_…`) also work."""
 
     otlp_endpoint: Annotated[str, Field(min_length=1, max_length=2_048)] | None = None
-    """URL of the OTLP collector. Without it, and without the variables, no traces are sent."""
+    """URL of the OTLP collector. No traces are exported unless this setting or the equivalent
+    `OTEL_…` variable is set.
+    """
     service_name: Identifier | None = None
-    """The name in traces and in the log. Without it: `OTEL_SERVICE_NAME`, or the program's."""
+    """Service name in traces and logs. Defaults to `OTEL_SERVICE_NAME`, then to the name of the
+    program.
+    """
 
 
 class LogSection(Section):
-    """Form and level of the log on standard error."""
+    """Format and level of the log, which is written to standard error."""
 
     format: Annotated[Literal["json", "text"], BeforeValidator(lower), Live()] = "json"
-    """`json`: one object a line. `text`: for people."""
+    """Log format: `json` writes one object per line, and `text` is human-readable."""
     level: Annotated[
         Literal["debug", "info", "warning", "error"], BeforeValidator(lower), Live()
     ] = "info"
-    """The least important messages that are written."""
+    """Minimum severity of the messages that are logged."""
 
 
 class ProcessSettings(Section):
-    """What both processes have."""
+    """The settings that routers and sidecars have in common."""
 
     default_file: ClassVar[Path | None] = None
     title: ClassVar[str] = "process"
 
     telemetry: TelemetrySection = TelemetrySection()
-    """Traces."""
+    """Trace export with OpenTelemetry."""
     log: LogSection = LogSection()
-    """The log on standard error."""
+    """Logging to standard error."""
 
 
 class RouterSettings(ProcessSettings):
-    """Everything that ``conveyor-router`` can be told."""
+    """The settings of `conveyor-router`."""
 
     default_file: ClassVar[Path | None] = Path("config/router.yaml")
     title: ClassVar[str] = "router"
 
     node_id: Annotated[Count, Field(ge=1, lt=2**63)]
-    """Number of this router, unique in the cluster and the same after each restart."""
+    """Numeric ID of this router. Must be unique in the cluster and stay the same across
+    restarts.
+    """
     listen_addr: ListenAddress = "127.0.0.1:50051"
-    """`host:port` for sidecars and commands."""
+    """Address (`host:port`) on which the router serves sidecars and the CLI."""
     raft_addr: ListenAddress = "127.0.0.1:50052"
-    """`host:port` for the other routers."""
+    """Address (`host:port`) on which the router serves Raft traffic from other routers."""
     peers: Endpoints = ()
-    """Raft addresses of the other routers, as a list or separated by commas. None: a cluster of
-    one."""
+    """Raft addresses of the other routers, as a list or a comma-separated string. If empty, the
+    router forms a single-node cluster.
+    """
     data_dir: SettingPath = Path("./data")
-    """Directory of the log and the snapshots."""
+    """Directory for the Raft log and snapshots."""
     advertise_addr: Endpoint | None = None
-    """What others are told instead of `listen_addr`; needed if that is a wildcard such as
-    `0.0.0.0`."""
+    """Address that clients use to reach this router, if it differs from `listen_addr`. Required if
+    `listen_addr` is a wildcard such as `0.0.0.0`.
+    """
     advertise_raft_addr: Endpoint | None = None
-    """What the other routers are told instead of `raft_addr`; needed if that is a wildcard."""
+    """Address that other routers use to reach this router, if it differs from `raft_addr`. Required
+    if `raft_addr` is a wildcard.
+    """
     insecure: Flag = False
-    """The network is trusted: nobody has to prove who he is, and nothing is encrypted. Without it,
-    that is so on loopback only."""
+    """Disable authentication and encryption, for a trusted network. Otherwise plaintext is allowed
+    only on loopback.
+    """
     join: SecretStr | None = None
-    """Token with which a new router joins a secured cluster (`conveyor token create`); or `@FILE`
-    that has it. Not looked at once the router has a certificate."""
+    """Join token (from `conveyor token create`) with which a new router joins a secured cluster, or
+    `@FILE` to read it from a file. Ignored once the router has a certificate.
+    """
     security: RouterSecuritySection = RouterSecuritySection()
-    """Certificates."""
+    """TLS certificates and authentication."""
     cluster: ClusterSection = ClusterSection()
-    """Times of the election, and snapshots."""
+    """Raft timeouts and snapshots."""
     buffer: BufferSection = BufferSection()
-    """Bounds that sidecars are given when they register."""
+    """Limits on retained records, sent to sidecars when they register."""
     grpc: GrpcSection = GrpcSection()
-    """Limits of connections."""
+    """Limits of the gRPC server."""
     registry: RegistrySection = RegistrySection()
-    """Heartbeats and leases."""
+    """Heartbeat intervals and lease durations."""
     metrics: MetricsSection = MetricsSection()
     """Prometheus metrics."""
     health: HealthSection = HealthSection()
-    """Probes by gRPC."""
+    """gRPC health probes."""
     dashboard: DashboardSection = DashboardSection()
-    """Pipelines, routers and sidecars in a browser."""
+    """The web dashboard for pipelines, routers and sidecars."""
     backup: BackupSection = BackupSection()
-    """Copies of the state outside of the cluster."""
+    """Automatic backups of the cluster state."""
 
     @model_validator(mode="after")
     def _check_advertised(self) -> Self:
@@ -334,8 +374,8 @@ class RouterSettings(ProcessSettings):
             if is_wildcard(address) and getattr(self, advertise) is None:
                 raise PydanticCustomError(
                     "advertise",
-                    "{listen} {address} names no host that others could connect to; "
-                    "set {advertise} to the address that they should use",
+                    "{listen} {address} is a wildcard address that other processes cannot "
+                    "connect to; set {advertise} to the address that they should use",
                     {"listen": listen, "address": address, "advertise": advertise},
                 )
         return self
@@ -363,7 +403,7 @@ class RouterSettings(ProcessSettings):
 
     @model_validator(mode="after")
     def _check_dashboard(self) -> Self:
-        """Browsers have no certificate of the cluster, and would speak in the clear."""
+        """Keep the dashboard off untrusted networks: browsers connect in plaintext."""
         address = self.dashboard.listen_addr
         for needs, needed, wrong in (
             ("public_url", "listen_addr", self.dashboard.public_url and address is None),
@@ -382,9 +422,9 @@ class RouterSettings(ProcessSettings):
         if address is not None and not self.insecure and not is_loopback(address):
             raise PydanticCustomError(
                 "dashboard",
-                "dashboard.listen_addr {address} lets others read in the clear what browsers are "
-                "shown; listen on 127.0.0.1 and reach it by `ssh -L` or `kubectl port-forward`, or "
-                "say that the network is trusted (CONVEYOR_INSECURE=true)",
+                "dashboard.listen_addr {address} would expose the dashboard to the network in "
+                "plaintext; listen on 127.0.0.1 and connect with `ssh -L` or `kubectl "
+                "port-forward`, or set CONVEYOR_INSECURE=true if the network is trusted",
                 {"address": address},
             )
         public = urlsplit(self.dashboard.public_url or "")
@@ -398,10 +438,10 @@ class RouterSettings(ProcessSettings):
         return self
 
     def check_binds(self) -> None:
-        """Refuse addresses that others could reach without certificates.
+        """Check that a router without certificates may bind to its listen addresses.
 
         Raises:
-            InsecureBindRefused: see there.
+            InsecureBindRefused: An address is not on loopback and `insecure` is false.
         """
         further = (self.metrics.listen_addr, self.health.listen_addr)
         for address in (self.listen_addr, self.raft_addr, *further):
@@ -409,7 +449,10 @@ class RouterSettings(ProcessSettings):
                 check_bind(address, insecure=self.insecure)
 
     def raft_config(self) -> RaftConfig:
-        """The part that concerns consensus. Election timeouts spread over one to two times."""
+        """Return the Raft configuration that these settings describe.
+
+        Election timeouts are randomised between one and two times `cluster.election_timeout_ms`.
+        """
         timeout_ms = self.cluster.election_timeout_ms
         return RaftConfig(
             node_id=self.node_id,
@@ -431,37 +474,53 @@ class RouterSettings(ProcessSettings):
 
 
 class DiscoverySection(Section):
-    """How local services are looked for."""
+    """Discovery of the services that run next to the sidecar."""
 
     interval_ms: Annotated[Count, Field(ge=50, le=600_000), Live()] = 5_000
-    """Milliseconds between two looks at the ports."""
+    """Milliseconds between scans for local services."""
     probe_timeout_ms: Annotated[Count, Field(ge=10, le=60_000), Live()] = 500
     """Milliseconds that a scan waits for a service. A later response counts in the next scan."""
     unresponsive_after_ms: Annotated[Count, Field(ge=100, le=3_600_000), Live()] = 30_000
-    """Milliseconds without any response after which a connected service is withdrawn as frozen."""
+    """Milliseconds without any response after which a connected service is considered frozen and is
+    deregistered.
+    """
     sockets: SettingPath | None = None
-    """A directory whose unix sockets are looked at beside the ports."""
+    """Directory whose Unix domain sockets are scanned for services, in addition to the port
+    range.
+    """
 
 
 class DataPlaneSection(Section):
-    """Bounds of what a sidecar holds and of its connections."""
+    """Limits on a sidecar's memory and connections, and its transport options."""
 
     retained_bytes_max: Annotated[ByteCount, Within("1MiB", "1GiB"), Live()] = 32 << 20
-    """Memory of records that have not ended; with more, senders wait."""
+    """Maximum memory for unacknowledged records. At the limit, the sidecar applies backpressure to
+    senders.
+    """
     max_message_size: Annotated[Count, Field(ge=64 << 10, le=256 << 20)] = 16 << 20
-    """Bytes of one gRPC message at most."""
+    """Maximum size of a gRPC message, in bytes."""
     connections_max: Annotated[Count, Field(ge=1, le=65_536), Live()] = 1_024
-    """Connections from other sidecars and applications; more are refused."""
+    """Maximum number of connections from other sidecars and applications. Further connections are
+    rejected.
+    """
     stream_carrier: bool = True
-    """False: everything goes over gRPC, also where the other side offers the quicker carrier."""
+    """Use the faster stream transport when the peer supports it. If false, all traffic uses
+    gRPC.
+    """
     http2_client: bool = True
-    """False: streams to services and sidecars on this host go through the gRPC library, too."""
+    """Use the built-in HTTP/2 client for streams to services and sidecars on this host. If false,
+    these streams also use the gRPC library.
+    """
     fast_path: bool = True
-    """False: a record that comes alone waits until the sidecar has kept its accounts, too."""
+    """Forward a record that arrives alone before the sidecar updates its internal state, which
+    lowers latency. If false, the state is updated first.
+    """
     resume_timeout_ms: Annotated[Count, Field(ge=100, le=600_000)] = 15_000
-    """Milliseconds for which a broken connection between sidecars may be resumed."""
+    """Milliseconds within which a broken connection between sidecars can be resumed."""
     drain_timeout_ms: Annotated[Count, Field(ge=100, le=3_600_000), Live()] = 25_000
-    """Milliseconds that the sidecar takes to finish its work when it is stopped."""
+    """Maximum time, in milliseconds, that the sidecar spends draining in-flight records during a
+    graceful shutdown.
+    """
 
 
 def _variable(name: str) -> dict[str, Any]:
@@ -469,33 +528,40 @@ def _variable(name: str) -> dict[str, Any]:
 
 
 class SidecarSettings(ProcessSettings):
-    """Everything that ``conveyor-sidecar`` can be told."""
+    """The settings of `conveyor-sidecar`."""
 
     title: ClassVar[str] = "sidecar"
 
     sidecar_id: Annotated[Name | None, Field(json_schema_extra=_variable("SIDECAR_ID"))] = None
-    """Unset: an identity is made once and kept in the data directory."""
+    """Unique ID of this sidecar. If unset, an ID is generated at the first start and stored in the
+    data directory.
+    """
     pod_name: Annotated[Identifier, Field(json_schema_extra=_variable("POD_NAME"))] = "unknown"
-    """Shown beside the sidecar; in Kubernetes the name of its pod."""
+    """Name displayed next to the sidecar's ID. On Kubernetes, set it to the pod name."""
     namespace: Annotated[Name, Field(json_schema_extra=_variable("NAMESPACE"))] = "default"
-    """The pipelines of this namespace are served."""
+    """Namespace whose pipelines this sidecar runs."""
     cluster_endpoint: Annotated[
         Endpoints, Field(min_length=1, json_schema_extra=_variable("CLUSTER_ENDPOINT"))
     ] = ("localhost:50051",)
-    """Addresses of one or more routers, as a list or separated by commas; the leader is found
-    by itself."""
+    """Addresses of one or more routers, as a list or a comma-separated string. The sidecar finds
+    the leader automatically.
+    """
     grpc_port: Annotated[
         Count, Field(ge=0, le=65_535, json_schema_extra=_variable("GRPC_PORT"))
     ] = 9091
-    """Port for other sidecars, applications and `conveyor dlq`; 0 takes a free one."""
+    """Port on which the sidecar serves other sidecars, applications and `conveyor dlq`. With 0, a
+    free port is chosen.
+    """
     discovery_start_port: Annotated[
         Port, Field(json_schema_extra=_variable("DISCOVERY_START_PORT"))
     ] = 50_051
-    """The first port on which services are looked for."""
+    """First port of the range that is scanned for local services."""
     discovery_end_port: Annotated[
         Port, Field(json_schema_extra=_variable("DISCOVERY_END_PORT"))
     ] = 50_060
-    """The last one; at most 1024 ports in all."""
+    """Last port of the range that is scanned for local services. The range can contain at most 1024
+    ports.
+    """
     heartbeat_interval_secs: Annotated[
         Seconds, Field(json_schema_extra=_variable("HEARTBEAT_INTERVAL_SECS"))
     ] = 5.0
@@ -503,39 +569,49 @@ class SidecarSettings(ProcessSettings):
     advertise_address: Annotated[
         Identifier | None, Field(json_schema_extra=_variable("ADVERTISE_ADDRESS"))
     ] = None
-    """Host that other sidecars connect to. Without it: the local address of the connection to
-    the router."""
+    """Host name or IP address that other sidecars use to reach this one. Defaults to the local
+    address of the connection to the router.
+    """
     workers: Annotated[Count, Field(ge=1, le=64, json_schema_extra=_variable("WORKERS"))] = 1
-    """Processes that share the services beside the sidecar, for as many processors."""
+    """Number of sidecar processes. They divide the local services among themselves, so that the
+    sidecar can use this many CPU cores.
+    """
     metrics_port: Annotated[Port | None, Field(json_schema_extra=_variable("METRICS_PORT"))] = None
-    """Port of metrics and readiness over HTTP. Without it there are none."""
+    """Port of the HTTP server for metrics and readiness. If unset, the server is disabled."""
     health_port: Port | None = None
-    """Port that serves `grpc.health.v1` alone, without certificates. Without it there is none."""
+    """Port that serves only `grpc.health.v1`, in plaintext. If unset, the endpoint is disabled."""
     listen_host: Annotated[Identifier | None, Field(json_schema_extra=_variable("LISTEN_HOST"))] = (
         None
     )
-    """Address to listen on. Without it `insecure` decides."""
+    """Host address to listen on. If unset, it depends on `insecure`."""
     insecure: Flag | None = None
-    """Listen beyond loopback without certificates. Without it the routers decide: where theirs is
-    true, the sidecar also listens at its address on the way to them. `false`: never."""
+    """Allow listening beyond loopback without certificates; `false` forbids it. If unset, the
+    sidecar follows the routers: when they are insecure, it also listens on the local address of its
+    connection to them.
+    """
     data_dir: SettingPath | None = None
-    """Directory of identity, dead letters and spilled records. Without it:
-    `./data/sidecar-<grpc_port>`."""
+    """Directory for the sidecar's identity, dead letters and spilled records. Defaults to
+    `./data/sidecar-<grpc_port>`.
+    """
     secrets_dir: SettingPath | None = None
-    """Folder of the files that manifests may name as `${file:NAME}`. Nothing of the sidecar's own
-    may lie in it."""
+    """Directory of the files that manifests can reference as `${file:NAME}`. It must not contain
+    the sidecar's own data directory, key or tokens.
+    """
     join: SecretStr | None = None
-    """Token with which the sidecar gets its first certificate (`conveyor token create`); or `@FILE`
-    that has it."""
+    """Join token (from `conveyor token create`) with which the sidecar obtains its first
+    certificate, or `@FILE` to read it from a file.
+    """
     local_token: SecretStr | None = None
-    """Token that the sidecar shows to the services beside it, and wants from whoever calls it on
-    loopback; or `@FILE` that has it. They read the same variable. Without it there is none."""
+    """Shared token that the sidecar sends to its local services and requires from callers on
+    loopback, or `@FILE` to read it from a file. Services read the same variable; if it is unset, no
+    token is used.
+    """
     security: SidecarSecuritySection = SidecarSecuritySection()
-    """Certificates."""
+    """TLS certificates and authentication."""
     discovery: DiscoverySection = DiscoverySection()
-    """How services are found."""
+    """Discovery of local services."""
     data_plane: DataPlaneSection = DataPlaneSection()
-    """Bounds of records and connections."""
+    """Limits on memory and connections, and transport options."""
 
     @model_validator(mode="after")
     def _check_ports(self) -> Self:
@@ -543,7 +619,7 @@ class SidecarSettings(ProcessSettings):
         if last < first:
             raise PydanticCustomError(
                 "discovery",
-                "DISCOVERY_END_PORT ({last}) lies before DISCOVERY_START_PORT ({first})",
+                "DISCOVERY_END_PORT ({last}) must not be lower than DISCOVERY_START_PORT ({first})",
                 {"first": first, "last": last},
             )
         if last - first >= DISCOVERY_PORTS_MAX:
@@ -556,7 +632,7 @@ class SidecarSettings(ProcessSettings):
 
     @model_validator(mode="after")
     def _check_secrets(self) -> Self:
-        """Whoever applies a pipeline must not get the sidecar's key or token."""
+        """Prevent manifests from referencing the sidecar's own key or tokens."""
         if self.secrets_dir is None:
             return self
         security = self.security
@@ -572,8 +648,8 @@ class SidecarSettings(ProcessSettings):
             if path is not None and path.resolve().is_relative_to(folder):
                 raise PydanticCustomError(
                     "secrets",
-                    "secrets_dir ({folder}) has {path} in it, which is the sidecar's own; give"
-                    " manifests a folder for themselves",
+                    "secrets_dir ({folder}) contains {path}, which is private to the sidecar; "
+                    "use a separate directory for the secrets that manifests reference",
                     {"folder": str(folder), "path": str(path)},
                 )
         return self
@@ -585,40 +661,40 @@ class SidecarSettings(ProcessSettings):
 
     @property
     def data_directory(self) -> Path:
-        """Where identity, dead letters and spill live."""
+        """The directory for the identity, dead letters and spilled records."""
         return self.data_dir or Path(f"./data/sidecar-{self.grpc_port}")
 
     @property
     def wants_certificate(self) -> bool:
-        """Whether it was told how to get one."""
+        """Whether a certificate, or a token to obtain one, is configured."""
         security = self.security
         return bool(self.join or security.certificate or security.service_account_token)
 
     @property
     def routers_decide(self) -> bool:
-        """Whether the sidecar listens beyond loopback is up to the routers."""
+        """Whether the routers decide if the sidecar listens beyond loopback."""
         return self.listen_host is None and self.insecure is None
 
     @property
     def bind_host(self) -> str:
-        """What the servers bind, whatever routers say: loopback, unless ``insecure`` is true."""
+        """The host to bind to, regardless of the routers. Loopback by default."""
         return self.listen_host or ("0.0.0.0" if self.insecure else "127.0.0.1")  # noqa: S104
 
     @property
     def listen_address(self) -> str:
-        """``host:port`` of the data plane's server."""
+        """The `host:port` of the data plane server."""
         return _joined(self.bind_host, self.grpc_port)
 
     @property
     def metrics_address(self) -> str | None:
-        """``host:port`` of metrics and readiness, or None."""
+        """The `host:port` for metrics and readiness, or None if they are disabled."""
         return None if self.metrics_port is None else _joined(self.bind_host, self.metrics_port)
 
     def check_binds(self) -> None:
-        """Refuse addresses that others could reach without certificates.
+        """Check that a sidecar without certificates may bind to its listen address.
 
         Raises:
-            InsecureBindRefused: see there.
+            InsecureBindRefused: The address is not on loopback and `insecure` is not true.
         """
         check_bind(self.listen_address, insecure=bool(self.insecure))
 

@@ -1,4 +1,4 @@
-"""What a single setting may be: addresses, ports, seconds, identifiers."""
+"""Value types of settings: addresses, ports, seconds and identifiers."""
 
 from typing import Annotated, Any
 
@@ -23,31 +23,31 @@ def _split_commas(value: Any) -> Any:
 
 
 def lower(value: Any) -> Any:
-    """A text in lower case, for words that may be written in any."""
+    """Convert a string to lower case, for case-insensitive settings."""
     return value.lower() if isinstance(value, str) else value
 
 
 def _check_identifier(text: str) -> str:
     if not 1 <= len(text) <= _LABEL_LENGTH_MAX or not text.isprintable() or " " in text:
-        raise ValueError("1 to 253 printable characters without blanks are needed")
+        raise ValueError("must be 1 to 253 printable characters without spaces")
     return text
 
 
 ListenAddress = Annotated[str, AfterValidator(_check_listen)]
-"""``host:port`` to bind; port 0 takes a free one."""
+"""A `host:port` to bind to. Port 0 selects a free port."""
 
 Endpoints = Annotated[
     tuple[Endpoint, ...],
     BeforeValidator(_split_commas, json_schema_input_type=str | list[str]),
     Field(max_length=PEERS_MAX),
 ]
-"""Addresses as a list or as text separated by commas."""
+"""Addresses, as a list or a comma-separated string."""
 
 ServiceAccounts = Annotated[
     tuple[Annotated[str, Field(pattern=r"^[a-z0-9-]+/[a-z0-9.-]+$", max_length=317)], ...],
     BeforeValidator(_split_commas, json_schema_input_type=str | list[str]),
 ]
-"""The same of `NAMESPACE/NAME`, as Kubernetes has them."""
+"""Kubernetes service accounts (`NAMESPACE/NAME`), as a list or a comma-separated string."""
 
 Seconds = Annotated[Ratio, Field(ge=0.1, le=3_600)]
 Port = Annotated[Count, Field(ge=1, le=65_535)]

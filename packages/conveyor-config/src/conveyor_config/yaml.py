@@ -1,16 +1,16 @@
-"""A small, bounded subset of YAML, read from events.
+"""A parser for a small, size-limited subset of YAML.
 
-YAML 1.1 as libraries read it is generous to attackers (an alias bomb of a few lines unfolds to
-gigabytes) and to mistakes (``NO`` becomes false, ``12:30`` becomes 750, of two equal keys the last
-one wins silently). Here the events of the parser are counted before anything is built from them,
-anchors, aliases, tags and merge keys are refused, equal keys are refused, and every scalar stays
-the text that was written; only an empty value, ``~`` and ``null`` mean "nothing". The models
-convert explicitly. JSON is a subset of what is read.
+Standard YAML 1.1 loaders are open to attacks (a few lines of aliases can expand to gigabytes) and
+hide mistakes (`NO` becomes false, `12:30` becomes 750, and the last of two duplicate keys silently
+wins). This module counts parser events before it builds values from them. It rejects anchors,
+aliases, tags, merge keys and duplicate keys, and keeps every scalar as a string for the models to
+convert explicitly. Only an empty value, `~` and `null` become None. JSON is a subset of the
+accepted input.
 
-Every key and list item remembers its line, so that problems found later can name it.
+The line of every key and list item is recorded, so that later validation errors can cite it.
 
-Texts are read as people save them: in UTF-8 or UTF-16 with or without a byte-order mark, joined
-from files that each have one, with any line ends, and JSON as programs write it.
+Input can be UTF-8, with or without a byte-order mark, or UTF-16 with one. Any line ending is
+accepted, as are concatenated files that each start with a byte-order mark.
 """
 
 import codecs
@@ -41,57 +41,57 @@ _PAIR = re.compile(r"\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}"
 
 @dataclass(frozen=True, slots=True)
 class YamlDocument:
-    """One document's data and the line of each of its keys and items (from 1)."""
+    """The data of one YAML document, with the 1-based line of each key and list item."""
 
     file: str
     value: Value
     lines: Mapping[DataPath, int]
 
     def line_of(self, path: DataPath) -> int:
-        """The line of a path, or of the nearest thing around it that the text has."""
+        """Return the line of a path, or of its closest ancestor that is in the file."""
         while path not in self.lines:
             path = path[:-1]
         return self.lines[path]
 
     def place_of(self, path: DataPath = ()) -> str:
-        """``file:line`` of a path."""
+        """Return the `file:line` of a path."""
         return f"{self.file}:{self.line_of(path)}"
 
 
 def read_yaml(
     data: bytes, file: str = "<text>", *, environment: Mapping[str, str] | None = None
 ) -> list[YamlDocument]:
-    """All documents of a text; empty documents are left out.
+    """Parse all non-empty YAML documents in `data`.
 
     Args:
-        data: at most 256 KiB.
-        file: how to call the text in errors.
-        environment: what ``${NAME}`` in values stands for; without it nothing is filled in.
+        data: The input, at most 256 KiB.
+        file: The name of the input in error messages.
+        environment: The variables for `${NAME}` in values. With None, nothing is substituted.
 
     Raises:
-        YamlRefused: not YAML, beyond a bound, outside the subset, or a variable is not set; with
-            line and column.
+        YamlRefused: The input is invalid, exceeds a limit, uses an unsupported feature or
+            references an unset variable. The error has the line and column.
     """
     if len(data) > BYTES_MAX:
-        raise YamlRefused(file, 1, 1, f"the text is larger than {BYTES_MAX >> 10} KiB")
+        raise YamlRefused(file, 1, 1, f"the input is larger than {BYTES_MAX >> 10} KiB")
     return list(_Builder(_decoded(data, file), file, environment).documents())
 
 
 def _decoded(data: bytes, file: str) -> str:
-    """The text of a file, without the byte-order marks of all that it was joined from."""
+    """Decode a file and remove byte-order marks, including those of concatenated files."""
     wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
         text = data.decode("utf-16" if wide else "utf-8-sig")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         column = error.start - data.rfind(b"\n", 0, error.start)
-        raise YamlRefused(file, line, column, "the text is not UTF-8; save it as UTF-8") from None
+        raise YamlRefused(file, line, column, "the input is not UTF-8; save it as UTF-8") from None
     text = text.replace("\n\ufeff", "\n")
     return _without_pairs(text) if _PAIR.search(text) else text
 
 
 def _without_pairs(text: str) -> str:
-    """JSON writes an emoji as two escapes, which YAML does not know."""
+    """Decode JSON's escaped surrogate pairs (used for emoji), which YAML does not support."""
     try:
         json.loads(text)
     except (ValueError, RecursionError):
@@ -100,7 +100,7 @@ def _without_pairs(text: str) -> str:
 
 
 class _Builder:
-    """Builds values from events, iteratively deep at most ``DEPTH_MAX``."""
+    """Builds values from parser events, nested at most `DEPTH_MAX` levels deep."""
 
     def __init__(self, text: str, file: str, environment: Mapping[str, str] | None) -> None:
         self._file = file
@@ -144,7 +144,7 @@ class _Builder:
             if count > DOCUMENTS_MAX:
                 raise self._refuse(
                     event.start_mark,
-                    f"more than {DOCUMENTS_MAX:,} documents; give at most so many at a time",
+                    f"more than {DOCUMENTS_MAX:,} documents; split them into smaller sets",
                 )
             first = self._event()
             self._lines = {(): first.start_mark.line + 1}
@@ -166,7 +166,7 @@ class _Builder:
         return build(path)
 
     def _filled(self, text: str, mark: Any, path: DataPath) -> str:
-        """A value with its placeholders filled in; variables that are not set are noted."""
+        """Expand the placeholders in a value, collecting unset variables for one error."""
         if self._environment is None:
             return text
         try:
@@ -182,10 +182,12 @@ class _Builder:
         if not self._unset:
             return
         (name, mark), *others = self._unset.items()
-        reason = f"the variable {name} is not set here; set it, or write $${{{name}}} for the text"
+        reason = (
+            f"the variable {name} is not set; set it, or write $${{{name}}} for the literal text"
+        )
         if others:
             lines = ", ".join(f"{other} (line {at.line + 1})" for other, at in others)
-            reason += f"; nor are {lines}"
+            reason += f"; also not set: {lines}"
         raise self._refuse(mark, reason)
 
     def _guard(self, event: Any, path: DataPath) -> None:
@@ -196,11 +198,13 @@ class _Builder:
         if len(path) >= DEPTH_MAX and not isinstance(event, yaml.ScalarEvent):
             raise self._refuse(mark, f"nested deeper than {DEPTH_MAX}")
         if isinstance(event, yaml.AliasEvent):
-            raise self._refuse(mark, f"aliases (*{event.anchor}) are not read; write the value out")
+            raise self._refuse(
+                mark, f"aliases (*{event.anchor}) are not supported; repeat the value instead"
+            )
         if event.anchor is not None:
-            raise self._refuse(mark, f"anchors (&{event.anchor}) are not read")
+            raise self._refuse(mark, f"anchors (&{event.anchor}) are not supported")
         if event.tag is not None:
-            raise self._refuse(mark, f"tags ({event.tag}) are not read")
+            raise self._refuse(mark, f"tags ({event.tag}) are not supported")
 
     def _sequence(self, path: DataPath) -> Value:
         items: list[Value] = []
@@ -218,7 +222,7 @@ class _Builder:
             if key in mapping:
                 first = self._lines[here]
                 raise self._refuse(
-                    event.start_mark, f"the key {key[:80]!r} stands already in line {first}"
+                    event.start_mark, f"duplicate key {key[:80]!r}, first defined on line {first}"
                 )
             self._lines[here] = event.start_mark.line + 1
             mapping[key] = self._value(self._event(), here)
@@ -227,10 +231,10 @@ class _Builder:
     def _key(self, event: Any, path: DataPath) -> str:
         self._guard(event, path)
         if not isinstance(event, yaml.ScalarEvent):
-            reason = "a key is a text; a value that begins with '{' or '[' needs quotes"
+            reason = "a key must be a string; a value that begins with '{' or '[' needs quotes"
             raise self._refuse(event.start_mark, reason)
         if event.value == "<<" and event.implicit[0]:
-            raise self._refuse(event.start_mark, "merge keys (<<) are not read")
+            raise self._refuse(event.start_mark, "merge keys (<<) are not supported")
         if event.value == "" and event.implicit[0]:
             raise self._refuse(event.start_mark, "a key is missing before ':'")
         if event.implicit[0] and (reason := misread_key(event.value)):

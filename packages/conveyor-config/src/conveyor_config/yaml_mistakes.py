@@ -1,7 +1,7 @@
-"""What a mistake in a YAML text most likely is, in its author's words.
+"""Guess the cause of a YAML syntax error and explain how to fix it.
 
-A parser says where it gave up and what it had hoped for. The cause is often something that cannot
-be seen, such as a tab or a non-breaking space from a web page, or a value that needs quotes.
+The parser reports only where it stopped and what it expected. The real cause is often invisible,
+such as a tab or a non-breaking space pasted from a web page, or it is a value that needs quotes.
 """
 
 import re
@@ -9,42 +9,42 @@ import unicodedata
 from collections.abc import Sequence
 
 UNICODE_BLANKS = "\u00a0\u1680" + "".join(map(chr, range(0x2000, 0x200B))) + "\u202f\u205f\u3000"
-"""What looks like a blank, and is a letter to YAML."""
+"""Characters that look like a space but are not whitespace in YAML."""
 _LOOKS_BLANK = re.compile(f"[{UNICODE_BLANKS}]")
 _GLUED = re.compile(r"\s*(?:- +)?[A-Za-z][\w-]*:(?![\s/]|$)")
 _LINES_MAX = 100
 
 
 def misread_key(key: str) -> str:
-    """Return why a plain key is not what its author meant; empty if nothing speaks for that."""
+    """Return an error message if an unquoted key has a look-alike space, else `""`."""
     found = _LOOKS_BLANK.search(key)
     if not found or not (found.start() == 0 or key[found.start() - 1] == ":"):
         return ""
-    return f"{_named(found[0])} stands here; write an ordinary blank"
+    return f"found {_named(found[0])}; replace it with a regular space"
 
 
 def cause_of(reason: str, lines: Sequence[str], first: int, last: int) -> str:
-    """Return what most likely caused an error of the parser; empty if nothing stands out.
+    """Return the likely cause of a parser error, or an empty string if none is found.
 
     Args:
-        reason: What the parser said.
-        lines: Those of the text.
-        first: Where what it was reading began, from 0.
-        last: Where it gave up.
+        reason: The parser's message.
+        lines: The lines of the input.
+        first: The 0-based line on which the construct being parsed began.
+        last: The 0-based line on which the parser stopped.
     """
     for number in range(max(0, first - 1), min(last + 1, len(lines), first + _LINES_MAX)):
         line = lines[number]
         if found := _LOOKS_BLANK.search(line):
             place = f"line {number + 1}, column {found.start() + 1}"
-            return f"{_named(found[0])} stands in {place}: write an ordinary blank"
+            return f"found {_named(found[0])} at {place}: replace it with a regular space"
         if "\t" in line[: len(line) - len(line.lstrip())]:
-            return "indent with blanks, not with tabs"
+            return "indent with spaces, not tabs"
         if _GLUED.match(line):
-            return f"line {number + 1} needs a blank behind the colon"
+            return f"line {number + 1} needs a space after the colon"
     if "flow" in reason:
         return "a value with any of , : { } [ ] needs quotes here"
     if "mapping values are not allowed" in reason:
-        return "a value with a colon and a blank needs quotes"
+        return "a value that contains a colon followed by a space needs quotes"
     return ""
 
 

@@ -22,11 +22,11 @@ GOOD = (
 )
 BAD = {
     "unix:/run/docker.sock": "not host:port",
-    "unix:50051": "a way to find addresses",
-    "unix-abstract:80": "a way to find addresses",
-    "xds:443": "a way to find addresses",
-    "DNS:53": "a way to find addresses",
-    "vsock:2": "a way to find addresses",
+    "unix:50051": "a resolver scheme",
+    "unix-abstract:80": "a resolver scheme",
+    "xds:443": "a resolver scheme",
+    "DNS:53": "a resolver scheme",
+    "vsock:2": "a resolver scheme",
     "xds:///service": "not host:port",
     "http://h:1": "not host:port",
     "169.254.169.254:80": "link-local",
@@ -41,18 +41,18 @@ BAD = {
     "127.1:80": "four decimal numbers",
     "0177.0.0.1:80": "four decimal numbers",
     "10.0.0.256:80": "four decimal numbers",
-    "[::ffff:127.0.0.1]:80": "IPv4 that it stands for",
-    "[::ffff:a9fe:a9fe]:80": "IPv4 that it stands for",
-    "0.0.0.0:80": "no single machine's",
-    "[::]:80": "no single machine's",
-    "224.0.0.1:80": "no single machine's",
-    "255.255.255.255:80": "no single machine's",
+    "[::ffff:127.0.0.1]:80": "embeds an IPv4 address",
+    "[::ffff:a9fe:a9fe]:80": "embeds an IPv4 address",
+    "0.0.0.0:80": "does not identify a single host",
+    "[::]:80": "does not identify a single host",
+    "224.0.0.1:80": "does not identify a single host",
+    "255.255.255.255:80": "does not identify a single host",
     "user@host:80": "not host:port",
     "host:80\r\nx: y": "not host:port",
     "host\x1b[2J:80": "not host:port",
     "[fe80::1%eth0]:80": "not host:port",
     "１０.0.0.1:80": "not host:port",
-    "host:0": "no port",
+    "host:0": "a port other than 0",
     "host:65536": "not host:port",
     "": "not host:port",
 }
@@ -74,7 +74,7 @@ def test_what_leads_elsewhere_is_refused(address: str) -> None:
 def test_a_socket_is_for_the_sidecar_beside_it() -> None:
     check_address("unix:/run/services/orders.sock", beside=True)
     for path in ("unix:/run/../etc/x", "unix:///run/x", "unix:/a\n"):
-        with pytest.raises(ValueError, match="no path of a socket"):
+        with pytest.raises(ValueError, match="not a valid socket path"):
             check_address(path, beside=True)
     with pytest.raises(ValueError, match="not host:port"):
         check_address("unix:relative", beside=True)

@@ -42,7 +42,7 @@ def test_it_sees_what_the_small_language_sees(text: str, holds: bool) -> None:
         ("cel: record.typ == 'x'", "undeclared reference", ".typ"),
         ("cel: record.type == 3", "no matching overload", "=="),
         ("cel: record.key ==\n  'a' &&& true", "Syntax error", "& true"),
-        ("cel: record.key", "must be true or false", "record"),
+        ("cel: record.key", "must evaluate to true or false", "record"),
     ],
 )
 def test_a_mistake_has_its_position(text: str, reason: str, at: str) -> None:

@@ -49,19 +49,31 @@ def test_fan_out_and_fan_in_are_valid(flights: dict[str, Any]) -> None:
 @pytest.mark.parametrize(
     ("stages", "edges", "problem"),
     [
-        ({"s": "source", "x": "sink"}, [], "no edge leaves the source stage 's'"),
-        ({"s": "source", "x": "sink"}, [], "no source reaches the sink stage 'x'"),
+        ({"s": "source", "x": "sink"}, [], "the source stage 's' has no outgoing edge"),
+        ({"s": "source", "x": "sink"}, [], "the sink stage 'x' is not reachable"),
         ({"m": "transform", "x": "sink"}, ["m>x"], "has no source stage"),
         ({"s": "source", "m": "transform"}, ["s>m"], "has no sink stage"),
-        ({"s": "source", "m": "transform"}, ["s>m"], "no edge leaves the transform stage 'm'"),
+        (
+            {"s": "source", "m": "transform"},
+            ["s>m"],
+            "the transform stage 'm' has no outgoing edge",
+        ),
         (
             {"s": "source", "m": "transform", "n": "transform", "x": "sink"},
             ["s>m", "m>n", "n>m", "n>x"],
             "cycle: m -> n -> m",
         ),
-        ({"s": "source", "x": "sink"}, ["s>x", "x>s"], "the sink stage 'x' ends records"),
-        ({"s": "source", "x": "sink"}, ["s>x", "x>s"], "the source stage 's' cannot receive"),
-        ({"s": "source", "x": "sink"}, ["s>x", "s>x"], "edges[0] already joins these stages"),
+        (
+            {"s": "source", "x": "sink"},
+            ["s>x", "x>s"],
+            "the sink stage 'x' cannot have an outgoing edge",
+        ),
+        (
+            {"s": "source", "x": "sink"},
+            ["s>x", "x>s"],
+            "the source stage 's' cannot have an incoming edge",
+        ),
+        ({"s": "source", "x": "sink"}, ["s>x", "s>x"], "edges[0] already connects these stages"),
         (
             {"s": "source", "enrich": "transform", "x": "sink"},
             ["s>enrch", "enrich>x"],
@@ -70,7 +82,7 @@ def test_fan_out_and_fan_in_are_valid(flights: dict[str, Any]) -> None:
         (
             {"s": "source", "m": "transform", "n": "transform", "x": "sink"},
             ["s>x", "m>n", "n>x"],
-            "no source reaches the transform stage 'n'",
+            "the transform stage 'n' is not reachable",
         ),
     ],
 )
@@ -85,7 +97,7 @@ def test_ids_are_unique(flights: dict[str, Any]) -> None:
     """A repeated id is refused at its second place."""
     flights["spec"]["stages"][4]["id"] = "enrich"
     del flights["spec"]["edges"]
-    assert "spec.stages[4].id: the id 'enrich' is already that of stages[2]" in texts(
+    assert "spec.stages[4].id: the id 'enrich' is already used by stages[2]" in texts(
         check(Pipeline.of(flights))
     )
 
@@ -131,7 +143,7 @@ def test_an_order_that_would_not_be_kept_is_refused(flights: dict[str, Any]) -> 
     (problem,) = check(Pipeline.of(flights))
     assert problem.severity is Severity.ERROR
     assert problem.path == ("spec", "edges", 1, "order")
-    assert f"the edge from {first['from']!r} to {first['to']!r} keeps none" in problem.message
+    assert f"the edge from {first['from']!r} to {first['to']!r}; set order" in problem.message
     first["order"] = "partition"
     assert not check(Pipeline.of(flights))
 
@@ -200,7 +212,7 @@ def test_effectively_once_needs_what_it_rests_on(flights: dict[str, Any]) -> Non
     assert problem.severity is Severity.ERROR
     assert problem.where == "spec.stages[4].sink"
     found = texts(validate(pipeline, [], []))
-    assert "stable offsets, and none runs that could say so" in found
+    assert "stable offsets, but no instance is running" in found
 
 
 def test_a_document_declares_for_a_service_that_cannot(flights: dict[str, Any]) -> None:
@@ -233,7 +245,7 @@ def test_a_service_of_another_kind_is_pointed_out(pipeline: Pipeline) -> None:
     """A sink is no transform, whatever its name."""
     offers = [*OFFERS[:2], ServiceTraits(ServiceKind.SINK, "enrich"), *OFFERS[3:]]
     (problem,) = validate(pipeline, offers, [])
-    assert "but a Sink is" in problem.message
+    assert "but a Sink has that name" in problem.message
 
 
 def test_services_of_another_namespace_do_not_count(pipeline: Pipeline) -> None:
@@ -241,7 +253,7 @@ def test_services_of_another_namespace_do_not_count(pipeline: Pipeline) -> None:
     offers = [offer._replace(namespace="other") for offer in OFFERS]
     problems = validate(pipeline, offers, [])
     assert len(problems) == 5
-    assert all("but one in namespace 'other' is" in problem.message for problem in problems)
+    assert all("but there is one in namespace 'other'" in problem.message for problem in problems)
 
 
 def test_paths_in_the_short_form_are_the_authors() -> None:

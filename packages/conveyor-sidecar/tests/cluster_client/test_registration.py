@@ -117,8 +117,8 @@ async def test_a_service_without_room_in_its_namespace_is_named_with_the_reason(
         ("127.0.0.1:9", {"partitions": tuple(map(str, range(10_001)))}, "at most 10000 items"),
         ("127.0.0.1:9", {"labels": (("", "x"),)}, "at least 1 character"),
         ("127.0.0.1:9", {"call_timeout_ms": -5}, "greater than or equal to 0"),
-        ("unix:/run/a+b", {}, "no path of a socket"),
-        ("unix:/run/../tmp/a", {}, "no path of a socket"),
+        ("unix:/run/a+b", {}, "not a valid socket path"),
+        ("unix:/run/../tmp/a", {}, "not a valid socket path"),
         (FOUND.endpoint, {"name": "store", "kind": "sink"}, "describes it twice"),
     ],
 )

@@ -56,7 +56,7 @@ def keeps_ways(before: Pipeline, after: Pipeline) -> bool:
 
     def kept(pipeline: Pipeline) -> object:
         edges = [
-            (edge.id, edge.order, edge.slow, edge.spill_bytes_max, edge.patience_ms)
+            (edge.id, edge.order, edge.slow, edge.spill_bytes_max, edge.wait_timeout_ms)
             for edge in pipeline.edges
         ]
         return edges, {

@@ -1,11 +1,11 @@
-"""Pipelines and services as pure, frozen, validated objects.
+"""Immutable, validated models of pipelines and services.
 
-Nothing here knows of processes, clocks or sockets. Text becomes these objects in
-``conveyor_config``; the router validates them before it proposes them; planner and sidecars read
-them back from their canonical bytes.
+This package performs no I/O and reads no clock. `conveyor_config` parses YAML into these models,
+the router validates them before it proposes them to Raft, and the planner and the sidecars parse
+them from their canonical bytes.
 """
 
 import lazy_loader
 
-# `__init__.pyi` says where each name is from; its module is imported when the name is first used.
+# `__init__.pyi` maps each name to its module, which is imported when the name is first used.
 __getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

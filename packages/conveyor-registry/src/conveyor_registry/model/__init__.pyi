@@ -1,8 +1,8 @@
-"""The nouns: pipelines and services as pure, frozen, validated objects.
+"""Immutable, validated models of pipelines and services.
 
-Nothing here knows of processes, clocks or sockets. Text becomes these objects in
-``conveyor_config``; the router validates them before it proposes them; planner and sidecars read
-them back from their canonical bytes.
+This package performs no I/O and reads no clock. `conveyor_config` parses YAML into these models,
+the router validates them before it proposes them to Raft, and the planner and the sidecars parse
+them from their canonical bytes.
 """
 
 from .apply_limits import APPLY_BYTES_MAX, APPLY_DOCUMENTS_MAX, too_much

@@ -1,13 +1,13 @@
-"""Whether an address may be registered for others to connect to.
+"""Check whether an address is safe to register for other processes to connect to.
 
-What for: sidecars connect to what other sidecars and documents name. Whoever may register something
-must not make them speak with the machine's own sockets, with a cloud's metadata service, or with a
-resolver that fetches its answers from elsewhere.
+Sidecars connect to the addresses that other sidecars and manifests provide. Permission to register
+an address must not let a client direct sidecars to local sockets, to a cloud metadata service, or
+to a gRPC resolver that fetches addresses from elsewhere.
 
-Rules kept: an address is judged by its text; nothing is resolved or connected to. The sidecar that
-resolves the name of a service asks again for each of its addresses. Loopback stays possible, since
-whole clusters run there. What can be written in one way only is compared in that way: an address of
-IPv4 is four decimal numbers.
+The check is purely textual: it resolves no names and opens no connections. A sidecar that resolves
+a service's name repeats the check for each resulting address. Loopback is allowed, because entire
+clusters run on it. Addresses must be in canonical form, so an IPv4 address must be four decimal
+numbers.
 """
 
 import ipaddress
@@ -20,12 +20,12 @@ SCHEMES = frozenset(
     {"dns", "google-c2p", "google-c2p-experimental", "ipv4", "ipv6", "passthrough", "unix"}
     | {"unix-abstract", "vsock", "xds"}
 )
-"""As hosts, gRPC would take these for the way in which to find an address."""
+"""Host names that gRPC would interpret as a resolver scheme."""
 METADATA_NAMES = frozenset({"instance-data", "metadata", "metadata.google.internal"})
 METADATA_ADDRESSES = frozenset(
     map(ipaddress.ip_address, ("100.100.100.200", "192.0.0.192", "fd00:ec2::254"))
 )
-"""Of clouds; most others are at 169.254.169.254, which is link-local."""
+"""Cloud metadata services. Most others use 169.254.169.254, which is link-local."""
 
 _EVERYBODY = ipaddress.IPv4Address("255.255.255.255")
 _SOCKET = re.compile(r"unix:(/(?!\.{1,2}(/|$))[A-Za-z0-9._-]+){1,16}")
@@ -33,53 +33,54 @@ _NUMBER = re.compile(r"[0-9]+|0[xX][0-9A-Fa-f]*")
 
 
 def check_address(text: str, *, beside: bool = False) -> None:
-    """Raise unless others may be told to connect to an address.
+    """Check that an address may be registered.
 
     Args:
-        text: `host:port`.
-        beside: only the sidecar on the same machine connects to it: `unix:/path` is good, too.
+        text: The address, as `host:port`.
+        beside: Whether only the sidecar on the same machine connects to the address. If so,
+            `unix:/path` is also allowed.
 
     Raises:
-        ValueError: saying what is wrong with it.
+        ValueError: The address is not allowed. The message gives the reason.
     """
     if beside and text.startswith("unix:/"):
         if _SOCKET.fullmatch(text):
             return
         raise ValueError(
-            f"{text[:300]!r} is no path of a socket: letters, digits, '.', '_' and '-' between"
-            " slashes, and no '..'"
+            f"{text[:300]!r} is not a valid socket path: use only letters, digits, '.', '_' and "
+            "'-' between slashes, and no '..'"
         )
-    host, port = split_endpoint(text.replace(".:", ":"))  # a name may be written to its root
+    host, port = split_endpoint(text.replace(".:", ":"))  # A DNS name may end with the root dot.
     if not port:
-        raise ValueError(f"{text!r} has no port that could be connected to")
+        raise ValueError(f"{text!r} needs a port other than 0")
     if reason := reason_against(host.lower()):
         raise ValueError(f"{text!r} cannot be registered: {reason}")
 
 
 @lru_cache(maxsize=4_096)
 def reason_against(host: str) -> str:
-    """Return why a name in lower case, or an address, must not be connected to; empty if it may."""
+    """Return why a lower-case host name or IP address is forbidden, or `""` if allowed."""
     if host in SCHEMES:
-        return f"gRPC takes {host!r} for a way to find addresses, not for a host"
+        return f"gRPC interprets {host!r} as a resolver scheme, not as a host name"
     if host in METADATA_NAMES:
         return (
-            f"in clouds {host!r} is the metadata service; a service of your own needs its whole"
-            f" name, such as {host.partition('.')[0]}.default.svc"
+            f"{host!r} is the name of a cloud metadata service; for your own service, use its "
+            f"fully qualified name, such as {host.partition('.')[0]}.default.svc"
         )
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
         if _NUMBER.fullmatch(host.rpartition(".")[2]):
-            return "an address of IPv4 is written as four decimal numbers, such as 10.0.0.7"
+            return "an IPv4 address must be four decimal numbers, such as 10.0.0.7"
         return ""
     if isinstance(address, ipaddress.IPv6Address) and (
         address.ipv4_mapped or address.sixtofour or address.teredo
     ):
-        return "write the address of IPv4 that it stands for"
+        return "it embeds an IPv4 address; use that address instead"
     if address in METADATA_ADDRESSES:
-        return "it is a cloud's metadata service"
+        return "it is the address of a cloud metadata service"
     if address.is_link_local:
-        return "it is link-local, where clouds have their metadata services"
+        return "it is link-local, and cloud metadata services use that range"
     if address.is_unspecified or address.is_multicast or address == _EVERYBODY:
-        return "it is no single machine's"
+        return "it does not identify a single host"
     return ""

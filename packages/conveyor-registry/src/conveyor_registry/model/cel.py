@@ -1,14 +1,14 @@
-"""The ``when`` of an edge in CEL, for what the small language (``predicate``) cannot say.
+"""Edge conditions in CEL, for cases that the built-in `predicate` language cannot express.
 
-A text that begins with ``cel:`` is an expression of the Common Expression Language over the same
-four things: ``record.key``, ``record.type``, ``record.headers`` and ``record.event_time`` (Unix
-milliseconds). It is checked when it is compiled: a name that does not exist, types that do not fit,
-or a result that is neither true nor false are mistakes with their position. A record for which it
-cannot be evaluated, because a header is missing or a text is no number, is not taken.
+A `when` that begins with `cel:` is a Common Expression Language expression over the same four
+fields: `record.key`, `record.type`, `record.headers` and `record.event_time` (Unix milliseconds).
+Compilation reports unknown names, type mismatches and non-boolean results, with their position. If
+evaluation fails for a record, for example because a header is missing or is not a number, the
+record does not match.
 
-It needs ``conveyor-registry[cel]`` on the routers, which check it, and on the sidecars, which use
-it. Google's implementation bounds what an expression may cost; one record takes some 25 µs, about
-twenty times what the small language does.
+CEL requires the `cel` extra of conveyor-registry on the routers, which validate expressions, and on
+the sidecars, which evaluate them. Google's implementation limits the cost of an expression.
+Evaluation takes about 25 µs per record, roughly twenty times as long as the built-in language.
 """
 
 import re
@@ -18,15 +18,15 @@ from typing import Any
 
 PREFIX = "cel:"
 MISSING = (
-    "CEL needs an extra: pip install 'conveyor-registry[cel]' where routers and sidecars run, or "
-    "write the condition without cel:"
+    "CEL support is not installed; install conveyor-registry[cel] on all routers and sidecars, "
+    "or write the condition without cel:"
 )
 
 _WHERE = re.compile(r"<input>:(\d+):(\d+): ([^\n]*)")
 
 
-class CelMistake(ValueError):  # noqa: N818 - it is the author's
-    """An expression that is none; ``position`` counts characters from the prefix on."""
+class CelMistake(ValueError):  # noqa: N818 - an error in the user's expression
+    """A CEL expression is invalid. `position` is a character offset after the prefix."""
 
     def __init__(self, reason: str, position: int = 0) -> None:
         super().__init__(reason)
@@ -35,10 +35,10 @@ class CelMistake(ValueError):  # noqa: N818 - it is the author's
 
 
 def compile_cel(text: str) -> Callable[[bytes, str, int, Mapping[str, str]], bool]:
-    """Compile an expression, without its prefix.
+    """Compile an expression, given without its `cel:` prefix.
 
     Raises:
-        CelMistake: it is none, or the extra is not installed.
+        CelMistake: The expression is invalid, or the `cel` extra is not installed.
     """
     environment, boolean = _environment()
     try:
@@ -46,7 +46,7 @@ def compile_cel(text: str) -> Callable[[bytes, str, int, Mapping[str, str]], boo
     except RuntimeError as error:
         raise _mistake(text, str(error)) from error
     if expression.return_type() != boolean:
-        raise CelMistake("the expression must be true or false")
+        raise CelMistake("the expression must evaluate to true or false")
 
     def matches(key: bytes, type_: str, event_time_ms: int, headers: Mapping[str, str]) -> bool:
         record = {
@@ -63,7 +63,7 @@ def compile_cel(text: str) -> Callable[[bytes, str, int, Mapping[str, str]], boo
 @cache
 def _environment() -> tuple[Any, Any]:
     try:
-        from cel_expr_python import cel  # noqa: PLC0415 - an extra
+        from cel_expr_python import cel  # noqa: PLC0415 - optional dependency
     except ImportError as error:
         raise CelMistake(MISSING) from error
     text = cel.Type.STRING

@@ -1,7 +1,7 @@
-"""What differs between two versions of a document, key by key.
+"""Compute the key-by-key differences between two versions of a document.
 
-Stages are aligned by their id and edges by their two ends, so that inserting a stage shows as one
-addition and not as a change of everything behind it.
+Stages are matched by ID and edges by their endpoints, so inserting a stage appears as one addition
+rather than as a change to every later stage.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,7 +11,7 @@ from conveyor_registry.model.document import Document
 
 
 class Change(NamedTuple):
-    """One difference; None stands for absent."""
+    """One difference. `before` or `after` is None if the key is absent in that version."""
 
     path: str
     before: Any
@@ -19,7 +19,7 @@ class Change(NamedTuple):
 
 
 def changes(before: Document | None, after: Document | None) -> list[Change]:
-    """The differences from one version to another, in the order of their paths."""
+    """Return the differences between two versions of a document, in document order."""
     return _compare(
         "",
         before.plain() if before is not None else None,

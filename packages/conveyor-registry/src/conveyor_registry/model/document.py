@@ -1,9 +1,9 @@
-"""What every document has: version, kind, metadata, canonical bytes and a digest.
+"""The base class of all documents, with canonical bytes and a digest.
 
-The canonical bytes are JSON with sorted keys and no blanks. All defaults are written out, so that a
-pipeline keeps its meaning when a later release changes a default; absent optional keys stay absent.
-Being JSON with units in the text, they are a document again: what the cluster stores can be shown,
-edited and applied. The digest is SHA-256 over these bytes: equal digests mean equal documents.
+The canonical form is JSON with sorted keys and no whitespace. It includes all defaults, so a
+pipeline keeps its meaning if a later release changes a default. Optional keys that are unset are
+omitted. Quantities keep their units, so the canonical form is itself a valid manifest that can be
+displayed, edited and applied again. The digest is the SHA-256 of the canonical bytes.
 """
 
 import hashlib
@@ -40,49 +40,53 @@ class Metadata(ManifestPart):
     """A document's name, namespace and labels."""
 
     name: Name
-    """Unique for the kind in its namespace. Of a service document: the name that stages use."""
+    """Name of the document, unique per kind within its namespace. Stages refer to a service
+    document by this name.
+    """
     namespace: Name = DEFAULT_NAMESPACE
-    """Pipelines see the services, documents and sidecars of their own namespace only."""
+    """Namespace of the document. A pipeline can use only the services, documents and sidecars in
+    its own namespace.
+    """
     labels: Labels = Field(default_factory=dict)
-    """Notes for people and tools, at most 64; they change nothing."""
+    """Up to 64 key-value labels for people and tools. They do not affect routing."""
 
 
 class Document(ManifestPart):
-    """Base of :class:`Pipeline` and :class:`ServiceDocument`."""
+    """Base class of `Pipeline`, `ServiceDocument` and `NamespaceDocument`."""
 
     api_version: Literal["conveyor/v1"]
-    """The version of the format."""
+    """Version of the manifest format."""
     kind: str
-    """What the document is about."""
+    """Kind of the document."""
     metadata: Metadata
-    """What the document is known by."""
+    """Name, namespace and labels of the document."""
 
     @property
     def name(self) -> str:
-        """The name in the metadata."""
+        """The value of `metadata.name`."""
         return self.metadata.name
 
     @property
     def namespace(self) -> str:
-        """The namespace in the metadata."""
+        """The value of `metadata.namespace`."""
         return self.metadata.namespace
 
     @property
     def key(self) -> DocumentKey:
-        """What the cluster knows the document by."""
+        """The kind, namespace and name, which identify the document in a cluster."""
         return DocumentKey(self.kind, self.namespace, self.name)
 
     @property
     def id(self) -> str:
-        """``namespace/name``: unique within the kind."""
+        """The ID `namespace/name`, which is unique per kind."""
         return self.key.qualified_name
 
     def plain(self) -> dict[str, Any]:
-        """The document as plain data, as it would stand in a file."""
+        """Return the document as JSON-compatible data, with the keys of a manifest."""
         return self.model_dump(mode="json", by_alias=True, exclude_none=True)
 
     def canonical(self) -> bytes:
-        """The canonical bytes; equal documents have equal ones."""
+        """Return the canonical bytes, which are identical for equal documents."""
         return self._canonical
 
     @cached_property
@@ -93,40 +97,45 @@ class Document(ManifestPart):
 
     @cached_property
     def digest(self) -> str:
-        """SHA-256 of the canonical bytes, in hexadecimal."""
+        """The SHA-256 of the canonical bytes, in hexadecimal."""
         return hashlib.sha256(self.canonical()).hexdigest()
 
     @classmethod
     def of(cls, data: Any) -> Self:
-        """The document that plain data describe (as a loader of YAML or JSON gives them).
+        """Build a document from the plain data that a YAML or JSON parser returns.
 
         Raises:
-            DocumentRefused: with every problem found, each with its path.
+            DocumentRefused: The data is invalid. The error lists every problem with its path.
         """
         try:
-            return cls.model_validate(data, by_name=False)  # a document has keys, not fields
+            return cls.model_validate(data, by_name=False)  # Accept manifest keys only.
         except ValidationError as error:
             raise DocumentRefused(problems_of(error, cls, data)) from None
 
     @classmethod
     def parse(cls, data: bytes) -> Self:
-        """The document in JSON bytes; the inverse of :meth:`canonical`.
+        """Parse a document from JSON. This is the inverse of `canonical`.
 
         Raises:
-            DocumentRefused: too large, not JSON, or not such a document.
+            DocumentRefused: The input is too large, not JSON, or not a valid document of this
+                class.
         """
         return cls.of(plain_of(data))
 
 
 def plain_of(data: bytes) -> Any:
-    """The plain data in JSON bytes of bounded size.
+    """Parse JSON of limited size into plain data.
 
     Raises:
-        DocumentRefused: too large or not JSON.
+        DocumentRefused: The input is too large or not JSON.
     """
     if len(data) > DOCUMENT_BYTES_MAX:
         raise DocumentRefused(
-            [Problem.error((), f"the document has {len(data)} bytes; at most {DOCUMENT_BYTES_MAX}")]
+            [
+                Problem.error(
+                    (), f"the document has {len(data)} bytes; the limit is {DOCUMENT_BYTES_MAX}"
+                )
+            ]
         )
     try:
         return json.loads(data)
@@ -140,10 +149,10 @@ CONFIG_CHARACTERS_MAX = 64 << 10
 
 def _check_config(config: dict[str, str]) -> dict[str, str]:
     if len(config) > CONFIG_ENTRIES_MAX:
-        raise ValueError(f"{len(config)} entries are too many (at most {CONFIG_ENTRIES_MAX})")
+        raise ValueError(f"too many entries: {len(config)} (at most {CONFIG_ENTRIES_MAX})")
     size = sum(len(key) + len(value) for key, value in config.items())
     if size > CONFIG_CHARACTERS_MAX:
-        raise ValueError(f"{size} characters are too many (at most {CONFIG_CHARACTERS_MAX})")
+        raise ValueError(f"too many characters: {size} (at most {CONFIG_CHARACTERS_MAX})")
     return config
 
 
@@ -161,7 +170,7 @@ class _Absent:
 
 
 Absent = _Absent()
-"""Reads a key without a value (``config:``) as an empty mapping."""
+"""An annotation that reads a key without a value (`config:`) as an empty mapping."""
 
 Config = Annotated[
     dict[str, str],
@@ -169,4 +178,4 @@ Config = Annotated[
     AfterValidator(_check_config),
     WithJsonSchema(TEXTS_SCHEMA | {"maxProperties": CONFIG_ENTRIES_MAX}),
 ]
-"""A service's configuration: at most 256 texts of 64 Ki characters together."""
+"""A service's configuration: at most 256 string entries and 65,536 characters in total."""

@@ -1,7 +1,7 @@
-"""The shape of a pipeline: a directed graph of stages, which must have no cycle.
+"""The directed graph of a pipeline's stages, which must be acyclic.
 
-Orders are deterministic: wherever the graph leaves a choice, the document's order decides, so that
-every process that looks at the same pipeline walks it alike.
+Traversals are deterministic. Ties are broken by document order, so every process traverses a
+pipeline in the same way.
 """
 
 from collections.abc import Iterable, Sequence
@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
 
 class Graph:
-    """Stages and edges, indexed both ways.
+    """Stages and edges, indexed by both endpoints.
 
-    Edges that name an unknown stage are left out (validation reports them).
+    Edges that refer to an unknown stage are ignored; validation reports them.
     """
 
     def __init__(self, stages: Sequence[str], edges: Iterable["Edge"]) -> None:
@@ -30,22 +30,22 @@ class Graph:
 
     @classmethod
     def of(cls, pipeline: "Pipeline") -> "Graph":
-        """The graph of a pipeline."""
+        """Build the graph of a pipeline."""
         return cls([stage.id for stage in pipeline.stages], pipeline.edges)
 
     def outgoing(self, stage: str) -> tuple["Edge", ...]:
-        """The edges that leave a stage: more than one is a fan-out."""
+        """Return the edges that leave a stage. Several edges form a fan-out."""
         return self._outgoing[stage]
 
     def incoming(self, stage: str) -> tuple["Edge", ...]:
-        """The edges that enter a stage: more than one is a fan-in."""
+        """Return the edges that enter a stage. Several edges form a fan-in."""
         return self._incoming[stage]
 
     def order(self) -> tuple[str, ...]:
-        """The stages so that every edge points forward (Kahn 1962).
+        """Return the stages in topological order (Kahn's algorithm).
 
         Raises:
-            ValueError: the graph has a cycle, which the message names.
+            ValueError: The graph has a cycle. The message lists its stages.
         """
         waiting = {stage: len(self._incoming[stage]) for stage in self.stages}
         ordered: list[str] = []
@@ -60,7 +60,7 @@ class Graph:
         return tuple(ordered)
 
     def cycle(self) -> tuple[str, ...] | None:
-        """One cycle as a path that ends where it begins, or None."""
+        """Return a cycle as a path that starts and ends at the same stage, or None."""
         finished: set[str] = set()
         for start in self.stages:
             found = self._cycle_from(start, finished)
@@ -85,13 +85,13 @@ class Graph:
         return None
 
     def descendants(self, stages: Iterable[str]) -> frozenset[str]:
-        """All that can be reached from these stages, themselves included."""
+        """Return the given stages and all stages downstream of them."""
         return self._closure(
             stages, {s: [e.to_stage for e in self._outgoing[s]] for s in self.stages}
         )
 
     def ancestors(self, stages: Iterable[str]) -> frozenset[str]:
-        """All from which these stages can be reached, themselves included."""
+        """Return the given stages and all stages upstream of them."""
         return self._closure(
             stages, {s: [e.from_stage for e in self._incoming[s]] for s in self.stages}
         )

@@ -1,4 +1,4 @@
-"""From the ``kind`` of a document to its class."""
+"""Map the `kind` of a document to its model class."""
 
 from typing import Any
 
@@ -20,18 +20,18 @@ KINDS: dict[str, type[AnyDocument]] = {
 
 
 def document_of(data: Any) -> AnyDocument:
-    """The document that plain data describe, of whatever kind.
+    """Build a document of any kind from plain data.
 
     Raises:
-        DocumentRefused: with every problem found.
+        DocumentRefused: The data is invalid. The error lists every problem.
     """
     if not isinstance(data, dict):
         raise DocumentRefused(
-            [Problem.error((), "a document is a mapping with apiVersion and kind")]
+            [Problem.error((), "a document must be a mapping with apiVersion and kind")]
         )
     written = {str(key).lower(): str(key) for key in data}
     problems = [
-        Problem.error((written[key.lower()],), f"this key is written {key!r}")
+        Problem.error((written[key.lower()],), f"this key must be spelled {key!r}")
         for key in ("apiVersion", "kind")
         if key not in data and key.lower() in written
     ]
@@ -55,9 +55,9 @@ def document_of(data: Any) -> AnyDocument:
 
 
 def parse_document(data: bytes) -> AnyDocument:
-    """The document in JSON bytes, of whatever kind; the inverse of ``canonical()``.
+    """Parse a document of any kind from JSON. This is the inverse of `canonical()`.
 
     Raises:
-        DocumentRefused: too large, not JSON, or not a document.
+        DocumentRefused: The input is too large, not JSON, or not a valid document.
     """
     return document_of(plain_of(data))

@@ -1,4 +1,4 @@
-"""Names, endpoints and labels as fields of documents: checked, and told in the schema."""
+"""Field types for names, endpoints and labels, with validation and JSON Schema."""
 
 import re
 from typing import Annotated, Any
@@ -16,13 +16,13 @@ NAME_SCHEMA: dict[str, Any] = {
     "pattern": f"^{NAME_PATTERN}$",
     "minimum": 0,
 }
-"""A name; one of digits alone needs no quotes."""
+"""The schema of a name. An all-digit name does not need quotes."""
 
 TEXTS_SCHEMA = {
     "type": ["object", "null"],
     "additionalProperties": {"type": ["string", "number", "boolean"]},
 }
-"""A mapping of texts: unquoted numbers and flags are read as the text that they are."""
+"""The schema of a string mapping. Unquoted numbers and booleans are read as strings."""
 
 _LABEL_KEY = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._/-]{0,61}[A-Za-z0-9])?")
 
@@ -31,7 +31,7 @@ def _check_name(text: str) -> str:
     if not is_name(text):
         raise PydanticCustomError(
             "name",
-            "{text} is not a name: lower-case letters, digits and '-', at most 63, "
+            "{text} is not a valid name: use at most 63 lower-case letters, digits and '-', "
             "beginning and ending with a letter or digit",
             {"text": f"{text[:80]!r}"},
         )
@@ -51,19 +51,21 @@ def _check_endpoint(text: str) -> str:
 def _check_labels(labels: dict[str, str]) -> dict[str, str]:
     if len(labels) > LABELS_MAX:
         raise PydanticCustomError(
-            "labels", "{count} labels are too many (at most 64)", {"count": len(labels)}
+            "labels", "too many labels: {count} (at most 64)", {"count": len(labels)}
         )
     for key, value in labels.items():
         if _LABEL_KEY.fullmatch(key) is None:
             raise PydanticCustomError(
                 "labels",
-                "{key} is not a label: letters, digits, '.', '_', '/', '-', at most 63, "
-                "beginning and ending with a letter or digit",
+                "{key} is not a valid label key: use at most 63 letters, digits, '.', '_', '/' "
+                "and '-', beginning and ending with a letter or digit",
                 {"key": f"{key[:80]!r}"},
             )
         if len(value) > LABEL_VALUE_LENGTH_MAX:
             raise PydanticCustomError(
-                "labels", "the value of label {key} is longer than 256", {"key": f"{key!r}"}
+                "labels",
+                "the value of label {key} is longer than 256 characters",
+                {"key": f"{key!r}"},
             )
     return labels
 
@@ -84,7 +86,7 @@ Endpoint = Annotated[
     AfterValidator(_check_endpoint),
     WithJsonSchema({"type": "string", "pattern": f"^{ENDPOINT.pattern}$"}),
 ]
-"""``host:port`` with a port from 1 to 65535."""
+"""A `host:port` with a port from 1 to 65535."""
 
 Labels = Annotated[
     dict[str, str],

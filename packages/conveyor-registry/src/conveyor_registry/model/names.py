@@ -1,7 +1,7 @@
-"""Names: their grammar, the key that a document is known by, and the nearest one to a mistake.
+"""Name syntax, document keys, endpoints and "did you mean" suggestions.
 
-Names follow the grammar of DNS labels (RFC 1123), which every place that they travel to accepts:
-Kubernetes objects, file names, metric labels, URLs.
+Names are DNS labels (RFC 1123), so they are valid wherever they are used: in Kubernetes objects,
+file names, metric labels and URLs.
 """
 
 import difflib
@@ -22,44 +22,44 @@ ENDPOINT = re.compile(
 
 
 class DocumentKey(NamedTuple):
-    """What a document is known by: unique in a cluster."""
+    """The unique identifier of a document in a cluster."""
 
     kind: str
     namespace: str
     name: str
 
     def __str__(self) -> str:
-        """``Kind namespace/name``; a namespace is in none."""
+        """Return `Kind namespace/name`, or `Namespace name` for a namespace."""
         if self.kind == "Namespace":
             return f"{self.kind} {self.name}"
         return f"{self.kind} {self.namespace}/{self.name}"
 
     @property
     def qualified_name(self) -> str:
-        """``namespace/name``: unique within the kind."""
+        """The name `namespace/name`, which is unique per kind."""
         return f"{self.namespace}/{self.name}"
 
 
 @lru_cache(maxsize=4_096)
 def is_name(text: str) -> bool:
-    """Whether the text keeps the grammar of names."""
+    """Return whether `text` is a valid name."""
     return _NAME.fullmatch(text) is not None
 
 
 LIKENESS_MIN = 0.6
-"""difflib's ratio from which on one name may be a mistake for another; 1 is equality."""
+"""The minimum difflib ratio at which a name counts as a misspelling of another."""
 
 
 def alike(text: str, other: str) -> bool:
-    """Whether `nearest` could find one of two words for the other: quicker, and seldom wrongly."""
+    """Return whether `nearest` could match two words. Fast, with rare false positives."""
     return difflib.SequenceMatcher(None, _plain(text), _plain(other)).quick_ratio() >= LIKENESS_MIN
 
 
 def nearest(text: str, known: Iterable[str], cutoff: float = LIKENESS_MIN) -> str | None:
-    """The known word that the author most likely meant, or None when nothing is close.
+    """Return the known word that the user most likely meant, or None if none is close.
 
-    Case and the difference between ``-`` and ``_`` do not count, so that ``maxSize``,
-    ``max_size`` and ``max-size`` find each other. ``cutoff`` is difflib's ratio: 1 is equality.
+    The comparison ignores case, `-` and `_`, so `maxSize`, `max_size` and `max-size` match each
+    other. `cutoff` is the minimum difflib ratio, where 1 means equal.
     """
     plain = {_plain(word): word for word in sorted(known, reverse=True)}
     if not plain:
@@ -73,10 +73,10 @@ def _plain(word: str) -> str:
 
 
 def split_endpoint(text: str) -> tuple[str, int]:
-    """Host and port of ``host:port``; an IPv6 host stands in brackets.
+    """Split `host:port` into host and port. An IPv6 host must be in brackets.
 
     Raises:
-        ValueError: the text is not of that form, or the port is above 65535.
+        ValueError: The text is not of that form, or the port is above 65535.
     """
     match = ENDPOINT.fullmatch(text)
     if match is None or int(match.group(3)) > 65_535:
@@ -85,12 +85,12 @@ def split_endpoint(text: str) -> tuple[str, int]:
 
 
 def is_loopback(address: str) -> bool:
-    """Whether only this machine can reach the address (``host:port``).
+    """Return whether a `host:port` address is reachable only from this machine.
 
-    A host name other than ``localhost`` counts as reachable: what it resolves to may change.
+    Any host name other than `localhost` counts as remote, because its DNS record may change.
 
     Raises:
-        ValueError: see `split_endpoint`.
+        ValueError: The address is not of the form `host:port`.
     """
     host = split_endpoint(address)[0]
     if host == "localhost":

@@ -1,4 +1,4 @@
-"""Documents about namespaces: how much each may have. Without one there is no bound."""
+"""Namespace documents, which set quotas. A namespace without a document is unlimited."""
 
 from typing import Annotated, Any, Literal, Self
 
@@ -14,43 +14,44 @@ _COUNT_MAX = 1_000_000
 
 
 class Quota(ManifestPart):
-    """How much a namespace may have. What is left out has no bound."""
+    """Resource limits of a namespace. An omitted key means no limit."""
 
     pipelines: Annotated[Count, Field(ge=0, le=_COUNT_MAX)] | None = None
-    """Pipelines, those included that are disabled."""
+    """Maximum number of pipelines, including disabled ones."""
     sidecars: Annotated[Count, Field(ge=0, le=_COUNT_MAX)] | None = None
-    """Sidecars; one with `WORKERS=4` counts as four."""
+    """Maximum number of sidecars. A sidecar with `WORKERS=4` counts as four."""
     services: Annotated[Count, Field(ge=0, le=_COUNT_MAX)] | None = None
-    """Registered services."""
+    """Maximum number of registered services."""
     groups: Annotated[Count, Field(ge=0, le=_COUNT_MAX)] | None = None
-    """Consumer groups, which are all in the namespace `default`."""
+    """Maximum number of consumer groups. All consumer groups belong to the namespace `default`."""
     documents: Annotated[ByteCount, Within("1KiB", "1024GiB")] | None = None
-    """Bytes of all documents together, as `conveyor get documents -o json` has them, without
-    blanks."""
+    """Maximum total size of all documents, measured as the output of `conveyor get documents -o
+    json` without whitespace.
+    """
 
 
 class NamespaceSpec(ManifestPart):
-    """What is decided about a namespace."""
+    """The settings of a namespace."""
 
     quota: Annotated[Quota, Absent] = Quota()
-    """How much the namespace may have. What is there already stays."""
+    """Resource limits of the namespace. Lowering a limit does not remove existing resources."""
 
 
 class NamespaceDocument(Document):
-    """A document of kind Namespace; its name is the namespace's."""
+    """A document of kind Namespace. Its name is the name of the namespace."""
 
     kind: Literal["Namespace"]
-    """What the document is about."""
+    """Kind of the document."""
     spec: Annotated[NamespaceSpec, Absent] = NamespaceSpec()
-    """What is decided about the namespace."""
+    """Settings of the namespace."""
 
     @property
     def namespace(self) -> str:
-        """The namespace that it is about."""
+        """The namespace that the document configures."""
         return self.metadata.name
 
     def plain(self) -> dict[str, Any]:
-        """The document as plain data, as it would stand in a file."""
+        """Return the document as JSON-compatible data, without `metadata.namespace`."""
         data = super().plain()
         del data["metadata"]["namespace"]
         return data
@@ -59,6 +60,7 @@ class NamespaceDocument(Document):
     def _check_namespace(self) -> Self:
         if self.metadata.namespace not in {DEFAULT_NAMESPACE, self.metadata.name}:
             raise PydanticCustomError(
-                "namespace", "a Namespace is in no other one; leave metadata.namespace out"
+                "namespace",
+                "a Namespace cannot belong to another namespace; remove metadata.namespace",
             )
         return self

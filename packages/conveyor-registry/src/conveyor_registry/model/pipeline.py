@@ -1,9 +1,9 @@
-"""A pipeline: stages, edges between them, and what it promises about records.
+"""The pipeline model: stages, edges and the delivery guarantee.
 
-Both spellings of a manifest end here in the same object: the short form
-(``source``, ``steps``, ``sink``) is expanded to stages named after their services, and absent
-edges become a straight line. This module holds what a single document can be wrong about by
-itself in its parts; what concerns the whole (graph, predicates, promises) is in ``validate``.
+Both manifest forms produce the same object. The short form (`source`, `steps`, `sink`) expands to
+stages named after their services, and omitted edges connect the stages in sequence. This module
+validates individual parts. Checks of the pipeline as a whole (graph, predicates, delivery
+guarantee) are in `validate`.
 """
 
 from collections.abc import Mapping
@@ -46,7 +46,7 @@ DEAD_LETTER_AFTER_DEFAULT_MS = 600_000
 MAX_OUTAGE_DEFAULT_MS = 3_600_000
 SHORT_KEYS = ("source", "steps", "sink")
 _KIND_KEYS = tuple((kind, kind.lower()) for kind in ServiceKind)
-"""By which key a stage names a service of each kind."""
+"""The stage key that names a service of each kind."""
 
 
 DatabaseName = Annotated[
@@ -54,11 +54,11 @@ DatabaseName = Annotated[
     Field(min_length=1, max_length=256),
     WithJsonSchema({"type": ["string", "number", "boolean"], "minLength": 1, "maxLength": 256}),
 ]
-"""What a service calls its database; a number needs no quotes."""
+"""The name under which a service reports its database. A number does not need quotes."""
 
 
 class ResolvedStage(NamedTuple):
-    """What a stage's calls use, after its document and the defaults have filled the gaps."""
+    """A stage's effective call settings, merged with its service document and the defaults."""
 
     config: Mapping[str, str]
     timeout_ms: int
@@ -66,7 +66,7 @@ class ResolvedStage(NamedTuple):
 
 
 def _one_kind(schema: dict[str, Any]) -> None:
-    """Tell the schema what ``Stage._check_kind`` checks."""
+    """Express the rules of `Stage._check_kind` in the JSON Schema."""
     schema["oneOf"] = [
         {"required": [kind.lower()], "properties": {kind.lower(): {"not": {"type": "null"}}}}
         for kind in ServiceKind
@@ -79,7 +79,7 @@ def _one_kind(schema: dict[str, Any]) -> None:
 
 
 def _consent(schema: dict[str, Any]) -> None:
-    """Tell the schema that an edge drops records only with consent."""
+    """Express in the JSON Schema that `slow: drop` requires `allowLoss`."""
     schema["if"] = {"required": ["slow"], "properties": {"slow": {"const": Slow.DROP.value}}}
     schema["then"] = {
         "required": ["allowLoss"],
@@ -88,51 +88,66 @@ def _consent(schema: dict[str, Any]) -> None:
 
 
 class Stage(ManifestPart):
-    """A node of a pipeline: one service, named by exactly one of the four kinds."""
+    """A pipeline step that runs one service: a source, transform, sink or lookup."""
 
     model_config = ConfigDict(json_schema_extra=_one_kind)
 
     id: Name
-    """The stage's name, unique in the pipeline; edges, status and dead letters use it."""
+    """ID of the stage, unique within the pipeline. Edges, status output and dead letters refer to
+    the stage by this ID.
+    """
     source: Name | None = None
-    """The source that brings records here."""
+    """Name of the source service, which reads records into the pipeline."""
     transform: Name | None = None
-    """The transform that is given each record and returns any number."""
+    """Name of the transform service, which receives each record and emits zero or more records."""
     sink: Name | None = None
-    """The sink that writes the records; they end here."""
+    """Name of the sink service, which writes records to their destination."""
     lookup: Name | None = None
-    """The lookup that is asked for each record's key; what it finds is added to the record's
-    headers."""
+    """Name of the lookup service, which is queried with each record's key. The result is added to
+    the record's headers.
+    """
     parallelism: Annotated[Count, Field(ge=1, le=PARALLELISM_MAX)] | None = None
-    """Instances that are wanted. Without it: all that are registered, or one if the service has a
-    static `endpoint`. With fewer registered the pipeline runs and says so."""
+    """Desired number of instances; if fewer are registered, the pipeline runs with those and
+    reports the shortfall. Defaults to all registered instances, or to one if the service has a
+    static `endpoint`.
+    """
     retry: Annotated[RetryPolicy, one_object(), Absent] = RetryPolicy()
-    """What happens to records that the service fails on. Not for sources, which are asked again
-    until they can read."""
+    """Retry policy for records that the service fails to process. Does not apply to sources, which
+    are retried until they can read.
+    """
     config: Config | None = None
-    """Texts that the service is given with every call (`ctx.config` in Python), over those of its
-    document."""
+    """String settings passed to the service with every call (`ctx.config` in Python). They override
+    the `config` of the service document key by key.
+    """
     timeout_ms: Annotated[DurationMs, Within("1ms", "10m")] | None = None
-    """How long a call with one record may take before it has failed and is tried again; one with
-    several has twice the time. Without it: the document's, else what the service says of itself,
-    else 30s. Not for sources."""
+    """Timeout of a single-record call, doubled for a batch; a call that times out is retried (does
+    not apply to sources). Defaults to the service document's timeout, then the service's own, then
+    30s.
+    """
     batch: BatchPolicy | None = None
-    """How much one call carries, over what the service's document says. Not for sources."""
+    """Size limits of one call, which override those of the service document. Does not apply to
+    sources.
+    """
     cache_ms: Annotated[DurationMs, Within("0ms", "1d")] | None = None
-    """Of a lookup: how long an answer is used for later records with the same key. Without it each
-    call asks anew."""
+    """For lookups, how long a result is reused for later records with the same key. If unset,
+    results are not cached between calls.
+    """
     miss: Miss | None = None
-    """Of a lookup: what happens to a record whose key has no value. `pass` (as without it): it goes
-    on as it is. `retry`: it is tried again as after a failure. `dead-letter`: it becomes one at
-    once."""
+    """For lookups, what to do with a record whose key has no value. `pass` (the default) forwards
+    it unchanged, `retry` treats the miss as a failure and retries, and `dead-letter` dead-letters
+    it immediately.
+    """
     watermark: WatermarkPolicy | None = None
-    """Of a source: what is expected of the event times of its records."""
+    """For sources, how the watermark is derived from the event times of the records."""
     abandon_database: DatabaseName | None = None
-    """With `exactly-once`: the database that the stage waits for, by the name in the pipeline's
-    status. The stage goes on with another one, without what it remembered and had noted there."""
+    """With `exactly-once`, the name of a database that the stage should stop waiting for, as shown
+    in the pipeline's status. The stage continues with another database and loses the state and
+    deduplication records stored in the abandoned one.
+    """
     renamed_from: Name | None = None
-    """The stage's previous `id`. Its state, positions, deduplication records and dead letters are
-    carried over. You can remove the key once the change is applied."""
+    """Previous `id` of the stage, whose state, positions, deduplication records and dead letters
+    are carried over. You can remove the key once the change is applied.
+    """
 
     @model_validator(mode="after")
     def _check_kind(self) -> Self:
@@ -140,21 +155,21 @@ class Stage(ManifestPart):
         if len(named) != 1:
             raise PydanticCustomError(
                 "stage",
-                "a stage names exactly one of source, transform, sink or lookup; this one names "
-                "{named}",
+                "a stage must have exactly one of source, transform, sink or lookup; this one "
+                "has {named}",
                 {"named": " and ".join(kind.lower() for kind in named) or "none"},
             )
         if named[0] is not ServiceKind.LOOKUP and (self.cache_ms, self.miss) != (None, None):
-            raise PydanticCustomError("stage", "cache and miss belong to lookup stages")
+            raise PydanticCustomError("stage", "cache and miss are allowed only in lookup stages")
         if named[0] is not ServiceKind.SOURCE and self.watermark is not None:
-            raise PydanticCustomError("stage", "watermark belongs to source stages")
-        # What `kind` and `service` would find out when they are first asked.
+            raise PydanticCustomError("stage", "watermark is allowed only in source stages")
+        # Prefill the cached properties `kind` and `service`, since both are known here.
         vars(self).update(kind=named[0], service=getattr(self, named[0].lower()))
         return self
 
     @cached_property
     def kind(self) -> ServiceKind:
-        """Which of the four kinds the stage names."""
+        """The kind of the stage's service."""
         return next(kind for kind, key in _KIND_KEYS if getattr(self, key) is not None)
 
     @cached_property
@@ -165,11 +180,14 @@ class Stage(ManifestPart):
 
     @property
     def on_miss(self) -> Miss:
-        """What happens to a record without a value (lookup stages)."""
+        """The effective `miss` policy of a lookup stage."""
         return self.miss or Miss.PASS
 
     def resolved(self, document: ServiceDocument | None = None) -> ResolvedStage:
-        """Configuration, timeout and batch: the stage over the document over the defaults."""
+        """Return the effective configuration, timeout and batch limits.
+
+        The stage overrides the service document, which overrides the defaults.
+        """
         config, timeout_ms, batch = {}, CALL_TIMEOUT_DEFAULT_MS, BATCH_DEFAULT
         if document is not None:
             spec = document.spec
@@ -185,64 +203,79 @@ class Stage(ManifestPart):
 
 
 class Edge(ManifestPart):
-    """An arrow from one stage to another; at most one for each pair."""
+    """A connection from one stage to another. Each pair of stages has at most one edge."""
 
     model_config = ConfigDict(json_schema_extra=_consent)
 
     from_stage: Annotated[Name, Field(alias="from")]
-    """The id of the stage that sends."""
+    """ID of the upstream stage."""
     to_stage: Annotated[Name, Field(alias="to")]
-    """The id of the stage that receives."""
+    """ID of the downstream stage."""
     when: Annotated[str, Field(min_length=1, max_length=PREDICATE_LENGTH_MAX)] | None = None
-    """Which records the edge takes, such as `type == "order" && headers["region"] != "eu"`; without
-    it all of them. After `cel:` an expression in CEL."""
+    """Condition that selects the records for this edge, such as `type == "order" &&
+    headers["region"] != "eu"`, or a CEL expression prefixed with `cel:`. If unset, the edge carries
+    all records.
+    """
     order: Order = Order.NONE
-    """What order is kept. `none`: any instance takes the next records. `key`: records with equal
-    keys go to one instance, one after another. `partition`: so do those of one source partition."""
+    """Ordering guarantee of the edge. With `none`, any instance may receive any record; with `key`
+    or `partition`, records with the same key or source partition go to one instance in order.
+    """
     slow: Slow = Slow.BLOCK
-    """What happens when the consumer does not keep up. `block`: the producer waits. `spill`:
-    records wait on disk. `dead-letter`: they become dead letters. `drop`: they are lost."""
+    """What to do when the downstream stage cannot keep up. `block` applies backpressure, `spill`
+    buffers records on disk, `dead-letter` dead-letters them, and `drop` discards them.
+    """
     spill: SpillPolicy | None = None
-    """Bounds of `slow: spill`."""
+    """Disk limit for `slow: spill`."""
     dead_letter_after_ms: Annotated[DurationMs, Within("1s", "7d")] | None = None
-    """With `slow: dead-letter`: how long a record may be on the edge before it becomes one; 10m
-    without it."""
+    """With `slow: dead-letter`, how long a record may remain on the edge before it is
+    dead-lettered. Defaults to 10m.
+    """
     allow_loss: Flag = False
-    """Consent that `slow: drop` needs."""
+    """Confirm that this edge may lose records. Required for `slow: drop`."""
 
     @property
     def id(self) -> str:
-        """``from->to``: unique within the pipeline."""
+        """The ID `from->to`, which is unique within the pipeline."""
         return f"{self.from_stage}->{self.to_stage}"
 
     @property
     def spill_bytes_max(self) -> int:
-        """How much may be spilled when ``slow`` is ``spill``."""
+        """The maximum number of bytes to spill when `slow` is `spill`."""
         return (self.spill or SpillPolicy()).bytes
 
     @property
-    def patience_ms(self) -> int:
-        """How long a record waits for its consumer when ``slow`` is ``dead-letter``."""
+    def wait_timeout_ms(self) -> int:
+        """How long a record may wait for its consumer when `slow` is `dead-letter`."""
         after = self.dead_letter_after_ms
         return DEAD_LETTER_AFTER_DEFAULT_MS if after is None else after
 
+    @property
+    def patience_ms(self) -> int:
+        """An alias of `wait_timeout_ms`, kept for compatibility."""
+        return self.wait_timeout_ms
+
 
 def _both_forms(schema: dict[str, Any]) -> None:
-    """Tell the schema of the short form, of edges left out, and of what is refused anyway."""
+    """Add the short form, optional edges and the size limits to the JSON Schema."""
     schema["properties"] |= {
         "source": NAME_SCHEMA
-        | {"description": "Short form: the source that the stages begin with."},
+        | {"description": "In the short form, the name of the source service."},
         "steps": {
             "type": ["array", "null"],
             "items": NAME_SCHEMA,
-            "description": "Short form: transforms between source and sink, in their order.",
+            "description": (
+                "In the short form, the names of the transforms between the source and the "
+                "sink, in order."
+            ),
         },
-        "sink": NAME_SCHEMA | {"description": "Short form: the sink that the stages end with."},
+        "sink": NAME_SCHEMA | {"description": "In the short form, the name of the sink service."},
         "renamedFrom": {
             "type": ["object", "null"],
             "additionalProperties": NAME_SCHEMA,
-            "description": "Short form: the previous name of each renamed source, step or sink, by "
-            "its new name.",
+            "description": (
+                "In the short form, a mapping from the new name of each renamed source, step "
+                "or sink to its previous name."
+            ),
         },
     }
     schema["properties"]["stages"] |= {"minItems": 1, "maxItems": STAGES_MAX}
@@ -261,45 +294,52 @@ def _both_forms(schema: dict[str, Any]) -> None:
 
 
 class PipelineSpec(ManifestPart):
-    """What a pipeline is made of.
+    """The stages, edges and policies of a pipeline.
 
-    A new key is optional and `None`: any other default changes the digest of every pipeline.
+    A new key must be optional and default to `None`. Any other default would change the digest of
+    every existing pipeline.
     """
 
     model_config = ConfigDict(json_schema_extra=_both_forms)
     short_keys: ClassVar[tuple[str, ...]] = SHORT_KEYS
-    """Keys that are written out before the fields are looked at, yet known to an author."""
+    """Keys that users may write, but that are expanded before field validation."""
 
     delivery: Delivery = Delivery.AT_LEAST_ONCE
-    """`at-least-once`: a record may come again after a failure. `effectively-once`: its effect does
-    not, because sources and sinks declare what that needs. `exactly-once`: sinks commit it
-    together with the note that it is written, and write no record again."""
+    """Delivery guarantee: with `at-least-once`, records may be redelivered after a failure;
+    `effectively-once` makes redelivery harmless by requiring stable source offsets and idempotent
+    sinks. With `exactly-once`, sinks commit each record together with a deduplication record and
+    never write it twice.
+    """
     max_outage_ms: Annotated[DurationMs, Within("1s", "365d")] | None = None
-    """With `exactly-once`: the longest outage of a sink or its target after which the pipeline is
-    to go on by itself; 1h without it. A target that commits in two phases has to keep what is
-    prepared for longer."""
+    """With `exactly-once`, the longest outage of a sink or its destination from which the pipeline
+    must recover automatically (default 1h). A two-phase commit destination must retain prepared
+    transactions for longer than this.
+    """
     enabled: Flag = True
-    """With `false` the pipeline drains and stops. It goes on from its positions when it is enabled
-    again."""
+    """Set to `false` to drain and pause the pipeline. When enabled again, it resumes from its
+    committed positions.
+    """
     stages: tuple[Annotated[Stage, one_object()], ...]
-    """The nodes, 1 to 256: at least a source and a sink."""
+    """The 1 to 256 stages of the pipeline, including at least one source and one sink."""
     edges: tuple[Annotated[Edge, one_object()], ...]
-    """The arrows between stages, at most 1024. Without them each stage leads to the next."""
+    """Up to 1024 connections between stages. If omitted, each stage is connected to the next one in
+    the list.
+    """
     dead_letters: Annotated[DeadLetterPolicy, Absent] = DeadLetterPolicy()
-    """How long and how many dead letters are kept."""
+    """Retention time and disk limit for dead letters."""
 
     @field_validator("stages")
     @classmethod
     def _check_stages(cls, stages: tuple[Stage, ...]) -> tuple[Stage, ...]:
         if not 1 <= len(stages) <= STAGES_MAX:
-            raise ValueError(f"a pipeline has 1 to {STAGES_MAX} stages, not {len(stages)}")
+            raise ValueError(f"a pipeline must have 1 to {STAGES_MAX} stages, not {len(stages)}")
         return stages
 
     @field_validator("edges")
     @classmethod
     def _check_edges(cls, edges: tuple[Edge, ...]) -> tuple[Edge, ...]:
         if len(edges) > EDGES_MAX:
-            raise ValueError(f"a pipeline has at most {EDGES_MAX} edges, not {len(edges)}")
+            raise ValueError(f"a pipeline can have at most {EDGES_MAX} edges, not {len(edges)}")
         return edges
 
     @model_validator(mode="before")
@@ -312,40 +352,42 @@ class Pipeline(Document):
     """A document of kind Pipeline."""
 
     kind: Literal["Pipeline"]
-    """The document declares a pipeline."""
+    """Kind of the document."""
     spec: PipelineSpec
-    """Stages and edges, or the short form: `source`, `steps` and `sink`."""
+    """Definition of the pipeline: either `stages` and `edges`, or the short form with `source`,
+    `steps` and `sink`.
+    """
 
     @property
     def stages(self) -> tuple[Stage, ...]:
-        """The stages, in the document's order."""
+        """The stages, in document order."""
         return self.spec.stages
 
     @property
     def edges(self) -> tuple[Edge, ...]:
-        """The edges, in the document's order."""
+        """The edges, in document order."""
         return self.spec.edges
 
     @property
     def delivery(self) -> Delivery:
-        """What the pipeline promises."""
+        """The delivery guarantee."""
         return self.spec.delivery
 
     @property
     def max_outage_ms(self) -> int:
-        """The longest outage that an exactly-once pipeline is to survive."""
+        """The longest outage, in milliseconds, that an exactly-once pipeline must survive."""
         return self.spec.max_outage_ms or MAX_OUTAGE_DEFAULT_MS
 
     @property
     def enabled(self) -> bool:
-        """Whether the pipeline is wanted to run."""
+        """Whether the pipeline should run."""
         return self.spec.enabled
 
     def stage(self, stage_id: str) -> Stage:
-        """The stage with this id.
+        """Return the stage with the given ID.
 
         Raises:
-            KeyError: there is none.
+            KeyError: The pipeline has no such stage.
         """
         for stage in self.spec.stages:
             if stage.id == stage_id:
@@ -354,14 +396,16 @@ class Pipeline(Document):
 
 
 def expand(spec: Any) -> Any:
-    """The long form of a spec's plain data: short form written out, straight line drawn."""
+    """Expand the short form and the default edges in the plain data of a spec."""
     if not isinstance(spec, dict):
         return spec
     spec = dict(spec)
     if is_short(spec):
         _write_out(spec)
     elif "renamedFrom" in spec:
-        raise PydanticCustomError("short_form", "with stages, write renamedFrom in the stage")
+        raise PydanticCustomError(
+            "short_form", "in a pipeline with stages, put renamedFrom in the renamed stage"
+        )
     stages = spec.get("stages")
     if spec.get("edges") is None:
         spec["edges"] = []
@@ -372,14 +416,14 @@ def expand(spec: Any) -> Any:
 
 
 def is_short(spec: Any) -> bool:
-    """Whether plain data are a spec in the short form."""
+    """Return whether the plain data of a spec uses the short form."""
     return isinstance(spec, dict) and any(key in spec for key in SHORT_KEYS)
 
 
 def _write_out(spec: dict[str, Any]) -> None:
     if "stages" in spec or "edges" in spec:
         raise PydanticCustomError(
-            "short_form", "write either stages and edges, or source, steps and sink; not both"
+            "short_form", "use either stages and edges, or source, steps and sink, but not both"
         )
     missing = [key for key in ("source", "sink") if spec.get(key) is None]
     if missing:
@@ -391,7 +435,7 @@ def _write_out(spec: dict[str, Any]) -> None:
     source, steps, sink = (spec.pop(key, None) for key in SHORT_KEYS)
     steps = [] if steps is None else steps
     if not isinstance(steps, list | tuple):
-        raise PydanticCustomError("short_form", "steps is a list of names of transforms")
+        raise PydanticCustomError("short_form", "steps must be a list of transform names")
     spec["stages"] = [
         {"id": source, "source": source},
         *({"id": step, "transform": step} for step in steps),
@@ -405,7 +449,7 @@ def _write_out_renames(stages: list[dict[str, Any]], renames: Any) -> None:
         return
     if not isinstance(renames, dict):
         raise PydanticCustomError(
-            "short_form", "in the short form, renamedFrom is a mapping: {new-name: old-name}"
+            "short_form", "in the short form, renamedFrom must be a mapping: {new-name: old-name}"
         )
     for new, old in renames.items():
         stage = next((one for one in stages if one["id"] == new), None)
@@ -422,7 +466,7 @@ def _write_out_renames(stages: list[dict[str, Any]], renames: Any) -> None:
 def _misspelt(missing: list[str], spec: dict[str, Any]) -> str:
     others = [key for key in spec if isinstance(key, str) and key not in SHORT_KEYS]
     close = [nearest(key, others) for key in missing]
-    return "".join(f"; is {key!r} meant to be it?" for key in close if key is not None)
+    return "".join(f"; is {key!r} a misspelling?" for key in close if key is not None)
 
 
 def _id_of(stage: Any) -> Any:
@@ -436,7 +480,7 @@ def _id_of(stage: Any) -> Any:
 
 
 def as_written(path: Path, spec: Any) -> Path:
-    """A problem's path in terms of what the author wrote, where that was the short form."""
+    """Map a path in the expanded spec back to the short form, if the user wrote that."""
     if not is_short(spec) or path[:2] != ("spec", "stages") or len(path) < 3:
         return path
     steps = spec.get("steps") or ()

@@ -1,8 +1,7 @@
-"""How records are handled: delivery, retries, batches, slow consumers, dead letters.
+"""Policies for delivery, retries, batching, slow consumers and dead letters.
 
-Every number is bounded here, so that no later part has to ask whether a value makes sense. A stage
-overrides its service's document key by key, which is why a batch policy may be partial: the gaps
-are filled by :meth:`BatchPolicy.over`.
+Every number is range-checked here, so later code can rely on it. A stage overrides its service
+document key by key, so a batch policy may be partial; `BatchPolicy.over` fills in the missing keys.
 """
 
 from enum import StrEnum
@@ -24,10 +23,11 @@ def _key_of(field: str) -> str:
 
 
 class ManifestPart(BaseModel):
-    """Base of all parts of a document: frozen, unknown keys refused, camelCase keys in documents.
+    """Base class of all document parts: immutable, camelCase keys, no unknown keys.
 
-    A document's ``timeout: 30s`` is the field ``timeout_ms``: the unit is the field's business.
-    The text below a field is its description in the schema, in editors and in the manual.
+    The manifest key `timeout: 30s` maps to the field `timeout_ms`: the unit suffix appears only in
+    Python. The docstring below a field is its description in the JSON Schema, in editors and in the
+    reference.
     """
 
     model_config = ConfigDict(
@@ -39,7 +39,7 @@ class ManifestPart(BaseModel):
 
 
 class Delivery(StrEnum):
-    """What a pipeline promises about each record."""
+    """The delivery guarantee of a pipeline."""
 
     AT_LEAST_ONCE = "at-least-once"
     EFFECTIVELY_ONCE = "effectively-once"
@@ -47,7 +47,7 @@ class Delivery(StrEnum):
 
 
 class Order(StrEnum):
-    """What order an edge keeps. ``KEY`` makes the edge keyed: equal keys share an instance."""
+    """The ordering guarantee of an edge. With `KEY`, equal keys go to the same instance."""
 
     NONE = "none"
     KEY = "key"
@@ -72,32 +72,36 @@ class Miss(StrEnum):
 
 
 class RetryPolicy(ManifestPart):
-    """Attempts and exponential back-off of one stage: backoff * 2**n, at most max, with jitter."""
+    """Retry limit and exponential backoff of a stage: `backoff * 2**n` up to `max`, with jitter."""
 
     attempts: Annotated[Count, Field(ge=1, le=RETRY_ATTEMPTS_MAX)] = 5
-    """Deliveries of a record, the first included. After the last one has failed the record becomes
-    a dead letter. A service that is away or busy costs none."""
+    """Maximum number of delivery attempts, including the first, after which the record is
+    dead-lettered. Calls to an unavailable or busy service do not count.
+    """
     backoff_ms: Annotated[DurationMs, Within("1ms", "1h")] = 100
-    """Pause before the second delivery; it doubles with each further one."""
+    """Delay before the first retry. It doubles with each further retry."""
     max_ms: Annotated[DurationMs, Within("1ms", "1h")] = 10_000
-    """The longest pause, also where a service asks for a longer one; not below `backoff`."""
+    """Maximum delay between attempts, even if the service requests a longer one. Must be at least
+    `backoff`.
+    """
     jitter: Annotated[Ratio, Field(ge=0, le=1)] = 0.2
-    """Share by which a pause is longer or shorter at random, so that records which failed together
-    do not all come back together."""
+    """Fraction by which each delay is randomly lengthened or shortened, so that records that failed
+    together are not all retried together.
+    """
 
     @model_validator(mode="after")
     def _check_order(self) -> Self:
         if self.backoff_ms > self.max_ms:
-            raise PydanticCustomError("retry", "backoff is longer than max")
+            raise PydanticCustomError("retry", "backoff must not be longer than max")
         return self
 
     def delay_ms(self, failures: int) -> int:
-        """The pause before the attempt after so many failures (>= 1), without jitter."""
+        """Return the delay after `failures` failed attempts (at least 1), without jitter."""
         return min(self.max_ms, self.backoff_ms << min(failures - 1, 32))
 
 
 class Batch(NamedTuple):
-    """A batch policy without gaps."""
+    """A batch policy with all values resolved."""
 
     records: int
     bytes: int
@@ -108,20 +112,23 @@ BATCH_DEFAULT = Batch(records=2_000, bytes=1 << 20, linger_ms=5)
 
 
 class BatchPolicy(ManifestPart):
-    """How many records a call or frame collects; absent keys are inherited."""
+    """Size limits of a call or frame. Omitted keys are inherited."""
 
     records: Annotated[Count, Field(ge=1, le=BATCH_RECORDS_MAX)] | None = None
-    """Records in one call at most; 2000 if neither stage nor document says. The service's own limit
-    holds where it is lower."""
+    """Maximum number of records per call; the service's own limit applies if it is lower. Defaults
+    to 2000 if neither the stage nor the service document sets it.
+    """
     bytes: Annotated[ByteCount, Within("1B", "4032KiB")] | None = None
-    """Bytes of records in one call at most; 1MiB if neither stage nor document says. A larger
-    record travels alone."""
+    """Maximum total size of the records in one call; a larger record is sent alone. Defaults to
+    1MiB if neither the stage nor the service document sets it.
+    """
     linger_ms: Annotated[DurationMs, Within("0ms", "60s")] | None = None
-    """Accepted and without effect: a sidecar finds out itself what is worth waiting for, and for
-    how long."""
+    """Accepted but ignored. The sidecar decides automatically how long to wait for a batch to
+    fill.
+    """
 
     def over(self, base: Batch = BATCH_DEFAULT) -> Batch:
-        """This policy with its gaps filled from the base."""
+        """Return this policy with its unset keys taken from `base`."""
         return Batch(
             records=base.records if self.records is None else self.records,
             bytes=base.bytes if self.bytes is None else self.bytes,
@@ -130,29 +137,33 @@ class BatchPolicy(ManifestPart):
 
 
 class WatermarkPolicy(ManifestPart):
-    """What is expected of the event times of a source's records, in each of its partitions."""
+    """How the watermark of each source partition follows the event times of its records."""
 
     max_out_of_orderness_ms: Annotated[DurationMs, Within("0ms", "7d")] = 5_000
-    """How much older than one before it in its partition a record may be. The watermark stays so
-    far behind the newest record; what is older still is late."""
+    """How far the watermark lags behind the newest event time in a partition. A record that is
+    older than the watermark is late.
+    """
     idle_timeout_ms: Annotated[DurationMs, Within("1s", "366d")] = 60_000
-    """A partition without a record for so long does not hold the watermark, until it has one
-    again."""
+    """Time without records after which a partition is idle and no longer holds back the watermark.
+    The partition counts again from its next record.
+    """
 
 
 class DeadLetterPolicy(ManifestPart):
-    """How long and how many dead letters each sidecar keeps for the pipeline."""
+    """Retention time and disk limit for the pipeline's dead letters on each sidecar."""
 
     keep_ms: Annotated[DurationMs, Within("1s", "366d")] = 7 * 86_400_000
-    """Age at which a dead letter is removed."""
+    """How long a dead letter is retained before it is deleted."""
     bytes: Annotated[ByteCount, Within("64KiB", "1024GiB")] = 1 << 30
-    """Disk that the pipeline's dead letters may take on each sidecar. When it is full, the stage
-    that has another one blocks; nothing is dropped."""
+    """Maximum disk space for the pipeline's dead letters on each sidecar. At the limit, a stage
+    that needs to dead-letter a record blocks, so nothing is dropped.
+    """
 
 
 class SpillPolicy(ManifestPart):
     """How many bytes an edge may spill to disk while its consumer is slow."""
 
     bytes: Annotated[ByteCount, Within("64KiB", "1024GiB")] = 1 << 30
-    """Disk that the edge may take at each instance of its producer. When it is full, the edge
-    blocks."""
+    """Maximum disk space that the edge may use at each upstream instance. At the limit, the edge
+    applies backpressure.
+    """

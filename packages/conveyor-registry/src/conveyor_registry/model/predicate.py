@@ -1,6 +1,6 @@
-r"""The ``when`` of an edge: which records take it.
+r"""The predicate language of an edge's `when` key.
 
-The language, small enough to be compiled to closures and safe to take from anybody::
+The language is small enough to compile to closures and safe to accept from untrusted users:
 
     expression = conjunction { "||" conjunction }
     conjunction = unary { "&&" unary }
@@ -8,16 +8,16 @@ The language, small enough to be compiled to closures and safe to take from anyb
     comparison  = operand ("==" | "!=" | "<" | "<=" | ">" | ">=") operand
     operand     = "key" | "type" | "event_time" | "headers" "[" string "]" | string | number
 
-A predicate sees what a sidecar may see: key, type, event time and headers, never the payload. It is
-total: evaluation cannot fail. A header that is absent is the empty text. Text compares with text by
-code point; with a number on one side the other side is read as a decimal number, and a text that
-is none is unequal to every number and neither below nor above it. ``event_time`` compares with
-milliseconds since 1970 or with a text such as ``"2013-06-01"`` or ``"2013-06-01T12:00:00Z"``.
+A predicate can read the key, type, event time and headers, but never the payload. Evaluation cannot
+fail. A missing header is the empty string. Strings are compared by code point. If one operand is a
+number, the other is parsed as a decimal number; a non-numeric string is unequal to every number and
+neither less nor greater. `event_time` can be compared with Unix milliseconds or with a string such
+as `"2013-06-01"` or `"2013-06-01T12:00:00Z"`.
 
-Parsing is bounded by the length of the text and a nesting of 32. A mistake is reported with its
-position, a caret under it and, where possible, what was meant.
+The length of a predicate is limited, and it can nest 32 levels deep. A syntax error reports its
+position with a caret and, where possible, a suggestion.
 
-What this language cannot say can be written in another one, after ``cel:`` (see ``cel``).
+For conditions that this language cannot express, use the `cel:` prefix (see `cel`).
 """
 
 import operator
@@ -39,7 +39,7 @@ _Text = Callable[[bytes, str, int, Mapping[str, str]], str]
 
 
 class PredicateError(ValueError):
-    """A predicate that cannot be parsed; ``str()`` shows the text with a caret."""
+    """A predicate cannot be parsed. `str()` shows the text with a caret at the error."""
 
     retry_safe = False
 
@@ -51,7 +51,7 @@ class PredicateError(ValueError):
 
     @property
     def caret(self) -> str:
-        """The part of the text around the mistake, and a caret under it."""
+        """The text around the error, with a caret under the error's position."""
         start = max(0, self.position - 60)
         line = self.text[start : self.position + 60].replace("\n", " ").replace("\t", " ")
         return f"  {line}\n  {' ' * (self.position - start)}^"
@@ -59,9 +59,10 @@ class PredicateError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Predicate:
-    """A compiled predicate: call ``matches``; ``fields`` and ``headers`` say what it looks at.
+    """A compiled predicate.
 
-    One in CEL may look at any header.
+    Call `matches(key, type, event_time_ms, headers)` to evaluate it. `fields` and `headers` list
+    what it reads, except that a CEL predicate may read any header.
     """
 
     text: str
@@ -80,7 +81,7 @@ def parse_predicate(text: str) -> Predicate:
     """Compile a predicate.
 
     Raises:
-        PredicateError: where and why the text is not one.
+        PredicateError: The text is not a valid predicate. The error gives the position and reason.
     """
     if len(text) > LENGTH_MAX:
         raise PredicateError(f"longer than {LENGTH_MAX} characters", text, LENGTH_MAX)
@@ -108,7 +109,7 @@ class _Token(NamedTuple):
 
 
 class _Operand(NamedTuple):
-    """Exactly one of a text to read, the event time, a constant text, a constant number."""
+    """One of: a string field, the event time, a string constant or a number constant."""
 
     position: int
     read: _Text | None = None
@@ -142,17 +143,21 @@ _COMPARE: dict[str, Callable[..., bool]] = {
 _MIRRORED = {"==": "==", "!=": "!=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _HINTS = {
     "=": "write == to compare",
-    "&": "write && for and",
-    "|": "write || for or",
-    '"': "the text has no closing quote",
-    "'": "the text has no closing quote",
+    "&": "write && instead of and",
+    "|": "write || instead of or",
+    '"': "the string has no closing quote",
+    "'": "the string has no closing quote",
     ".": 'write headers["name"]',
 }
-_WORD_HINTS = {"and": "write && for and", "or": "write || for or", "not": "write !( … ) for not"}
+_WORD_HINTS = {
+    "and": "write && instead of and",
+    "or": "write || instead of or",
+    "not": "write !( … ) instead of not",
+}
 
 
 class _Parser:
-    """Recursive descent; every method returns a compiled test or an operand."""
+    """A recursive descent parser whose methods return compiled tests or operands."""
 
     def __init__(self, text: str) -> None:
         self.text = text
@@ -169,7 +174,7 @@ class _Parser:
             if match is None:
                 character = self.text[position]
                 hint = _HINTS.get(character)
-                self._fail(hint or f"{character!r} means nothing here", position)
+                self._fail(hint or f"unexpected character {character!r}", position)
             if match.lastgroup != "space":
                 tokens.append(_Token(str(match.lastgroup), match.group(), position))
             position = match.end()
@@ -202,7 +207,7 @@ class _Parser:
         if token.kind == "end":
             return
         if token.text in _COMPARE:
-            self._fail("a comparison has two sides; join comparisons with && or ||", token.position)
+            self._fail("comparisons cannot be chained; join them with && or ||", token.position)
         hint = _WORD_HINTS.get(token.text)
         self._fail(hint or f"expected && or ||, not {token.text!r}", token.position)
 
@@ -224,7 +229,7 @@ class _Parser:
         if self._accept("!"):
             token = self._peek()
             if token.text not in ("(", "!"):
-                self._fail("put what ! negates in parentheses: !( … )", token.position)
+                self._fail("the operand of ! must be in parentheses: !( … )", token.position)
             return _not(self._unary(depth + 1))
         if self._accept("("):
             test = self.expression(depth + 1)
@@ -242,7 +247,7 @@ class _Parser:
         right = self._operand()
         if left.is_constant:
             if right.is_constant:
-                self._fail("this compares two constants", left.position)
+                self._fail("cannot compare two constants", left.position)
             return self._compiled(right, _MIRRORED[token.text], left)
         return self._compiled(left, token.text, right)
 
@@ -253,13 +258,15 @@ class _Parser:
         if token.kind == "number":
             return _Operand(token.position, number=_number_of(token.text))
         if token.kind != "word":
-            expected = "expected key, type, event_time, headers[…], a text or a number"
+            expected = "expected key, type, event_time, headers[…], a string or a number"
             self._fail(expected, token.position)
         if token.text not in FIELDS:
             hint = _WORD_HINTS.get(token.text)
             close = nearest(token.text, FIELDS)
-            meant = f"; did you mean {close!r}?" if close else f"; there are {', '.join(FIELDS)}"
-            self._fail(hint or f"unknown word {token.text[:60]!r}{meant}", token.position)
+            meant = (
+                f"; did you mean {close!r}?" if close else f"; the fields are {', '.join(FIELDS)}"
+            )
+            self._fail(hint or f"unknown field {token.text[:60]!r}{meant}", token.position)
         self.fields.add(token.text)
         if token.text == "event_time":
             return _Operand(token.position, event_time=True)
@@ -295,25 +302,26 @@ class _Parser:
         if left.event_time or right.event_time:
             return self._compiled_time(left, symbol, right)
         if left.read is None:
-            raise AssertionError("a comparison without a field was not refused")
+            raise AssertionError("a comparison without a field was not rejected")
         if right.number is not None:
             return _against_number(left.read, compare, right.number, unequal=symbol == "!=")
         if right.text is not None:
             return _against_text(left.read, compare, right.text)
         if right.read is None:
-            raise AssertionError("an operand that is nothing")
+            raise AssertionError("the operand has no value")
         return _against_field(left.read, compare, right.read)
 
     def _compiled_time(self, left: _Operand, symbol: str, right: _Operand) -> Test:
         if not left.event_time or not right.is_constant:
             reason = (
-                "event_time compares with milliseconds or a text such as '2013-06-01T12:00:00Z'"
+                "event_time must be compared with Unix milliseconds or a string such as "
+                "'2013-06-01T12:00:00Z'"
             )
             self._fail(reason, right.position)
         if right.text is not None:
             moment: float | None = timestamp_ms(right.text)
             if moment is None:
-                reason = f"{right.text[:40]!r} is not a time such as '2013-06-01T12:00:00Z'"
+                reason = f"{right.text[:40]!r} is not a timestamp such as '2013-06-01T12:00:00Z'"
                 self._fail(reason, right.position)
         else:
             moment = right.number
@@ -378,6 +386,6 @@ _NUMBER = re.compile(r"-?[0-9]{1,100}(?:\.[0-9]{1,100})?(?:[eE][+-]?[0-9]{1,3})?
 
 
 def _number_of(text: str) -> float:
-    """An exact integer where the text is one of at most 18 digits, else the nearest float."""
+    """Parse an integer of up to 18 digits exactly, and any other number as a float."""
     digits = text.removeprefix("-")
     return int(text) if digits.isdigit() and len(digits) <= 18 else float(text)

@@ -1,8 +1,8 @@
-"""What is wrong with a document, where, and what was probably meant.
+"""Validation problems, with their path in the document and a suggestion.
 
-A refused document reports all its problems at once, each with the path in the document, so that an
-author mends a file in one go. Warnings do not refuse: a pipeline that names a service which is not
-there yet is accepted and waits.
+A rejected document reports all its problems at once, so the author can fix them in one pass.
+Warnings do not cause rejection. For example, a pipeline that names an unregistered service is
+accepted and waits for it.
 """
 
 import re
@@ -11,18 +11,18 @@ from enum import StrEnum
 from typing import NamedTuple, Self
 
 Path = tuple[str | int, ...]
-"""Keys and indexes from the top of a document."""
+"""The keys and list indexes that lead from the root of a document to a value."""
 
 
 class Severity(StrEnum):
-    """Whether a problem refuses the document."""
+    """The severity of a problem. Only errors cause a document to be rejected."""
 
     ERROR = "error"
     WARNING = "warning"
 
 
 def render_path(path: Path) -> str:
-    """``spec.edges[1].when`` for ``("spec", "edges", 1, "when")``."""
+    """Format a path: `("spec", "edges", 1, "when")` becomes `spec.edges[1].when`."""
     text = ""
     for part in path:
         if isinstance(part, int):
@@ -36,7 +36,7 @@ _PATH_PART = re.compile(r"\[([0-9]{1,9})\]|\.?([^.\[\]]+)")
 
 
 def parse_path(text: str) -> Path:
-    """The path that :func:`render_path` rendered (keys that hold dots come apart)."""
+    """Parse the output of `render_path`. A key that contains dots is split at them."""
     return tuple(
         int(match.group(1)) if match.group(1) else match.group(2)
         for match in _PATH_PART.finditer(text)
@@ -44,7 +44,7 @@ def parse_path(text: str) -> Path:
 
 
 class Problem(NamedTuple):
-    """One problem; ``str()`` gives one line (a predicate's caret adds two)."""
+    """A validation problem. `str()` gives one line, plus two for a predicate's caret."""
 
     severity: Severity
     path: Path
@@ -53,34 +53,34 @@ class Problem(NamedTuple):
 
     @classmethod
     def error(cls, path: Path, message: str, nearest: str | None = None) -> Self:
-        """A problem that refuses the document."""
+        """Create a problem that causes the document to be rejected."""
         return cls(Severity.ERROR, path, message, nearest)
 
     @classmethod
     def warning(cls, path: Path, message: str, nearest: str | None = None) -> Self:
-        """A problem that the author should know and that refuses nothing."""
+        """Create a problem that is reported but does not cause rejection."""
         return cls(Severity.WARNING, path, message, nearest)
 
     @property
     def where(self) -> str:
-        """The path as text; empty for the document as a whole."""
+        """The formatted path, or an empty string for the whole document."""
         return render_path(self.path)
 
     @property
     def text(self) -> str:
-        """The message with the suggestion."""
+        """The message, followed by the suggestion if there is one."""
         if self.nearest is None:
             return self.message
         return f"{self.message} (did you mean {self.nearest!r}?)"
 
     def __str__(self) -> str:
-        """Severity, path and message."""
+        """Format the severity, path and message."""
         where = f"{self.where}: " if self.path else ""
         return f"{self.severity}: {where}{self.text}"
 
 
-class DocumentRefused(ValueError):  # noqa: N818 - what happened, not what kind of thing it is
-    """A document that is not valid; carries every problem."""
+class DocumentRefused(ValueError):  # noqa: N818 - named after the event
+    """A document is invalid. `problems` lists every problem found."""
 
     retry_safe = False
 
@@ -90,5 +90,5 @@ class DocumentRefused(ValueError):  # noqa: N818 - what happened, not what kind 
 
 
 def errors_of(problems: Iterable[Problem]) -> list[Problem]:
-    """The problems that refuse the document."""
+    """Return the problems that are errors."""
     return [problem for problem in problems if problem.severity is Severity.ERROR]

@@ -1,13 +1,14 @@
-"""References to secrets in `config`: ``${env:PGPASSWORD}`` and ``${file:pg/password}``.
+"""Secret references in `config`, such as `${env:PGPASSWORD}` and `${file:pg/password}`.
 
-The cluster keeps the reference. Its value is known to the sidecar beside the service alone, which
-puts it in place when it calls the service; the text around it stays.
+The cluster stores only the reference. The sidecar next to the service resolves it when it calls the
+service, and keeps the surrounding text.
 
-``$$`` before ``{env:`` or ``{file:`` is a dollar, so ``$${env:HOME}`` is the text ``${env:HOME}``.
-Every other dollar is one, too: what no sidecar could fill in is a text like any other.
+`$$` before `{env:` or `{file:` is a literal dollar sign, so `$${env:HOME}` yields the text
+`${env:HOME}`. Any other dollar sign is also literal, and a malformed reference is treated as plain
+text.
 
-What belongs to the sidecar itself cannot be referred to: its variables (``CONVEYOR_*``, and
-``OTEL_*``, which may hold the key of a collector), and files outside of its folder for secrets.
+A reference cannot read the sidecar's own variables (`CONVEYOR_*`, and `OTEL_*`, which may hold a
+collector's API key) or files outside its secrets directory.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ from typing import NamedTuple
 from conveyor_registry.model.problem import Path, Problem
 
 PATH_LENGTH_MAX = 512
-ENDLESS = "a reference to a secret has no end; write ${env:NAME} or ${file:NAME}"
+ENDLESS = "unterminated secret reference; write ${env:NAME} or ${file:NAME}"
 OWN_VARIABLES = ("CONVEYOR_", "OTEL_")
-"""How the names of variables begin that are the sidecar's own."""
+"""The prefixes of the variables that are private to the sidecar."""
 
 _DOLLARS = re.compile(r"(\$+)(?=\{(?:env|file):)")
 _REFERENCE = re.compile(r"\$\{(env|file):([^{}]*)\}")
@@ -31,30 +32,30 @@ _DOLLARS_AT_END = re.compile(r"\$+$")
 
 
 class Reference(NamedTuple):
-    """A reference; as a text it is what stands in the manifest."""
+    """A secret reference. `str()` returns it as it is written in a manifest."""
 
     kind: str
     """`env` or `file`."""
     name: str
-    """The variable, or the path below the sidecar's folder for secrets."""
+    """The variable name, or a path relative to the sidecar's secrets directory."""
 
     def __str__(self) -> str:
-        """As it is written."""
+        """Return the reference as it is written in a manifest."""
         return f"${{{self.kind}:{self.name}}}"
 
 
 def may_refer(text: str) -> bool:
-    """Whether a value has references, or what would be one without a dollar more."""
+    """Return whether a value contains a reference, escaped or not."""
     return "${env:" in text or "${file:" in text
 
 
 def split(text: str) -> list[str | Reference]:
-    """Return the texts and references that a value consists of, in their order."""
+    """Split a value into literal strings and references, in order."""
     return _split(text, [])
 
 
 def join(parts: Iterable[str | Reference]) -> str:
-    """Return the value that consists of these parts; the inverse of :func:`split`."""
+    """Join strings and references into a value. This is the inverse of `split`."""
     joined: list[str | Reference] = []
     for part in parts:
         if joined and isinstance(part, str) and isinstance(joined[-1], str):
@@ -74,11 +75,11 @@ def join(parts: Iterable[str | Reference]) -> str:
 
 
 def check_config(config: Mapping[str, str], path: Path) -> list[Problem]:
-    """Return what is wrong with the references of a `config`, and which secrets it tells.
+    """Return errors for malformed references and warnings for inline secrets.
 
     Args:
-        config: The texts by name.
-        path: Where they stand in their document.
+        config: The entries of a `config` mapping.
+        path: The path of the mapping in its document.
     """
     problems: list[Problem] = []
     for key, value in config.items():
@@ -91,10 +92,10 @@ def check_config(config: Mapping[str, str], path: Path) -> list[Problem]:
 
 
 def check_reference(text: str) -> str:
-    """Return a text that is one reference and nothing else.
+    """Return `text` if it consists of exactly one secret reference.
 
     Raises:
-        ValueError: it is none; the text is not repeated, for it may be the secret itself.
+        ValueError: It does not. The message omits the text, which may be the secret itself.
     """
     refused: list[str] = []
     parts = _split(text, refused)
@@ -102,19 +103,20 @@ def check_reference(text: str) -> str:
         raise ValueError(
             refused[0]
             if refused
-            else "write ${env:NAME} or ${file:NAME}, and let the sidecars of the namespace have it"
+            else "must be a secret reference; write ${env:NAME} or ${file:NAME}, and provide the "
+            "secret to the sidecars of the namespace"
         )
     return text
 
 
 TOLD = (
-    "looks like a secret, and whoever may read manifests can read it; write ${env:NAME} or "
-    "${file:NAME}, and let the service's sidecar have it"
+    "looks like a secret, and anyone who can read manifests can read it; write ${env:NAME} or "
+    "${file:NAME}, and provide the secret to the service's sidecar"
 )
 
 
 def _split(text: str, refused: list[str]) -> list[str | Reference]:
-    """As :func:`split`; note why references are none."""
+    """Like `split`, but append the reason for each invalid reference to `refused`."""
     if not may_refer(text):
         return [text]
     parts: list[str | Reference] = []
@@ -139,26 +141,27 @@ def _split(text: str, refused: list[str]) -> list[str | Reference]:
 
 
 def _reason(written: re.Match[str] | None) -> str:
-    """Why what was written is no reference; empty if it is one."""
+    """Return why a reference is invalid, or an empty string if it is valid."""
     if written is None:
         return ENDLESS
     kind, name = written.groups()
     shown = f"${{{kind}:{name[:60]}}}"
     if kind == "env":
         if not _VARIABLE.fullmatch(name):
-            return f"{shown} names no variable; write ${shown} for the text itself"
+            return f"{shown} is not a valid variable reference; write ${shown} for the literal text"
         if name.upper().startswith(OWN_VARIABLES):
-            return f"{shown} is a variable of the sidecar itself, which services are not given"
+            return f"{shown} is private to the sidecar and cannot be passed to services"
     elif not _names_file(name):
         return (
-            f"{shown} names no file in the sidecar's folder for secrets: letters, digits, '.', '_' "
-            f"and '-', with '/' between folders; write ${shown} for the text itself"
+            f"{shown} is not a valid path in the sidecar's secrets directory: use letters, "
+            f"digits, '.', '_' and '-', with '/' between directories, or write ${shown} for the "
+            "literal text"
         )
     return ""
 
 
 def _names_file(name: str) -> bool:
-    """Whether a text is a path that stays below the folder it begins in."""
+    """Return whether `name` is a relative path that stays inside its base directory."""
     parts = name.split("/")
     return (
         len(name) <= PATH_LENGTH_MAX
@@ -169,13 +172,13 @@ def _names_file(name: str) -> bool:
 
 _SECRETS = ("password", "passwd", "passphrase", "secret", "token", "credentials", "apikey")
 _SECRET_KEYS = {"api", "access", "private", "secret", "encryption", "signing"}
-"""What stands before `key` where that is a secret."""
+"""Words that mark a setting as a secret when they precede `key`."""
 _WORDS = re.compile(r"[A-Z]?[a-z0-9]+|[A-Z]+(?![a-z])")
 _PASSWORD_IN_ADDRESS = re.compile(r"://[^\s/:@]*:[^\s/@]+@")
 
 
 def _tells(key: str, value: str) -> bool:
-    """Whether a value is a secret, by its key or by being an address with a password."""
+    """Return whether the key suggests a secret or the value is a URL with a password."""
     words = ["", *(word.lower() for word in _WORDS.findall(key))]
     by_key = words[-1].endswith(_SECRETS) or (words[-1] == "key" and words[-2] in _SECRET_KEYS)
     return (by_key and bool(value)) or _PASSWORD_IN_ADDRESS.search(value) is not None

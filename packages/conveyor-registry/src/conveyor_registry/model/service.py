@@ -1,8 +1,8 @@
-"""Documents of services, and what a registered service offers.
+"""Service documents, and the traits that a registered service declares.
 
-A document is optional: a pipeline may name any registered service. It adds what the service cannot
-say itself (configuration, limits), pins an address, or binds a foreign service that has no
-``ServiceInfo`` and therefore cannot describe itself.
+A service document is optional, because a pipeline can name any registered service. Use one to add
+configuration and limits, to pin an address, or to bind a third-party service that does not
+implement `ServiceInfo` and therefore cannot describe itself.
 """
 
 import re
@@ -30,7 +30,7 @@ def _check_grpc_service(text: str) -> str:
     if len(text) > 253 or _GRPC_SERVICE.fullmatch(text) is None:
         raise PydanticCustomError(
             "grpc_service",
-            "{text} is not the full name of a gRPC service, such as acme.Enricher",
+            "{text} is not a fully qualified gRPC service name, such as acme.Enricher",
             {"text": f"{text[:80]!r}"},
         )
     return text
@@ -39,12 +39,12 @@ def _check_grpc_service(text: str) -> str:
 def _check_partitions(names: tuple[str, ...]) -> tuple[str, ...]:
     if not 1 <= len(names) <= PARTITIONS_MAX:
         raise PydanticCustomError(
-            "partitions", "between 1 and {max} partitions are needed", {"max": PARTITIONS_MAX}
+            "partitions", "must list between 1 and {max} partitions", {"max": PARTITIONS_MAX}
         )
     if len(set(names)) != len(names):
-        raise PydanticCustomError("partitions", "a partition is named twice")
+        raise PydanticCustomError("partitions", "a partition is listed twice")
     if any(not 1 <= len(name) <= PARTITION_LENGTH_MAX for name in names):
-        raise PydanticCustomError("partitions", "a partition's name has 1 to 253 characters")
+        raise PydanticCustomError("partitions", "a partition name must have 1 to 253 characters")
     return names
 
 
@@ -53,7 +53,7 @@ GrpcService = Annotated[
     AfterValidator(_check_grpc_service),
     WithJsonSchema({"type": "string", "pattern": f"^{_GRPC_SERVICE.pattern}$"}),
 ]
-"""The full name of a gRPC service."""
+"""A fully qualified gRPC service name."""
 
 Partitions = Annotated[
     tuple[str, ...],
@@ -72,7 +72,7 @@ Partitions = Annotated[
         }
     ),
 ]
-"""Distinct names of partitions; numbers need no quotes."""
+"""Distinct partition names. Numbers do not need quotes."""
 
 
 SecretReference = Annotated[
@@ -87,7 +87,7 @@ _SERVER_NAME = r"^[A-Za-z0-9.-]{0,190}[A-Za-z][A-Za-z0-9.-]{0,62}$"
 
 def _check_server_name(text: str) -> str:
     if re.fullmatch(_SERVER_NAME, text) is None:
-        raise ValueError(f"{text[:80]!r} is no DNS name, such as prices.example.com")
+        raise ValueError(f"{text[:80]!r} is not a DNS name, such as prices.example.com")
     return text
 
 
@@ -100,91 +100,112 @@ ServerName = Annotated[
 
 
 class ServiceTls(ManifestPart):
-    """How the service at an `endpoint` proves who it is, and its callers who they are."""
+    """TLS settings for calls to a service at a static `endpoint`."""
 
     ca: SecretReference | None = None
-    """Reference to the authorities that are believed, as PEM. Without it: the public ones."""
+    """Secret reference to the trusted CA certificates, in PEM format. Defaults to the public
+    certificate authorities.
+    """
     server_name: ServerName | None = None
-    """The name that the service's certificate must have. Without it: the host of `endpoint`."""
+    """Name that the service's certificate must contain. Defaults to the host of `endpoint`."""
     certificate: SecretReference | None = None
-    """Reference to a certificate that sidecars show to the service, as PEM. Needs `key`."""
+    """Secret reference to the client certificate that sidecars present for mutual TLS, in PEM
+    format. Requires `key`.
+    """
     key: SecretReference | None = None
-    """Reference to its key, as PEM."""
+    """Secret reference to the private key of `certificate`, in PEM format."""
 
 
 class Match(ManifestPart):
-    """How a process is recognised as this service; all given keys must hold."""
+    """Criteria that identify a process as this service. All given keys must match."""
 
     port: Annotated[Count, Field(ge=1, le=65_535)] | None = None
-    """The port that it listens on."""
+    """Port on which the process listens."""
     grpc_service: GrpcService | None = None
-    """Full name of a gRPC service that its reflection lists, such as `acme.Enricher`. Calls go to
-    `conveyor.service.v1` all the same."""
+    """Fully qualified name of a gRPC service that the process lists through reflection, such as
+    `acme.Enricher`. Calls still go to `conveyor.service.v1`.
+    """
     labels: Labels = Field(default_factory=dict)
-    """Labels that the service gives itself in `Describe`, with these values."""
+    """Labels that the service must report in `Describe`, with these values."""
 
 
 class Declares(ManifestPart):
-    """What a service without ``ServiceInfo`` promises."""
+    """The capabilities of a service that does not implement `ServiceInfo`."""
 
     idempotent: Flag = False
-    """Of a sink: a record written twice with the same lineage has one effect. `effectively-once`
-    needs it."""
+    """For sinks, declares that writing a record twice with the same record ID has the same effect
+    as writing it once. Required for `effectively-once`.
+    """
     transactional: Flag | None = None
-    """Of a sink: it commits records together with the note that they are written, and writes none
-    again. `exactly-once` needs it."""
+    """For sinks, declares that records are committed together with their deduplication records and
+    are never written twice. Required for `exactly-once`.
+    """
     prepared_timeout_ms: Annotated[DurationMs, Within("1ms", "365d")] | None = None
-    """Of a sink that commits in two phases: after so long its target gives up what is prepared.
-    Without it: never. `exactly-once` needs more than the pipeline's `maxOutage`."""
+    """For two-phase commit sinks, the time after which the destination aborts a prepared
+    transaction (default: never). With `exactly-once`, it must exceed the pipeline's `maxOutage`.
+    """
     stable_offsets: Flag = False
-    """Of a source: positions are integers that grow and name the same record at every replay.
-    `effectively-once` needs it."""
+    """For sources, declares that positions are increasing integers that identify the same record on
+    every replay. Required for `effectively-once` and `exactly-once`.
+    """
     bounded: Flag = False
-    """Of a source: it comes to an end, and its pipeline is then completed."""
+    """For sources, declares that the input is finite. The pipeline completes when the input
+    ends.
+    """
     partitions: Partitions = ("0",)
-    """Of a source: the names of its partitions, 1 to 10000, which its instances share."""
+    """For sources, the names of 1 to 10000 partitions, which are divided among the source's
+    instances.
+    """
 
 
 class ServiceSpec(ManifestPart):
-    """What a service document adds."""
+    """The contents of a service document."""
 
     match: Match | None = None
-    """How a registered process is recognised as this service; all that is given must hold. Without
-    it: by its kind and by the name in its `Describe`."""
+    """Criteria that identify a registered process as this service, all of which must match. By
+    default, a process matches by its kind and the name that it reports in `Describe`.
+    """
     declares: Declares | None = None
-    """What a service without `ServiceInfo` promises. Where a service describes itself, its own word
-    holds."""
+    """Capabilities of a service that does not implement `ServiceInfo`. A service's own description
+    takes precedence.
+    """
     endpoint: Endpoint | None = None
-    """`host:port` of a service that no sidecar finds. Any sidecar of the namespace calls it, and
-    `match` is not looked at."""
+    """Static address (`host:port`) of a service that no sidecar discovers. Any sidecar in the
+    namespace may call it, and `match` is ignored.
+    """
     tls: ServiceTls | None = None
-    """The `endpoint` is called over TLS; `{}` is enough for a certificate of a public authority.
-    Without it records and secrets travel in the clear."""
+    """Call `endpoint` over TLS; `{}` is enough if a public authority issued the service's
+    certificate. If unset, records and secrets are sent in plaintext.
+    """
     token: SecretReference | None = None
-    """Reference to a token that every call to the `endpoint` has as `authorization: Bearer`. Beyond
-    loopback it needs `tls`."""
+    """Secret reference to a token that is sent as `authorization: Bearer` with every call to
+    `endpoint`. Requires `tls` unless the endpoint is on loopback.
+    """
     config: Config = Field(default_factory=dict)
-    """Texts that the service is given with every call (`ctx.config` in Python): at most 256 with
-    64 Ki characters in all. A stage adds to them and overrides them key by key."""
+    """String settings passed to the service with every call (`ctx.config` in Python), limited to
+    256 entries and 65,536 characters in total. A stage can add and override keys.
+    """
     timeout_ms: Annotated[DurationMs, Within("1ms", "10m")] | None = None
-    """How long a call with one record may take before it has failed; one with several has twice the
-    time. Without it: what the service says of itself, else 30s. A stage may override it."""
+    """Timeout of a single-record call, doubled for a batch; a stage can override it. Defaults to
+    the service's own timeout, then 30s.
+    """
     batch: BatchPolicy | None = None
-    """How much one call carries. A stage overrides it key by key."""
+    """Size limits of one call. A stage can override each key."""
 
 
 class ServiceDocument(Document):
     """A document of kind Source, Transform, Sink or Lookup."""
 
     kind: Literal["Source", "Transform", "Sink", "Lookup"]
-    """What the service does with records: bring them, change them, write them, or find values for
-    them."""
+    """Kind of the service. A `Source` reads records, a `Transform` changes them, a `Sink` writes
+    them, and a `Lookup` finds values for them.
+    """
     spec: Annotated[ServiceSpec, Absent] = ServiceSpec()
-    """What the document adds to what the service says of itself."""
+    """Settings that supplement the service's own description."""
 
     @property
     def service_kind(self) -> ServiceKind:
-        """The kind as an enumeration."""
+        """The kind as a `ServiceKind`."""
         return ServiceKind(self.kind)
 
     @model_validator(mode="after")
@@ -206,7 +227,7 @@ class ServiceDocument(Document):
         return self
 
     def offer(self) -> "ServiceTraits | None":
-        """What the document declares, or None when it leaves that to the service."""
+        """Return the traits in `spec.declares`, or None if the document declares none."""
         declares = self.spec.declares
         if declares is None:
             return None
@@ -224,7 +245,7 @@ class ServiceDocument(Document):
 
 
 class ServiceTraits(NamedTuple):
-    """What a registered service says about itself, as far as validation and planning ask."""
+    """The properties of a registered service that validation and planning depend on."""
 
     kind: ServiceKind
     name: str
@@ -239,4 +260,4 @@ class ServiceTraits(NamedTuple):
 
 
 ServiceOffer = ServiceTraits
-"""Alias of `ServiceTraits`, for programs that know it by this name."""
+"""An alias of `ServiceTraits`, kept for compatibility."""

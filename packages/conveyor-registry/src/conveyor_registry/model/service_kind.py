@@ -1,10 +1,10 @@
-"""The kinds of services and of documents, by name alone."""
+"""The names of service kinds and document kinds."""
 
 from enum import StrEnum
 
 
 class ServiceKind(StrEnum):
-    """The four kinds of user services; the values are the ``kind`` of their documents."""
+    """The four kinds of service. Each value is the `kind` of the service's document."""
 
     SOURCE = "Source"
     TRANSFORM = "Transform"
@@ -13,4 +13,4 @@ class ServiceKind(StrEnum):
 
 
 DOCUMENT_KINDS = ("Pipeline", *(kind.value for kind in ServiceKind), "Namespace")
-"""What the ``kind`` of a document can be."""
+"""All valid values of a document's `kind`."""

@@ -1,6 +1,7 @@
-"""The names of all services of a cluster, and which of them an author may have meant.
+"""An index of a cluster's service names, for "did you mean" suggestions.
 
-Made once and asked for many pipelines: a thousand that wait for the same service cost one search.
+Build it once and query it for many pipelines. Results are cached, so a thousand pipelines that wait
+for the same service cost one search.
 """
 
 from collections import defaultdict
@@ -14,18 +15,18 @@ if TYPE_CHECKING:
     from conveyor_registry.model.service import ServiceDocument
 
 SOUGHT_MAX = 256
-"""So many names are compared with all others; the next ones get no suggestion."""
+"""The maximum number of names to search for. Further names get no suggestion."""
 
 
 class ServiceNames:
-    """Names by namespace and kind; for one thread."""
+    """Service names by namespace and kind. Not thread-safe."""
 
     def __init__(
         self,
         registered: Iterable[tuple[str, ServiceKind, str]] = (),
         documents: Iterable["ServiceDocument"] = (),
     ) -> None:
-        """Take namespaces, kinds and names of what is registered, and what is documented."""
+        """Index registered services, as `(namespace, kind, name)`, and service documents."""
         self._names: defaultdict[tuple[str, ServiceKind], set[str]] = defaultdict(set)
         self._homes: defaultdict[tuple[ServiceKind, str], dict[str, None]] = defaultdict(dict)
         self._found: dict[tuple[str, ServiceKind, str], str | None] = {}
@@ -36,17 +37,17 @@ class ServiceNames:
             self._names[document.namespace, document.service_kind].add(document.name)
 
     def other_kind(self, namespace: str, kind: ServiceKind, name: str) -> ServiceKind | None:
-        """A service of this name that is of another kind."""
+        """Return the kind of a service that has this name but another kind, or None."""
         others = (one for one in ServiceKind if one is not kind)
         return next((one for one in others if name in self._names.get((namespace, one), ())), None)
 
     def elsewhere(self, namespace: str, kind: ServiceKind, name: str) -> str | None:
-        """Another namespace in which such a service is registered."""
+        """Return another namespace in which this service is registered, or None."""
         homes = self._homes.get((kind, name), ())
         return next((other for other in homes if other != namespace), None)
 
     def nearest(self, namespace: str, kind: ServiceKind, name: str) -> str | None:
-        """The name of such a service that the author most likely meant."""
+        """Return the most similar service name of this kind and namespace, or None."""
         key = namespace, kind, name
         if key not in self._found:
             if len(self._found) >= SOUGHT_MAX:

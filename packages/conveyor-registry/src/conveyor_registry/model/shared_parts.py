@@ -1,8 +1,8 @@
-"""Equal parts of documents as one object.
+"""Interning of document parts, so that equal parts share one object.
 
-What for: a router holds ten thousand pipelines parsed. Most of their stages have the same retries,
-and pipelines that use the same services have the same stages and edges. A part that was read before
-costs neither its checks nor its memory again. Parts are frozen, so they can be in many documents.
+A router may hold ten thousand parsed pipelines. Most stages have the same retry policy, and
+pipelines that use the same services have the same stages and edges. An interned part is validated
+and stored only once. Sharing is safe because parts are immutable.
 """
 
 from typing import Any
@@ -10,17 +10,17 @@ from typing import Any
 from pydantic import ValidatorFunctionWrapHandler, WrapValidator
 
 PARTS_MAX = 4_096
-"""Parts of a kind that are kept; with one more, keeping begins anew."""
+"""The maximum number of cached parts per field. A full cache is cleared."""
 _TEXT_MAX = 1_024
-"""Characters of plain data that are worth comparing."""
+"""Parts whose plain data is longer than this many characters are not interned."""
 
 _kept: list[dict[str, Any]] = []
 
 
 def one_object() -> WrapValidator:
-    """Return the annotation of a field, or of a list's items, whose equal values are one object.
+    """Return an annotation that interns the values of a field or the items of a list.
 
-    Each field needs its own: the same keys may mean something else elsewhere.
+    Each field needs its own annotation, because the same keys may mean something else elsewhere.
     """
     known: dict[str, Any] = {}
     _kept.append(known)
@@ -28,10 +28,10 @@ def one_object() -> WrapValidator:
     def read(data: Any, handler: ValidatorFunctionWrapHandler) -> Any:
         if type(data) is not dict:
             return handler(data)
-        # Unlike the data themselves, their text tells 1 from 1.0 and from true.
+        # Use the repr as the key because, unlike `==`, it distinguishes 1, 1.0 and True.
         text = repr(data)
-        # Python may name fields (`timeout_ms`) where a document has keys (`timeout`): only those
-        # have no underscore, and mean the same to everybody.
+        # Python callers may use field names (`timeout_ms`), which manifests must not. Manifest keys
+        # have no underscore, so only data without one is valid for both and can be shared.
         if len(text) > _TEXT_MAX or "_" in text:
             return handler(data)
         part = known.get(text)
@@ -46,6 +46,6 @@ def one_object() -> WrapValidator:
 
 
 def forget_parts() -> None:
-    """Read everything anew, as a process does that has just begun."""
+    """Clear all caches, as in a newly started process."""
     for known in _kept:
         known.clear()

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 
 
 def storage_id(storage_ids: Mapping[str, str], stage: str) -> str:
-    """Return the name that calls for a stage carry; `storage_ids` is the pipeline's."""
+    """Return the storage ID of a stage, given its pipeline's `storage_ids`."""
     return storage_ids.get(stage, stage)
 
 

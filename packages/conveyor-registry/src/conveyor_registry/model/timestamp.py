@@ -1,4 +1,4 @@
-"""Moments written as text, read without a clock or a calendar library."""
+"""Parse timestamps without a clock or a calendar library."""
 
 import re
 
@@ -11,9 +11,10 @@ _DAYS = (31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)
 
 
 def timestamp_ms(text: str) -> int | None:
-    """Milliseconds since 1970 of an RFC 3339 time (UTC where no offset is given), or None.
+    """Convert an RFC 3339 timestamp to Unix milliseconds, or return None if invalid.
 
-    The day count is Hinnant's ``days_from_civil``; nothing finer than a millisecond is kept.
+    A timestamp without an offset is in UTC, and digits below a millisecond are dropped. Days are
+    counted with Howard Hinnant's `days_from_civil` algorithm.
     """
     match = _TIMESTAMP.fullmatch(text)
     if match is None:

@@ -1,12 +1,12 @@
-"""Durations and sizes with their units, and the strict spellings of numbers and flags.
+"""Field types for durations, sizes, numbers and booleans, with strict parsing.
 
-A manifest says ``30s`` and ``256KiB``; the models hold integers of milliseconds and bytes. The
-loader hands every scalar over as the text that the author wrote (nothing is guessed from its look,
-so ``NO`` stays a country and ``12:30`` a time), and these types are the explicit conversions. An
-integer given from Python is taken as milliseconds or bytes.
+Manifests use units (`30s`, `256KiB`), while the models hold integer milliseconds and bytes. The
+YAML loader passes every scalar through as a string, so `NO` remains a country code and `12:30` a
+time, and these types convert it explicitly. An integer passed from Python is taken as milliseconds
+or bytes.
 
-Serialising goes the other way, to the largest unit that divides the amount, so that the canonical
-bytes of a document are themselves a document that can be applied.
+Serialisation uses the largest unit that divides the amount exactly, so the canonical bytes of a
+document are themselves a valid manifest.
 """
 
 import re
@@ -27,38 +27,38 @@ _DURATION_UNITS = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400
 _BYTE_UNITS = {"B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 _AMOUNT = re.compile(r"([0-9]{1,15})(?:\.([0-9]{1,6}))?([A-Za-z]*)")
 _REMEMBERED = 1_024
-"""Spellings that are read once: documents are full of the same defaults."""
+"""The size of the parse caches. Documents repeat the same few values."""
 _INTEGER = re.compile(r"-?[0-9]{1,18}")
 _DECIMAL = re.compile(r"-?[0-9]{1,9}(?:\.[0-9]{1,9})?")
 
 
 @lru_cache(maxsize=_REMEMBERED)
 def parse_duration_ms(text: str) -> int:
-    """Milliseconds of a duration such as ``100ms``, ``1.5s``, ``10m``, ``24h`` or ``7d``.
+    """Parse a duration such as `100ms`, `1.5s`, `10m`, `24h` or `7d` into milliseconds.
 
     Raises:
-        ValueError: without a unit, with an unknown one, or finer than a millisecond.
+        ValueError: The unit is missing or unknown, or the value is finer than a millisecond.
     """
     return _parse_amount(text, _DURATION_UNITS, "a duration", "30s", "ms, s, m, h, d")
 
 
 @lru_cache(maxsize=_REMEMBERED)
 def parse_bytes(text: str) -> int:
-    """Bytes of a size such as ``512B``, ``256KiB``, ``16MiB`` or ``1GiB``.
+    """Parse a size such as `512B`, `256KiB`, `16MiB` or `1GiB` into bytes.
 
     Raises:
-        ValueError: without a unit, with an unknown one, or not a whole number of bytes.
+        ValueError: The unit is missing or unknown, or the value is not a whole number of bytes.
     """
     return _parse_amount(text, _BYTE_UNITS, "a size", "256KiB", "B, KiB, MiB, GiB")
 
 
 def format_duration(milliseconds: int) -> str:
-    """The shortest exact spelling: 90000 is ``90s``, 86400000 is ``1d``."""
+    """Format a duration in the largest exact unit: 90000 becomes `90s`."""
     return _format_amount(milliseconds, _DURATION_UNITS, "0s")
 
 
 def format_bytes(count: int) -> str:
-    """The shortest exact spelling: 262144 is ``256KiB``."""
+    """Format a size in the largest exact unit: 262144 becomes `256KiB`."""
     return _format_amount(count, _BYTE_UNITS, "0B")
 
 
@@ -106,7 +106,7 @@ def _converted(value: Any, parse: Any, what: str) -> Any:
             raise PydanticCustomError(what, "{reason}", {"reason": str(error)}) from None
     if isinstance(value, int) and not isinstance(value, bool):
         return value
-    raise PydanticCustomError(what, "a {what} with its unit is needed", {"what": what})
+    raise PydanticCustomError(what, "expected a {what} with a unit", {"what": what})
 
 
 def _integer(value: Any) -> Any:
@@ -117,7 +117,7 @@ def _integer(value: Any) -> Any:
             )
         return int(value)
     if isinstance(value, bool):
-        raise PydanticCustomError("integer", "a whole number is needed")
+        raise PydanticCustomError("integer", "expected a whole number")
     return value
 
 
@@ -127,7 +127,7 @@ def _decimal(value: Any) -> Any:
             raise PydanticCustomError("number", "{text} is not a number", {"text": f"{value!r}"})
         return float(value)
     if isinstance(value, bool):
-        raise PydanticCustomError("number", "a number is needed")
+        raise PydanticCustomError("number", "expected a number")
     return value
 
 
@@ -136,11 +136,11 @@ def _flag(value: Any) -> Any:
         return value
     if value in ("true", "false"):
         return value == "true"
-    raise PydanticCustomError("flag", "write true or false, not {text}", {"text": f"{value!r}"})
+    raise PydanticCustomError("flag", "expected true or false, not {text}", {"text": f"{value!r}"})
 
 
 def _amount_schema(units: dict[str, int]) -> WithJsonSchema:
-    """Text of digits and a unit; the smallest unit takes no fraction."""
+    """Return the schema of a number with a unit. The smallest unit allows no fraction."""
     least, *others = units
     whole = rf"[0-9]{{1,15}}(\.0{{1,6}})?{least}"
     pattern = rf"^\s*({whole}|[0-9]{{1,15}}(\.[0-9]{{1,6}})?({'|'.join(others)}))\s*$"
@@ -149,7 +149,7 @@ def _amount_schema(units: dict[str, int]) -> WithJsonSchema:
 
 @dataclass(frozen=True, slots=True)
 class _Quotable:
-    """Tells the schema that a number or flag may as well stand in quotes."""
+    """Declares in the JSON Schema that a number or boolean may also be quoted."""
 
     kind: str
     pattern: str
@@ -157,7 +157,7 @@ class _Quotable:
     def __get_pydantic_json_schema__(
         self, schema: CoreSchema, handler: GetJsonSchemaHandler
     ) -> dict[str, Any]:
-        """Keep the bounds that the field has."""
+        """Add the string form to the schema and keep the field's bounds."""
         known = {key: value for key, value in handler(schema).items() if key != "type"}
         return {**known, "type": [self.kind, "string"], "pattern": f"^({self.pattern})$"}
 
@@ -168,7 +168,7 @@ DurationMs = Annotated[
     PlainSerializer(format_duration, return_type=str, when_used="json"),
     _amount_schema(_DURATION_UNITS),
 ]
-"""Milliseconds; in a document, text with a unit."""
+"""A duration in milliseconds, written with a unit in a document."""
 
 ByteCount = Annotated[
     int,
@@ -176,14 +176,14 @@ ByteCount = Annotated[
     PlainSerializer(format_bytes, return_type=str, when_used="json"),
     _amount_schema(_BYTE_UNITS),
 ]
-"""Bytes; in a document, text with a unit."""
+"""A size in bytes, written with a unit in a document."""
 
 
 @dataclass(frozen=True, slots=True)
 class Within:
-    """The least and the most of a duration or a size, spelt as in a document.
+    """The inclusive range of a duration or size, written as in a document.
 
-    Beside a field's type it refuses what lies outside, and tells the schema the range.
+    As a field annotation, it rejects values outside the range and adds the range to the schema.
     """
 
     least: str
@@ -192,7 +192,7 @@ class Within:
     def __get_pydantic_core_schema__(
         self, source: Any, handler: GetCoreSchemaHandler
     ) -> CoreSchema:
-        """Check what the type has read."""
+        """Check the range after the value has been parsed."""
         bytes_meant = self.most.endswith("B")
         parse = parse_bytes if bytes_meant else parse_duration_ms
         spelt = format_bytes if bytes_meant else format_duration
@@ -201,7 +201,7 @@ class Within:
         def check(amount: int) -> int:
             if least <= amount <= most:
                 return amount
-            wrong, bound = ("large", "most") if amount > most else ("small", "least")
+            wrong, bound = ("large", "maximum") if amount > most else ("small", "minimum")
             raise PydanticCustomError(
                 "amount",
                 "{amount} is too {wrong}; the {bound} is {limit}",
@@ -209,7 +209,7 @@ class Within:
                     "amount": spelt(amount) if amount >= 0 else str(amount),
                     "wrong": wrong,
                     "bound": bound,
-                    "limit": getattr(self, bound),
+                    "limit": self.most if amount > most else self.least,
                 },
             )
 
@@ -218,18 +218,18 @@ class Within:
     def __get_pydantic_json_schema__(
         self, schema: CoreSchema, handler: GetJsonSchemaHandler
     ) -> dict[str, Any]:
-        """Add the range in words: no keyword of JSON Schema compares texts with units."""
+        """Add the range as text, because JSON Schema cannot compare strings with units."""
         return {**handler(schema), RANGE_KEY: f"{self.least} to {self.most}"}
 
 
 RANGE_KEY = "x-range"
-"""Where the schema of a duration or size has its range, until it is put into the description."""
+"""The schema key that holds a range until it is appended to the description."""
 
 Count = Annotated[int, BeforeValidator(_integer), _Quotable("integer", _INTEGER.pattern)]
-"""A whole number; in a document, decimal digits and nothing else."""
+"""An integer, written in decimal digits in a document."""
 
 Ratio = Annotated[float, BeforeValidator(_decimal), _Quotable("number", _DECIMAL.pattern)]
 """A number with an optional decimal point."""
 
 Flag = Annotated[bool, BeforeValidator(_flag), _Quotable("boolean", "true|false")]
-"""``true`` or ``false``; the other spellings of YAML 1.1 (``yes``, ``on``, …) are refused."""
+"""`true` or `false`. Other YAML 1.1 spellings, such as `yes` and `on`, are rejected."""

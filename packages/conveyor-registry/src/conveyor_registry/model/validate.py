@@ -1,12 +1,12 @@
-"""Whether a pipeline can work: its graph, its predicates, and what it promises.
+"""Validate a pipeline's graph, predicates and delivery guarantee.
 
-:func:`check` looks at the document alone, as an author's editor or ``conveyor validate`` does;
-:func:`validate` adds what the cluster knows, as the router does before it proposes anything. The
-same code runs in both places, so an author sees early what would be refused later.
+`check` examines only the document, as `conveyor validate` does. `validate` also uses cluster state,
+as the router does before it proposes a change. Both share the same code, so authors see errors
+before the router would reject the document.
 
-A service that nobody offers yet is a warning, not an error: documents may be applied before the
-processes start, and the pipeline waits as Pending with the reason. A promise that cannot be
-checked is an error: effectively-once and exactly-once need declarations to rest on.
+An unregistered service is a warning, because manifests may be applied before their processes start;
+the pipeline stays Pending and reports the reason. A delivery guarantee that cannot be verified is
+an error: effectively-once and exactly-once depend on what the services declare.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -27,29 +27,32 @@ from conveyor_registry.model.service_names import ServiceNames
 from conveyor_registry.model.units import format_duration
 
 NO_ENDPOINT = (
-    "this is for a service with an endpoint; one that its sidecar finds is called on loopback, "
+    "allowed only for a service with an endpoint; a discovered service is called on loopback, "
     "with CONVEYOR_LOCAL_TOKEN if that is set"
 )
-IN_THE_CLEAR = "records and secrets go there in the clear, also from a secured cluster; add tls"
+IN_THE_CLEAR = (
+    "records and secrets are sent to this endpoint in plaintext, even from a secured cluster; "
+    "add tls"
+)
 ORDER_IS_LOST = (
-    "no order by partition is left to keep here, because the edge from {of!r} to {to!r} keeps "
-    "none; write order: partition there, too, or order: key here"
+    "partition order is already lost upstream, on the edge from {of!r} to {to!r}; set order: "
+    "partition on that edge too, or use order: key here"
 )
 
 
 def check(pipeline: Pipeline) -> list[Problem]:
-    """All that is wrong with the document by itself."""
+    """Return all problems that can be found without cluster state."""
     problems = check_meaning(pipeline)
     size = len(pipeline.canonical())
     if size > DOCUMENT_BYTES_MAX:
         problems.append(
-            Problem.error((), f"the pipeline has {size} bytes; at most {DOCUMENT_BYTES_MAX}")
+            Problem.error((), f"the pipeline has {size} bytes; the limit is {DOCUMENT_BYTES_MAX}")
         )
     return problems
 
 
 def check_meaning(pipeline: Pipeline) -> list[Problem]:
-    """All that is wrong with the document by itself, but for its size."""
+    """Like `check`, but without the size limit."""
     problems = list(_check_ids(pipeline))
     if not problems:
         graph = Graph.of(pipeline)
@@ -65,9 +68,9 @@ def check_meaning(pipeline: Pipeline) -> list[Problem]:
 
 
 def check_configs(document: AnyDocument) -> list[Problem]:
-    """What is wrong with the secrets of a document that somebody applies, and with their way.
+    """Return problems with a document's secrets and with how they are transmitted.
 
-    A document that is recorded already runs as it is.
+    This check runs only when a document is applied. Documents that are already stored keep running.
     """
     if isinstance(document, ServiceDocument):
         spec = document.spec
@@ -81,17 +84,19 @@ def check_configs(document: AnyDocument) -> list[Problem]:
 
 
 def _check_way(spec: ServiceSpec) -> Iterator[Problem]:
-    """What is wrong with how a service at an endpoint is called."""
+    """Check the `tls` and `token` of a service against its `endpoint`."""
     if spec.endpoint is None:
         for key, value in (("tls", spec.tls), ("token", spec.token)):
             if value is not None:
                 yield Problem.error(("spec", key), NO_ENDPOINT)
     elif spec.tls is not None:
         if (spec.tls.certificate is None) != (spec.tls.key is None):
-            yield Problem.error(("spec", "tls"), "certificate and key belong together: give both")
+            yield Problem.error(("spec", "tls"), "certificate and key must be set together")
     elif not is_loopback(spec.endpoint):
         if spec.token is not None:
-            yield Problem.error(("spec", "token"), "it would cross a network in the clear; add tls")
+            yield Problem.error(
+                ("spec", "token"), "the token would be sent over the network in plaintext; add tls"
+            )
         else:
             yield Problem.warning(("spec", "endpoint"), IN_THE_CLEAR)
 
@@ -102,16 +107,16 @@ def validate(
     documents: Iterable[ServiceDocument],
     names: ServiceNames | None = None,
 ) -> list[Problem]:
-    """All that is wrong with the pipeline in a cluster with these services and documents.
+    """Return all problems of a pipeline in a cluster with these services and documents.
 
-    A registered service's own description outweighs the document's ``declares``. Where several
-    instances of a service are registered, a promise holds only if all of them make it.
+    A registered service's own description takes precedence over its document's `declares`. If a
+    service has several instances, a capability counts only if all of them declare it.
 
     Args:
-        pipeline: The document.
-        services: What its stages can count on, at least.
-        documents: Those of its services, at least.
-        names: What else there is, to suggest what the author may have meant.
+        pipeline: The pipeline to validate.
+        services: The registered services, including at least those that the stages use.
+        documents: The service documents, including at least those that the stages use.
+        names: All service names in the cluster, for "did you mean" suggestions.
     """
     return [*check(pipeline), *check_services(pipeline, services, documents, names)]
 
@@ -122,7 +127,7 @@ def check_services(
     documents: Iterable[ServiceDocument],
     names: ServiceNames | None = None,
 ) -> list[Problem]:
-    """The part of `validate` that depends on the cluster."""
+    """Run the checks of `validate` that depend on cluster state."""
     services, documents = list(services), list(documents)
     known = _Known.of(pipeline.namespace, services, documents)
     names = names or ServiceNames(
@@ -143,7 +148,7 @@ def check_promises(
     services: Iterable[ServiceTraits],
     documents: Iterable[ServiceDocument],
 ) -> list[Problem]:
-    """What the services leave undeclared of what the pipeline's delivery needs."""
+    """Return an error for each service that cannot support the delivery guarantee."""
     if pipeline.delivery is Delivery.AT_LEAST_ONCE:
         return []
     known = _Known.of(pipeline.namespace, services, documents)
@@ -158,7 +163,7 @@ def _check_ids(pipeline: Pipeline) -> Iterable[Problem]:
     seen: dict[str, int] = {}
     for index, stage in enumerate(pipeline.stages):
         if stage.id in seen:
-            message = f"the id {stage.id!r} is already that of stages[{seen[stage.id]}]"
+            message = f"the id {stage.id!r} is already used by stages[{seen[stage.id]}]"
             yield Problem.error(("spec", "stages", index, "id"), message)
         seen.setdefault(stage.id, index)
 
@@ -184,7 +189,8 @@ def _check_edges(pipeline: Pipeline) -> Iterable[Problem]:
                 yield Problem.error((*path, key), f"no stage has the id {end!r}", nearest(end, ids))
         if edge.id in seen:
             message = (
-                f"edges[{seen[edge.id]}] already joins these stages; join the conditions with ||"
+                f"edges[{seen[edge.id]}] already connects these stages; combine the conditions "
+                "with ||"
             )
             yield Problem.error(path, message)
         seen.setdefault(edge.id, index)
@@ -199,7 +205,7 @@ def _check_edge(edge: Edge, path: Path) -> Iterable[Problem]:
             yield Problem.error((*path, "when"), str(error))
     if edge.slow is Slow.DROP and not edge.allow_loss:
         yield Problem.error(
-            (*path, "slow"), "slow: drop loses records; say so with allowLoss: true"
+            (*path, "slow"), "slow: drop loses records; confirm this with allowLoss: true"
         )
     if edge.allow_loss and edge.slow is not Slow.DROP:
         yield Problem.warning((*path, "allowLoss"), "has no effect without slow: drop")
@@ -210,17 +216,17 @@ def _check_edge(edge: Edge, path: Path) -> Iterable[Problem]:
 
 
 def _check_losses(pipeline: Pipeline) -> Iterable[Problem]:
-    """Exactly once is not at most once."""
+    """Reject `slow: drop` in an exactly-once pipeline."""
     if pipeline.delivery is not Delivery.EXACTLY_ONCE:
         return
     for index, edge in enumerate(pipeline.edges):
         if edge.slow is Slow.DROP:
-            message = "slow: drop loses records; with exactly-once none is lost"
+            message = "slow: drop loses records, so it cannot be used with exactly-once"
             yield Problem.error(("spec", "edges", index, "slow"), message)
 
 
 def _check_idle_keys(pipeline: Pipeline) -> Iterable[Problem]:
-    """Some keys are for exactly-once alone."""
+    """Warn about keys that have an effect only with exactly-once delivery."""
     if pipeline.delivery is Delivery.EXACTLY_ONCE:
         return
     message = "has no effect without delivery: exactly-once"
@@ -232,7 +238,7 @@ def _check_idle_keys(pipeline: Pipeline) -> Iterable[Problem]:
 
 
 def _check_order(pipeline: Pipeline, graph: Graph) -> Iterable[Problem]:
-    """A stage takes records of a partition in order only if they reach it so."""
+    """Check that `order: partition` is also set on every upstream edge."""
     for index, edge in enumerate(pipeline.edges):
         if edge.order is not Order.PARTITION:
             continue
@@ -261,22 +267,24 @@ def _check_shape(pipeline: Pipeline, graph: Graph) -> Iterable[Problem]:
             if incoming:
                 origin = incoming[0].from_stage
                 yield Problem.error(
-                    path, f"the {label} cannot receive: {origin!r} has an edge to it"
+                    path, f"the {label} cannot have an incoming edge, but has one from {origin!r}"
                 )
         elif stage.id not in reached and cycle is None:
-            yield Problem.error(path, f"no source reaches the {label}")
+            yield Problem.error(path, f"the {label} is not reachable from any source")
         if stage.kind is ServiceKind.SINK:
             if outgoing:
                 target = outgoing[0].to_stage
                 yield Problem.error(
-                    path, f"the {label} ends records: it cannot have an edge to {target!r}"
+                    path, f"the {label} cannot have an outgoing edge, but has one to {target!r}"
                 )
         elif not outgoing:
-            yield Problem.error(path, f"no edge leaves the {label}: its records would go nowhere")
+            yield Problem.error(
+                path, f"the {label} has no outgoing edge; connect it to a downstream stage"
+            )
 
 
 class _Known(NamedTuple):
-    """What a namespace offers, by kind and name."""
+    """The services and service documents of a namespace, by kind and name."""
 
     offers: Mapping[tuple[ServiceKind, str], list[ServiceTraits]]
     documents: Mapping[tuple[ServiceKind, str], ServiceDocument]
@@ -293,12 +301,12 @@ class _Known(NamedTuple):
         return cls(offers, here)
 
     def has(self, stage: Stage) -> bool:
-        """Whether the stage's service is registered or documented."""
+        """Return whether the stage's service is registered or has a document."""
         key = stage.kind, stage.service
         return key in self.offers or key in self.documents
 
     def offered(self, kind: ServiceKind, name: str) -> list[ServiceTraits]:
-        """What is declared for a service: by its instances, else by its document."""
+        """Return the traits that a service's instances declare, or else its document."""
         offers = self.offers.get((kind, name))
         if offers:
             return offers
@@ -312,20 +320,20 @@ def _service_path(stage: Stage, index: int) -> Path:
 
 
 def _absence(namespace: str, stage: Stage, index: int, names: ServiceNames) -> Problem:
-    """Say that a stage's service is not there, and what is there instead."""
+    """Return a warning that a stage's service is missing, with the closest match."""
     wanted = namespace, stage.kind, stage.service
-    waits = "the pipeline waits until one is"
+    waits = "the pipeline will wait for it"
     kind, elsewhere = names.other_kind(*wanted), names.elsewhere(*wanted)
     if kind or elsewhere:
-        instead = f"a {kind} is" if kind else f"one in namespace {elsewhere!r} is"
+        instead = f"a {kind} has that name" if kind else f"there is one in namespace {elsewhere!r}"
         message = f"no {stage.kind} named {stage.service!r} is registered, but {instead}; {waits}"
         return Problem.warning(_service_path(stage, index), message)
-    message = f"no {stage.kind} named {stage.service!r} is registered or documented; {waits}"
+    message = f"no {stage.kind} named {stage.service!r} is registered or has a manifest; {waits}"
     return Problem.warning(_service_path(stage, index), message, names.nearest(*wanted))
 
 
 class _Promise(NamedTuple):
-    """What a service has to declare for a delivery."""
+    """A capability that a service must declare for a delivery guarantee."""
 
     words: str
     attribute: str
@@ -335,18 +343,20 @@ class _Promise(NamedTuple):
 _STABLE_OFFSETS = _Promise(
     "stable offsets",
     "stable_offsets",
-    "its positions must be integers that name the same record at every replay",
+    "its positions must be integers that identify the same record on every replay",
 )
 _PROMISES = {
     (Delivery.EFFECTIVELY_ONCE, ServiceKind.SOURCE): _STABLE_OFFSETS,
     (Delivery.EFFECTIVELY_ONCE, ServiceKind.SINK): _Promise(
-        "idempotent", "idempotent", "writing a lineage key twice must have one effect"
+        "idempotent",
+        "idempotent",
+        "writing the same record ID twice must have the same effect as writing it once",
     ),
     (Delivery.EXACTLY_ONCE, ServiceKind.SOURCE): _STABLE_OFFSETS,
     (Delivery.EXACTLY_ONCE, ServiceKind.SINK): _Promise(
         "transactional",
         "transactional",
-        "it must commit its records together with the note that they are written, as "
+        "it must commit records together with their deduplication records, as "
         "@sink(database=...) does",
     ),
 }
@@ -361,17 +371,20 @@ def _check_promise(
         return
     offers = known.offered(stage.kind, stage.service)
     path = _service_path(stage, index)
-    needs = f"{delivery.value} needs the {stage.kind} {stage.service!r} to declare {promise.words}"
+    needs = (
+        f"{delivery.value} requires the {stage.kind} {stage.service!r} to declare {promise.words}"
+    )
     if not offers:
         yield Problem.error(
             path,
-            f"{needs}, and none runs that could say so; start it, or say so in a document"
-            " (`declares`)",
+            f"{needs}, but no instance is running; start the service, or add `declares` to its "
+            "manifest",
         )
     elif not all(getattr(offer, promise.attribute) for offer in offers):
         yield Problem.error(
             path,
-            f"{needs} ({promise.meaning}); it does not: use at-least-once or change the service",
+            f"{needs} ({promise.meaning}), but it does not; use at-least-once or change the "
+            "service",
         )
     elif delivery is Delivery.EXACTLY_ONCE:
         yield from _check_timeout(pipeline, stage, path, offers)
@@ -402,16 +415,16 @@ def _check_replayed_state(pipeline: Pipeline, known: _Known) -> Iterable[Problem
 def _check_timeout(
     pipeline: Pipeline, stage: Stage, path: Path, offers: Iterable[ServiceTraits]
 ) -> Iterable[Problem]:
-    """What is prepared has to outlast the longest outage."""
+    """Check that prepared transactions outlast the longest allowed outage."""
     kept_ms = min(filter(None, (offer.prepared_timeout_ms for offer in offers)), default=None)
     if kept_ms is None or kept_ms > pipeline.max_outage_ms:
         return
     default = " by default" if pipeline.spec.max_outage_ms is None else ""
     yield Problem.error(
         path,
-        f"the target of the {stage.kind} {stage.service!r} gives up prepared rows after"
-        f" {format_duration(kept_ms)}, and the pipeline is to survive an outage of"
-        f" {format_duration(pipeline.max_outage_ms)} (maxOutage{default}): have the target keep"
-        f" them for longer, set maxOutage below {format_duration(kept_ms)}, or use a sink that"
-        " commits in one phase",
+        f"the destination of the {stage.kind} {stage.service!r} aborts prepared transactions "
+        f"after {format_duration(kept_ms)}, but the pipeline must survive an outage of "
+        f"{format_duration(pipeline.max_outage_ms)} (maxOutage{default}); raise the destination's "
+        f"timeout, set maxOutage below {format_duration(kept_ms)}, or use a sink that commits in "
+        "one phase",
     )

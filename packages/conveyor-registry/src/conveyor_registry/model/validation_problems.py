@@ -1,4 +1,4 @@
-"""What pydantic finds wrong with a document, in the words of this package."""
+"""Convert Pydantic validation errors to `Problem` objects with readable messages."""
 
 import types
 from collections.abc import Iterable, Sequence
@@ -14,10 +14,10 @@ _WORDS_MAX = 300
 
 
 def problems_of(error: ValidationError, model: type[BaseModel], data: Any) -> list[Problem]:
-    """A validation error of pydantic in the words of this package.
+    """Convert a Pydantic validation error to a list of problems.
 
-    Unknown keys name the nearest known one, missing keys say so, enumerations list their values.
-    Paths are those of the data (aliases), as the author wrote them.
+    The problem for an unknown key suggests the closest known key, and the problem for an invalid
+    enumeration value lists the valid ones. Paths use the keys that the author wrote (the aliases).
     """
     problems: list[Problem] = []
     for details in error.errors(include_url=False)[:PROBLEMS_MAX]:
@@ -39,7 +39,7 @@ def _problem(details: Any, path: Path, model: type[BaseModel], data: Any) -> Pro
         close = nearest(word, known)
         message = f"unknown key {word[:80]!r}"
         if close is None and known:
-            message += f"; known here: {', '.join(sorted(known))}"
+            message += f"; valid keys: {', '.join(sorted(known))}"
         return Problem.error(path, message, close)
     if kind == "missing":
         return Problem.error(path[:-1] or path, f"the key {path[-1]!r} is missing")
@@ -51,11 +51,11 @@ def _problem(details: Any, path: Path, model: type[BaseModel], data: Any) -> Pro
     if value is None and kind.endswith("_type"):
         return Problem.error(path, "the key has no value")
     if kind == "string_type":
-        return Problem.error(path, f"a text is needed, not {_shape(value)}")
+        return Problem.error(path, f"expected a string, not {_shape(value)}")
     if kind in ("model_type", "dict_type", "model_attributes_type"):
-        return Problem.error(path, f"a mapping is needed, not {_shape(value)}")
+        return Problem.error(path, f"expected a mapping, not {_shape(value)}")
     if kind in ("list_type", "tuple_type"):
-        return Problem.error(path, f"a list is needed, not {_shape(value)}")
+        return Problem.error(path, f"expected a list, not {_shape(value)}")
     if kind in _LENGTHS:
         limit, word = context[_LENGTHS[kind][0]], _LENGTHS[kind][1]
         return Problem.error(path, f"{context['actual_length']} given; {word} {limit}")
@@ -66,11 +66,14 @@ def _problem(details: Any, path: Path, model: type[BaseModel], data: Any) -> Pro
     return Problem.error(path, message)
 
 
-_LENGTHS = {"too_short": ("min_length", "needed at least"), "too_long": ("max_length", "at most")}
+_LENGTHS = {
+    "too_short": ("min_length", "the minimum is"),
+    "too_long": ("max_length", "the maximum is"),
+}
 _BOUNDS = {
-    "greater_than_equal": ("ge", "too small; the least is"),
+    "greater_than_equal": ("ge", "too small; the minimum is"),
     "greater_than": ("gt", "too small; it must be above"),
-    "less_than_equal": ("le", "too large; the most is"),
+    "less_than_equal": ("le", "too large; the maximum is"),
     "less_than": ("lt", "too large; it must be below"),
 }
 
@@ -88,7 +91,7 @@ def _shape(value: Any) -> str:
 
 
 def known_keys(model: type[BaseModel], path: Path) -> set[str]:
-    """The keys that a model knows at a path of its data; empty where any key may stand."""
+    """Return the valid keys at a path, or an empty set where any key is allowed."""
     current: Any = model
     for part in path:
         current = _step(current, part)
