@@ -1,4 +1,4 @@
-"""Carries Conveyor between processes: servers, clients, interceptors, one error table."""
+"""The gRPC layer of Conveyor: servers, clients, interceptors and error mapping."""
 
 from .channel import LeaderChannel
 from .errors import ControlError

@@ -1,17 +1,17 @@
-"""What one caller may have of a server at once, so that nobody can keep the others waiting.
+"""Per-caller rate and concurrency limits, so that one caller cannot starve the others.
 
-What for: a server answers only so much. Whoever asks for more than his share (a script without a
-pause, a broken client, somebody with a stolen certificate) is refused, and nobody else notices.
+A caller that exceeds its limits (a script in a tight loop, a broken client, a stolen certificate)
+is rejected without affecting other callers.
 
-It stands around all other interceptors and looks at who calls before a request's message is read:
-gRPC lets a sender go on only as its message is read. So a caller with many messages half sent costs
-the memory of `RECEIVED_AT_ONCE` of them, his others wait in line behind these, and a message that
-does not arrive within `RECEIVING_MAX_S` ends its call.
+The interceptor wraps all others and identifies the caller before it reads the request. Because
+gRPC's flow control holds back a message until it is read, a caller with many half-sent messages
+occupies memory for only `RECEIVED_AT_ONCE` of them, and the rest queue behind those. A call fails
+if its message does not arrive within `RECEIVING_MAX_S`.
 
-Rules kept: routers are not limited, for they pass on what others ask. All who join with one token
-are one caller until they have certificates, so they have more room, and wait in line only behind
-messages from their own machine. A refused call is answered after a pause, because a client without
-one of its own would otherwise come back at once.
+Routers are exempt because they relay the requests of others. All clients that join with the same
+token count as one caller until they have certificates, so they get higher limits and queue only
+behind messages from their own host. Rejections are delayed, to slow down clients that retry without
+backoff.
 """
 
 from __future__ import annotations
@@ -40,60 +40,60 @@ from conveyor_grpc.interceptors import (
 from conveyor_grpc.request_sizes import bounded_parser
 
 REQUESTS_PER_SECOND = 200
-"""Of one caller. A sidecar sends about two, and not more for a thousand stages."""
+"""The default limit per caller. A sidecar sends about two, regardless of its number of stages."""
 BURST_S = 10
-"""Who was quiet may send the requests of so many seconds at once."""
+"""An idle caller may send this many seconds' worth of requests in a burst."""
 AT_ONCE = 100
-"""Calls with one answer, and as many with a stream of them."""
+"""The limit on concurrent unary calls, and separately on concurrent streams."""
 NEWCOMERS_AT_ONCE = CALLS_MAX // 2
-"""Calls of all who join with one token."""
+"""The limit on concurrent unary calls for all clients that join with one token."""
 RECEIVED_AT_ONCE = 4
 RECEIVING_MAX_S = 60.0
 PAUSE_S, PAUSING_MAX = 0.25, 100
-"""Before a refusal, and how many of a caller's calls may have one at the same time."""
+"""The delay before a rejection, and how many calls of one caller may be delayed at once."""
 RETRY_AFTER_S = 1.0
 REMEMBERED_MAX = 20_000
-"""Callers; above it those who ask for nothing at the moment are forgotten."""
+"""The number of tracked callers at which idle ones are evicted."""
 _POD = Principal(Role.NEWCOMER, POD_TOKEN)
 
 
 @dataclass(slots=True)
 class Share:
-    """What one caller has at the moment."""
+    """The current usage of one caller."""
 
     left: float
-    """Requests that he may send at once."""
+    """The requests left in the caller's token bucket."""
     at_s: float
-    """When that was so."""
+    """When `left` was last updated."""
     under_way: dict[bool, int] = field(default_factory=lambda: {False: 0, True: 0})
-    """Calls with one answer, and those with a stream of them."""
+    """Calls in flight, keyed by whether the response is a stream."""
     pausing: int = 0
-    """Calls that are refused in a moment."""
+    """Calls whose rejection is being delayed."""
     receiving: asyncio.Semaphore = field(
         default_factory=lambda: asyncio.Semaphore(RECEIVED_AT_ONCE)
     )
     within: Share | None = None
-    """Counts the same calls together with those of others."""
+    """A shared quota that these calls also count towards."""
 
     def begin(self, streaming: bool) -> None:
-        """Count a call."""
+        """Count the start of a call."""
         self.under_way[streaming] += 1
         if self.within is not None:
             self.within.begin(streaming)
 
     def end(self, streaming: bool) -> None:
-        """Count it no more."""
+        """Count the end of a call."""
         self.under_way[streaming] -= 1
         if self.within is not None:
             self.within.end(streaming)
 
 
 class CallerLimits:
-    """The shares of all callers of one server; for its event loop only.
+    """The usage of all callers of one server. Use it only from the server's event loop.
 
     Args:
-        requests_per_second: Of one caller, on average.
-        now: Monotonic seconds.
+        requests_per_second: The sustained rate allowed per caller.
+        now: Returns monotonic time in seconds.
     """
 
     def __init__(
@@ -106,15 +106,15 @@ class CallerLimits:
         self._now = now
         self._shares: dict[Principal | str, Share] = {}
         self.pods = Share(self._burst, now())
-        """What all have together who come to join as pods; each machine has a share of its own."""
+        """The combined usage of all joining pods. Each host also has its own quota."""
 
     def allow(self, requests_per_second: int) -> None:
-        """Let each caller send so many from now on."""
+        """Change the rate limit per caller."""
         self._per_second = requests_per_second
         self._burst = float(requests_per_second * BURST_S)
 
     def share(self, who: Principal | str) -> Share:
-        """Return what a caller has: a principal, or the address of somebody who is none."""
+        """Return the usage of a principal, or of an unauthenticated peer address."""
         share = self._shares.get(who)
         if share is None:
             if len(self._shares) >= REMEMBERED_MAX:
@@ -127,10 +127,10 @@ class CallerLimits:
         return share
 
     def take(self, who: Principal | str, share: Share, streaming: bool) -> None:
-        """Count a call of a caller until `Share.end`.
+        """Admit a call and count it until `Share.end`.
 
         Raises:
-            BusyError: he has as much as one may have.
+            BusyError: The caller has reached a limit.
         """
         now_s = self._now()
         share.left = min(self._burst, share.left + (now_s - share.at_s) * self._per_second)
@@ -139,37 +139,40 @@ class CallerLimits:
         of_many = AT_ONCE if streaming else NEWCOMERS_AT_ONCE
         most = of_many if _joins(who) else AT_ONCE
         if share.under_way[streaming] >= most:
-            problem = f"{who} has {most} {kind} under way at this router"
+            problem = f"{who} has {most} {kind} in flight on this router"
         elif share.within and share.within.under_way[streaming] >= of_many:
-            problem = f"pods that join, which count as one, have {of_many} {kind} under way here"
+            problem = f"joining pods, which count as one caller, have {of_many} {kind} in flight"
         elif share.left < 1:
             problem = (
-                f"{who} sends more than {self._per_second} requests a second to this router"
-                " (its setting grpc.caller_requests_per_sec)"
+                f"{who} exceeds {self._per_second} requests per second on this router (setting "
+                "grpc.caller_requests_per_sec)"
             )
         else:
             share.left -= 1
             share.begin(streaming)
             return
         raise BusyError(
-            f"{problem}, the limit for one caller; go on after {RETRY_AFTER_S:g} s, with less at a"
-            " time",
+            f"{problem}, which is the limit per caller; retry after {RETRY_AFTER_S:g} s at a "
+            "lower rate",
             retry_after_s=RETRY_AFTER_S,
         )
 
 
 class LimitedCallers(WrappingInterceptor):
-    """Applies the limits to every call of a secured server; to be its outermost interceptor."""
+    """Applies the limits to every call of a secured server. Must be the outermost interceptor."""
 
     def __init__(self, limits: CallerLimits, credentials: Credentials) -> None:
         super().__init__()
         self._limits = limits
         self._credentials = credentials
         self.statistics = CallStatistics()
-        """The server's, in which refusals are counted."""
+        """The server's statistics, in which rejections are counted."""
 
     def _caller(self, context: Context) -> Principal | str:
-        """Return who calls. Who is nobody is told so later, and is his connection until then."""
+        """Return the caller's principal, or its peer address if it is not authenticated.
+
+        A later interceptor rejects unauthenticated callers.
+        """
         try:
             return self._credentials.caller(context.auth_context()).principal
         except ValueError:
@@ -179,14 +182,16 @@ class LimitedCallers(WrappingInterceptor):
     async def _admitted(
         self, method: str, streaming: bool, context: Context
     ) -> AsyncIterator[Share | None]:
-        """Let a call in, or end it; give the share in which its message is received, None for a
-        router.
+        """Admit or reject a call.
+
+        Yields:
+            The quota under which to receive the request, or None if the caller is a router.
         """
         who = self._caller(context)
         if isinstance(who, Principal) and who.role is Role.ROUTER:
             yield None
             return
-        is_pod = who == _POD  # which anybody may say: his machine is all that is known
+        is_pod = who == _POD  # Any client can claim to be a pod, so only its host identifies it.
         if is_pod:
             who = _machine(context)
         share = self._limits.share(who)
@@ -205,7 +210,7 @@ class LimitedCallers(WrappingInterceptor):
 
     @staticmethod
     async def _received(share: Share | None, context: Context) -> Any:
-        """Return the request, or end the call if it does not arrive or cannot be read."""
+        """Read the request, and abort the call if it times out or cannot be parsed."""
         try:
             if share is None:
                 request = await context.read()
@@ -224,7 +229,11 @@ class LimitedCallers(WrappingInterceptor):
     def wrap(
         self, method: str, handler: grpc.RpcMethodHandler[Any, Any]
     ) -> grpc.RpcMethodHandler[Any, Any]:
-        """Return a handler that takes its request as a stream of one, so that it is asked first."""
+        """Wrap a handler so that it runs before gRPC reads the request.
+
+        gRPC reads a unary request before it calls the handler, so the wrapper declares the request
+        as a stream.
+        """
         streams = handler.response_streaming
         kind = f"{'stream' if handler.request_streaming else 'unary'}_" + (
             "stream" if streams else "unary"
@@ -257,7 +266,7 @@ def _joins(who: Principal | str) -> bool:
 
 
 def _machine(context: Context) -> str:
-    """Return the address from which a call comes, without its port."""
+    """Return the caller's address without the port."""
     return context.peer().rpartition(":")[0]
 
 

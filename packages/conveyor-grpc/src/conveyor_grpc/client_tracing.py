@@ -1,4 +1,4 @@
-"""The trace context on calls that a client makes, and a span around each unary one."""
+"""Client interceptors that propagate the trace context and create spans for unary calls."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _tracer = trace.get_tracer("conveyor.grpc")
 UNTRACED = re.compile(
     r"/?grpc\.(health|reflection)\..*|.*/(Heartbeat|HeartbeatGroup|RelayHeartbeats|WatchTable)"
 )
-"""Full names of methods that get no span: they come all the time, or last for ever."""
+"""Matches the methods that get no span because they are frequent or never end."""
 
 
 def _with_trace(details: ClientCallDetails) -> ClientCallDetails:
@@ -35,7 +35,7 @@ def _method_name(details: ClientCallDetails) -> str:
 
 
 class _TraceUnary(grpc.aio.UnaryUnaryClientInterceptor):
-    """A client span around a unary call."""
+    """Creates a client span for a unary call."""
 
     async def intercept_unary_unary(
         self, continuation: Any, client_call_details: ClientCallDetails, request: Any
@@ -57,9 +57,7 @@ class _TraceUnary(grpc.aio.UnaryUnaryClientInterceptor):
 
 
 class _TraceStream(grpc.aio.UnaryStreamClientInterceptor):
-    """The present trace context on a call that answers with a stream; the stream gets no
-    client span.
-    """
+    """Propagates the trace context on a server-streaming call, without creating a span."""
 
     async def intercept_unary_stream(
         self, continuation: Any, client_call_details: ClientCallDetails, request: Any
@@ -68,12 +66,12 @@ class _TraceStream(grpc.aio.UnaryStreamClientInterceptor):
 
 
 def nobody_traces() -> bool:
-    """Whether spans of this process go nowhere; to make them would double what a call costs."""
+    """Return whether tracing is off. Unused spans would double the cost of a call."""
     return isinstance(_tracer, trace.ProxyTracer) and isinstance(
         trace.get_tracer_provider(), trace.ProxyTracerProvider
     )
 
 
 def trace_client_interceptors() -> list[grpc.aio.ClientInterceptor]:
-    """Return what carries the trace context on a client channel."""
+    """Return the interceptors that propagate the trace context on a client channel."""
     return [_TraceUnary(), _TraceStream()]

@@ -1,10 +1,9 @@
-"""Keeps what a process knows out of core dumps: its keys, and what users have sent.
+"""Disables core dumps, which would contain private keys and user data.
 
-Linux writes the memory of a process that crashes into a file, or hands it to a program that keeps
-it; both end here. Whoever looks for the reason of a crash sets `CONVEYOR_CORE_DUMPS=true`. Without
-that, debuggers of the same user cannot attach either; those of root can.
+This covers both dump files and dumps piped to a handler program. It also prevents debuggers from
+attaching, unless they run as root. Set `CONVEYOR_CORE_DUMPS=true` to debug a crash.
 
-A process that is forked inherits this, an interpreter that is started begins anew.
+Forked processes inherit the setting. A newly started interpreter must apply it again.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ _PR_SET_DUMPABLE = 4
 
 
 def forbid_core_dumps() -> None:
-    """Leave no core dump of this process, unless its environment asks for them."""
+    """Disable core dumps for this process, unless `CONVEYOR_CORE_DUMPS` is true."""
     if os.environ.get(VARIABLE, "").strip().lower() == "true":
         return
     _, most = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (0, most))
     if sys.platform == "linux":
-        with contextlib.suppress(OSError, AttributeError):  # a C library without it
+        with contextlib.suppress(OSError, AttributeError):  # The C library may lack prctl.
             ctypes.CDLL(None).prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)

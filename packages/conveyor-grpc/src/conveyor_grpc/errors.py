@@ -1,19 +1,15 @@
-"""One exception for each way a call can fail, and the one table between exceptions and gRPC
-statuses.
+"""The exceptions of control-plane calls, and their mapping to gRPC statuses.
 
-A server raises these (or lets an exception of a lower package through, which `convert/failures.py`
-translates at the boundary), the error interceptor turns them into a status with an `ErrorDetail`
-in the trailing metadata, and a client turns that back into the same class: both ends of a call
-see one exception.
+A server raises one of these exceptions, or a lower package's exception that `convert/failures.py`
+translates. The error interceptor turns it into a status with an `ErrorDetail` in the trailing
+metadata, and the client raises the same class again.
 
-Rules kept here:
+A failed call either certainly had no effect (`retry_safe` is true) or has an unknown outcome (retry
+only if it is idempotent). The status code cannot distinguish the two, so the detail does. An error
+without a detail comes from the transport, and its outcome is generally unknown.
 
-- Outcomes are three: done (no exception), *surely not done* (`retry_safe` is true: repeat at
-  will) and *unknown* (repeat only what is idempotent). A status alone does not say which of the
-  last two it is, so the detail does; an answer without a detail comes from the transport and
-  counts as unknown.
-- Each class names its caller's next move in its docstring.
-- A new failure is a new row of `TABLE`; a test keeps rows, classes and codes one to one.
+To add an error, add a class whose docstring tells the caller what to do, and a row in `TABLE`. A
+test checks that rows, classes and codes correspond one to one.
 """
 
 from __future__ import annotations
@@ -28,16 +24,20 @@ from google.protobuf.message import DecodeError
 from conveyor_grpc.wire import errors_pb2
 
 DETAIL_KEY = "conveyor-error-bin"
-"""Trailing metadata entry that carries the serialised `ErrorDetail`."""
+"""The trailing metadata key of the serialized `ErrorDetail`."""
 
 DETAIL_BYTES_MAX = 6 * 1024
-"""gRPC refuses more than 8 KiB of metadata by default; problems beyond this are counted, not
-listed.
-"""
+"""gRPC rejects more than 8 KiB of metadata by default, so further problems are omitted."""
 
 
 class ControlError(Exception):
-    """Root of all failures of control-plane calls."""
+    """The base class of all errors from control-plane calls.
+
+    Attributes:
+        code: A stable identifier of the error.
+        message: The description of the error.
+        retry_safe: True if the call certainly had no effect.
+    """
 
     code: ClassVar[str] = "internal"
     retry_safe: bool = False
@@ -49,18 +49,16 @@ class ControlError(Exception):
             self.retry_safe = retry_safe
 
     def fill(self, detail: errors_pb2.ErrorDetail) -> None:
-        """Write what this class carries beyond code, message and outcome."""
+        """Add the fields that are specific to this class to `detail`."""
 
     @classmethod
     def from_detail(cls, detail: errors_pb2.ErrorDetail) -> ControlError:
-        """Build the exception that a server described."""
+        """Build the exception from a server's error detail."""
         return cls(detail.message, retry_safe=detail.outcome == errors_pb2.OUTCOME_NOT_DONE)
 
 
 class NotLeaderError(ControlError):
-    """The answering router does not lead. Ask `leader_address`; if it is empty, ask again a
-    little later.
-    """
+    """The router is not the leader. Call `leader_address`, or retry later if it is empty."""
 
     code = "not_leader"
     retry_safe = True
@@ -89,7 +87,7 @@ class NotLeaderError(ControlError):
 
     @classmethod
     def from_detail(cls, detail: errors_pb2.ErrorDetail) -> NotLeaderError:
-        """Build the exception that a server described."""
+        """Build the exception from a server's error detail."""
         hint = detail.not_leader
         return cls(
             detail.message,
@@ -101,7 +99,7 @@ class NotLeaderError(ControlError):
 
 
 class InvalidRequestError(ControlError):
-    """The request cannot be right as it stands; `problems` say where. Correct it."""
+    """The request is invalid. Fix the `problems` and send it again."""
 
     code = "invalid"
     retry_safe = True
@@ -111,7 +109,7 @@ class InvalidRequestError(ControlError):
         self.problems = tuple(problems)
 
     def fill(self, detail: errors_pb2.ErrorDetail) -> None:
-        """Add as many problems as fit into the metadata of an answer."""
+        """Add as many problems as fit in the response's metadata."""
         room = DETAIL_BYTES_MAX - len(self.message)
         for problem in self.problems:
             room -= problem.ByteSize()
@@ -121,54 +119,54 @@ class InvalidRequestError(ControlError):
 
     @classmethod
     def from_detail(cls, detail: errors_pb2.ErrorDetail) -> InvalidRequestError:
-        """Build the exception that a server described."""
+        """Build the exception from a server's error detail."""
         return cls(detail.message, problems=detail.problems)
 
 
 class NotFoundError(ControlError):
-    """What the request names does not exist. Look at the name, or register first."""
+    """The requested resource does not exist. Check the name, or register it first."""
 
     code = "not_found"
     retry_safe = True
 
 
 class ConflictError(ControlError):
-    """Somebody else changed it in between. Read again, decide again."""
+    """Another client changed the resource. Read it again before you retry."""
 
     code = "conflict"
     retry_safe = True
 
 
 class RefusedError(ControlError):
-    """The agreed state forbids it (the message says what). Repeating it unchanged does not help."""
+    """The cluster's state does not allow the request. Retrying it unchanged will not help."""
 
     code = "refused"
     retry_safe = True
 
 
 class UnauthenticatedError(ControlError):
-    """The server does not know who calls (the message says why). Get a certificate."""
+    """The caller is not authenticated. Obtain a valid certificate."""
 
     code = "unauthenticated"
     retry_safe = True
 
 
 class DeniedError(ControlError):
-    """Who calls may not do this (the message says who may). Ask somebody who may."""
+    """The caller lacks permission. Use an identity with a role that the message names."""
 
     code = "denied"
     retry_safe = True
 
 
 class FencedError(ControlError):
-    """A newer owner exists. Stop acting for what you owned."""
+    """A newer owner has taken over. Stop working on the resource."""
 
     code = "fenced"
     retry_safe = True
 
 
 class BusyError(ControlError):
-    """The router has as much as it takes. Repeat after `retry_after_s`."""
+    """The router is overloaded, or a limit was reached. Retry after `retry_after_s`."""
 
     code = "busy"
     retry_safe = True
@@ -178,66 +176,64 @@ class BusyError(ControlError):
         self.retry_after_s = retry_after_s
 
     def fill(self, detail: errors_pb2.ErrorDetail) -> None:
-        """Add the pause to keep."""
+        """Add the retry delay."""
         detail.retry_after.FromMilliseconds(int(self.retry_after_s * 1000))
 
     @classmethod
     def from_detail(cls, detail: errors_pb2.ErrorDetail) -> BusyError:
-        """Build the exception that a server described."""
+        """Build the exception from a server's error detail."""
         return cls(detail.message, retry_after_s=detail.retry_after.ToMilliseconds() / 1000)
 
 
 class NotReadyError(ControlError):
-    """The router is still starting, or stopping. Ask another one, or this one a little later."""
+    """The router is starting or stopping. Call another router, or retry later."""
 
     code = "not_ready"
     retry_safe = True
 
 
 class TooLargeError(ControlError):
-    """The request is above a limit, which the message names. Split it."""
+    """The request exceeds the limit that the message names. Split it."""
 
     code = "too_large"
     retry_safe = True
 
 
 class FellBehindError(ControlError):
-    """A watcher read too slowly and lost events. Read the present state, then watch again."""
+    """A watcher fell behind and lost events. Read the current state, then watch again."""
 
     code = "fell_behind"
     retry_safe = True
 
 
 class UnreachableError(ControlError):
-    """No router could be spoken to: nobody there, or no router; nothing was done. Check
-    addresses and network.
-    """
+    """No router could be reached, and nothing was changed. Check the addresses and network."""
 
     code = "unreachable"
     retry_safe = True
 
 
 class UnknownOutcomeError(ControlError):
-    """It may or may not have happened. Read back, or repeat it if it is idempotent."""
+    """The call may have taken effect. Check the state, or retry if the call is idempotent."""
 
     code = "unknown_outcome"
 
 
 class DeadlineError(ControlError):
-    """Time ran out; it may still happen, unless `retry_safe` says that nothing was sent."""
+    """The call timed out. It may still take effect, unless `retry_safe` is true."""
 
     code = "deadline"
 
 
 class InternalError(ControlError):
-    """A mistake in Conveyor. The server's log has the details under the same trace id."""
+    """A bug in Conveyor. The server's log has the details under the same trace ID."""
 
     code = "internal"
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One line of the table."""
+    """An exception class and its gRPC status code."""
 
     exception: type[ControlError]
     status: grpc.StatusCode
@@ -265,8 +261,7 @@ TABLE: tuple[Row, ...] = (
 _STATUS_OF = {row.exception: row.status for row in TABLE}
 _CLASS_OF = {row.exception.code: row.exception for row in TABLE}
 
-# What a bare status means when no detail came with it: it was made by the transport, not by a
-# service.
+# The exceptions for statuses that have no detail, and therefore come from the transport.
 _BARE: dict[grpc.StatusCode, type[ControlError]] = {
     grpc.StatusCode.DEADLINE_EXCEEDED: DeadlineError,
     grpc.StatusCode.INVALID_ARGUMENT: InvalidRequestError,
@@ -278,12 +273,12 @@ _BARE: dict[grpc.StatusCode, type[ControlError]] = {
 
 
 def status_of(error: ControlError) -> grpc.StatusCode:
-    """Return the status that carries `error`."""
+    """Return the gRPC status code for `error`."""
     return _STATUS_OF[type(error)]
 
 
 def detail_of(error: ControlError) -> errors_pb2.ErrorDetail:
-    """Return the message that describes `error` to the other side."""
+    """Return the `ErrorDetail` for `error`."""
     detail = errors_pb2.ErrorDetail(
         code=error.code,
         message=error.message[:2048],
@@ -294,20 +289,20 @@ def detail_of(error: ControlError) -> errors_pb2.ErrorDetail:
 
 
 def from_detail(detail: errors_pb2.ErrorDetail) -> ControlError:
-    """Return the exception that a message describes."""
+    """Return the exception for an `ErrorDetail`."""
     return _CLASS_OF.get(detail.code, InternalError).from_detail(detail)
 
 
 _REFUSED_STREAM = "RST_STREAM with error code 7)"
-"""How gRPC tells of HTTP/2's REFUSED_STREAM, which promises that nothing of the call was done."""
+"""How gRPC reports HTTP/2's REFUSED_STREAM, which guarantees that the call had no effect."""
 
 
 def from_rpc_error(error: grpc.aio.AioRpcError, endpoint: str) -> ControlError:
-    """Translate what a call raised into the exception that the server meant.
+    """Convert a gRPC error to the exception that the server raised.
 
     Args:
-        error: what grpc raised.
-        endpoint: who was asked; named in the message where the transport failed.
+        error: The error from gRPC.
+        endpoint: The address that was called, for the messages of transport errors.
     """
     for key, value in error.trailing_metadata() or ():
         if key != DETAIL_KEY or not isinstance(value, bytes):
@@ -319,12 +314,13 @@ def from_rpc_error(error: grpc.aio.AioRpcError, endpoint: str) -> ControlError:
         return from_detail(detail)
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
         return UnreachableError(
-            f"{endpoint} speaks gRPC but is no Conveyor router, or one of another version (a router"
-            " has a port for clients and another one for Raft: this may be the wrong one)"
+            f"{endpoint} is a gRPC server but not a Conveyor router, or it runs an incompatible "
+            "version; check that this is the router's client port and not its Raft port"
         )
     if error.code() is grpc.StatusCode.UNAVAILABLE and _REFUSED_STREAM in (error.details() or ""):
         return BusyError(
-            f"{endpoint} takes no more calls on one connection; go on after 1 s, with fewer",
+            f"{endpoint} has reached its limit of concurrent calls per connection; retry after 1 "
+            "s with fewer calls",
             retry_after_s=1.0,
         )
     message = f"{endpoint}: {error.code().name}: {error.details() or 'no details'}"
@@ -332,4 +328,4 @@ def from_rpc_error(error: grpc.aio.AioRpcError, endpoint: str) -> ControlError:
 
 
 class ListenError(Exception):
-    """A server cannot listen where it was told to; the message names the address and what to do."""
+    """A server cannot listen on its address. The message names the address and the remedy."""

@@ -1,7 +1,7 @@
-"""The event loop of a router or a sidecar: asyncio's, with name look-ups that hold up no end.
+"""The event loop of routers and sidecars, whose DNS lookups do not delay shutdown.
 
-What for: asyncio looks names up in its pool of threads, and the process waits for that pool when it
-ends. While a name server does not answer, that is half a minute after SIGTERM, or more.
+asyncio resolves names in its thread pool, and a process waits for that pool when it exits. With an
+unresponsive name server, that would delay the exit after SIGTERM by half a minute or more.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from conveyor_grpc.garbage import collect_by_the_clock, collect_garbage_seldom
 
 class _Loop(asyncio.SelectorEventLoop):
     async def getaddrinfo(self, host: Any, port: Any, **options: int) -> Any:
-        """Look a name up on a thread that nobody waits for any more once the caller has gone."""
+        """Resolve a name on a daemon thread, which is abandoned if the caller is cancelled."""
         found = self.create_future()
 
         def tell(result: Any, error: Exception | None) -> None:
@@ -35,15 +35,15 @@ class _Loop(asyncio.SelectorEventLoop):
                 result = socket.getaddrinfo(host, port, **options)
             except Exception as error:
                 failure = error
-            with contextlib.suppress(RuntimeError):  # the loop has ended
+            with contextlib.suppress(RuntimeError):  # The loop is closed.
                 self.call_soon_threadsafe(tell, result, failure)
 
-        threading.Thread(target=look_up, name=f"look up {host}", daemon=True).start()
+        threading.Thread(target=look_up, name=f"resolve {host}", daemon=True).start()
         return await found
 
 
 def run_process(main: Coroutine[Any, Any, None]) -> None:
-    """Run a process on its event loop until `main` returns; what `asyncio.run` does."""
+    """Run `main` like `asyncio.run`, with this event loop and tuned garbage collection."""
     collect_garbage_seldom()
 
     async def run() -> None:

@@ -1,10 +1,10 @@
-"""When routers and sidecars look for garbage: by what is new, and by the clock.
+"""Garbage collector tuning for routers and sidecars.
 
-Python counts new objects, and by its own numbers (700, 10, 10) a router with 10,000 sidecars, which
-holds a million objects, spends a third of its time on looking at them again. With larger numbers a
-process that has little to do looks only after hours. Meanwhile each connection that was closed and
-each call that gRPC has answered stays in memory: they refer to themselves. So it looks by the
-clock, too, and more seldom where that is not quick.
+With Python's default thresholds (700, 10, 10), a router that has 10,000 sidecars and a million
+objects spends a third of its time in the collector. With higher thresholds, an idle process
+collects only after hours, while closed connections and finished gRPC calls pile up in reference
+cycles. So the process also collects on a timer, and runs full collections less often if they are
+slow.
 """
 
 from __future__ import annotations
@@ -14,34 +14,35 @@ import gc
 import time
 
 COLLECT_AFTER = (50_000, 10, 20)
-"""Objects that are new before garbage is looked for, and how much rarer older ones are."""
+"""The thresholds for `gc.set_threshold`."""
 EACH_S = 60.0
 LONGEST_S = 0.02
-"""Of processor time. What takes longer is done seldom: everything else stands still meanwhile."""
+"""The CPU time above which a full collection counts as slow. It blocks the whole process."""
 SHORT_LOOKS = 60
-"""So many looks are at new objects only, after one at all of them that has taken longer."""
+"""The number of young-generation collections that follow a slow full collection."""
 
 
 def collect_garbage_seldom() -> None:
-    """Have garbage looked for as a large process needs it.
+    """Configure the garbage collector for a large process.
 
-    What is in memory by now (modules, classes) stays, and is left out of garbage collections, which
-    stop everything else in the process.
+    Objects that already exist, such as modules and classes, are frozen and excluded from
+    collections.
     """
     gc.freeze()
     gc.set_threshold(*COLLECT_AFTER)
 
 
 async def collect_by_the_clock(each_s: float = EACH_S, longest_s: float = LONGEST_S) -> None:
-    """Look for garbage until this is cancelled, on the thread of the event loop.
+    """Collect garbage periodically on the event loop's thread, until cancelled.
 
     Args:
-        each_s: Seconds between two looks.
-        longest_s: When a look at all objects has taken longer, the next ones are at new ones only.
+        each_s: The interval between collections.
+        longest_s: If a full collection takes longer, the next collections cover only young objects.
     """
     while True:
         await asyncio.sleep(each_s)
-        began_s = time.thread_time()  # to wait for a processor makes no process larger
+        # CPU time, so that a busy host does not look like a large heap.
+        began_s = time.thread_time()
         gc.collect()
         if time.thread_time() - began_s > longest_s:
             for _ in range(SHORT_LOOKS):

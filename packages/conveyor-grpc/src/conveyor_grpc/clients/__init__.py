@@ -1,6 +1,6 @@
-"""Typed clients of the router's services, each over a `LeaderChannel` that several may share."""
+"""Typed clients for the routers' and sidecars' services. They can share a `LeaderChannel`."""
 
 import lazy_loader
 
-# `__init__.pyi` says where each name is from; its module is imported when the name is first used.
+# Names are declared in `__init__.pyi` and imported on first use.
 __getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

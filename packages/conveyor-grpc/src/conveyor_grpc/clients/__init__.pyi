@@ -1,4 +1,4 @@
-"""Typed clients of the router's services, each over a `LeaderChannel` that several may share."""
+"""Typed clients for the routers' and sidecars' services. They can share a `LeaderChannel`."""
 
 from .accounts import AccountsClient
 from .checkpoint import CheckpointClient

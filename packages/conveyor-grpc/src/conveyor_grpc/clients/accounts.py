@@ -1,4 +1,4 @@
-"""What the command line asks of one sidecar: what it has counted."""
+"""The client for a sidecar's counters."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from conveyor_grpc.wire.accounts_pb2_grpc import AccountsStub
 
 
 class AccountsClient:
-    """Calls `Accounts` of the one sidecar whose data plane a channel leads to."""
+    """Calls the `Accounts` service of one sidecar, over a channel to its data plane."""
 
     def __init__(self, channel: LeaderChannel, *, timeout_s: float = TIMEOUT_S) -> None:
-        """Use `channel`, which stays the caller's to close; `timeout_s` bounds each call."""
+        """Create a client with a timeout per call. The caller closes `channel`."""
         self._channel = channel
         self._timeout_s = timeout_s
 
     async def read(self) -> wire.ReadAccountsResponse:
-        """Return the counters and ledgers since the sidecar's start, and who it is."""
+        """Return the sidecar's ID, and its counters and edge accounts since it started."""
         return await self._channel.call_any(
             lambda channel: AccountsStub(channel).ReadAccounts,
             wire.ReadAccountsRequest(),

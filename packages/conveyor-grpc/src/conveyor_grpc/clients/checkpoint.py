@@ -22,10 +22,10 @@ class CheckpointClient:
         *,
         timeout_s: float = TIMEOUT_S,
     ) -> wire.CommitPositionsResponse:
-        """Record how far partitions are done; one result per commit, in order.
+        """Commit the positions of partitions, and return one result per commit, in order.
 
-        Idempotent and monotone, so an unknown outcome is repeated within the deadline. A fenced
-        commit is a result, not an exception.
+        Commits are idempotent and monotonic, so they are retried after an unknown outcome. A fenced
+        commit is reported in its result and does not raise.
         """
         request = wire.CommitPositionsRequest(sidecar_id=sidecar_id, commits=commits)
         return await self._channel.call(
@@ -38,7 +38,7 @@ class CheckpointClient:
     async def get_positions(
         self, pipeline: str, stage: str = "", *, timeout_s: float = TIMEOUT_S
     ) -> Sequence[wire.Position]:
-        """Read the recorded positions of a pipeline's source stages, or of one of them."""
+        """Return the committed positions of one source stage, or of all in a pipeline."""
         response = await self._channel.call(
             lambda channel: CheckpointServiceStub(channel).GetPositions,
             wire.GetPositionsRequest(pipeline=pipeline, stage=stage),

@@ -1,4 +1,4 @@
-"""What the command line asks of one sidecar: its dead letters."""
+"""The client for a sidecar's dead letters."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ PROGRESS_SILENCE_S = 30.0
 
 
 class DeadLettersClient:
-    """Calls `DeadLetters` of the one sidecar whose data plane a channel leads to."""
+    """Calls the `DeadLetters` service of one sidecar, over a channel to its data plane."""
 
     def __init__(self, channel: LeaderChannel, *, timeout_s: float = TIMEOUT_S) -> None:
-        """Use `channel`, which stays the caller's to close; `timeout_s` bounds each unary call."""
+        """Create a client with a timeout per unary call. The caller closes `channel`."""
         self._channel = channel
         self._timeout_s = timeout_s
 
     async def groups(self, selection: wire.LetterSelection) -> wire.ListGroupsResponse:
-        """Return the selected letters, grouped by how they failed."""
+        """Return the selected dead letters, grouped by cause."""
         return await self._channel.call_any(
             lambda channel: DeadLettersStub(channel).ListGroups,
             wire.ListGroupsRequest(selection=selection),
@@ -31,7 +31,7 @@ class DeadLettersClient:
     async def read(
         self, selection: wire.LetterSelection, *, from_number: int = 0, letters_max: int = 0
     ) -> wire.ReadLettersResponse:
-        """Return whole letters, oldest first, and where to go on."""
+        """Return a page of dead letters, oldest first, and the start of the next page."""
         return await self._channel.call_any(
             lambda channel: DeadLettersStub(channel).Read,
             wire.ReadLettersRequest(
@@ -41,7 +41,7 @@ class DeadLettersClient:
         )
 
     async def drop(self, selection: wire.LetterSelection) -> int:
-        """Remove letters for good; return how many."""
+        """Permanently delete dead letters, and return how many were deleted."""
         response = await self._channel.call_any(
             lambda channel: DeadLettersStub(channel).Drop,
             wire.DropLettersRequest(selection=selection),
@@ -52,7 +52,7 @@ class DeadLettersClient:
     async def redrive(
         self, request: wire.RedriveRequest
     ) -> AsyncGenerator[wire.RedriveProgress, None]:
-        """Send letters on their way again; yields how far that is. Closing it sends no more."""
+        """Redrive dead letters and yield the progress. Closing the generator stops the redrive."""
         stream = self._channel.stream_any(
             lambda channel: DeadLettersStub(channel).Redrive,
             request,

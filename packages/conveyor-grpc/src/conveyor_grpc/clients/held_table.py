@@ -1,8 +1,8 @@
-"""A sidecar's table as its client holds it, put together from what the routers say is different.
+"""Reconstructs a sidecar's routing table from the deltas that the routers send.
 
-What all sidecars of a pipeline are told carries digests: of what it builds upon, and of what comes
-out. A difference that builds upon something else is refused, and the client asks again for
-everything. When the stream is opened anew, at whatever router, the digests say what is known.
+The shared part of each delta carries the digests of its base and of its result. If the base is not
+the table held here, the client requests a complete table. When it reconnects, to any router, it
+sends the digests so that unchanged pipelines are not resent.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class _HeldPipeline:
         self.digest = shared.digest
 
     def together(self, difference: table_pb2.PipelineDifference) -> table_pb2.TablePipeline:
-        """Take what the sidecar runs itself; return what the table has of the pipeline."""
+        """Apply the sidecar's own instances, and return the pipeline's complete table entry."""
         if not difference.own_kept:
             self.own = {(one.stage, one.index): one for one in difference.own}
         instances = self.instances | self.own
@@ -46,7 +46,7 @@ class _HeldPipeline:
 
 
 class HeldTable:
-    """The table of one sidecar; updates go through `take` in the order in which they come."""
+    """The routing table of one sidecar. Pass updates to `take` in the order of arrival."""
 
     def __init__(self) -> None:
         self._held: dict[str, _HeldPipeline] = {}
@@ -54,21 +54,21 @@ class HeldTable:
 
     @property
     def known(self) -> list[wire.KnownPipeline]:
-        """What the next stream need not send."""
+        """The pipelines that the next stream does not need to resend."""
         return [
             wire.KnownPipeline(pipeline=name, digest=one.digest) for name, one in self._held.items()
         ]
 
     def forget(self) -> None:
-        """Have everything sent again."""
+        """Discard the table, so that the next stream sends all of it."""
         self._held.clear()
         self._table.Clear()
 
     def take(self, update: wire.TableUpdate, sidecar_id: str) -> None:
-        """Put the whole table in the place of a difference, if the update has one.
+        """Apply the update's delta, if it has one, and replace it with the complete table.
 
         Raises:
-            FellBehindError: It builds upon a table that is not held; all is forgotten.
+            FellBehindError: The delta has a different base. The held table is discarded.
         """
         if not update.HasField("difference"):
             return
@@ -84,8 +84,8 @@ class HeldTable:
             if shared.upon not in (0, held.digest):
                 self.forget()
                 raise FellBehindError(
-                    f"the table of {one.pipeline} has changed since {shared.upon:x}, which is not"
-                    " known here; watch again"
+                    f"the table update for {one.pipeline} is based on unknown digest "
+                    f"{shared.upon:x}; restart the watch"
                 )
             held.take(shared)
             pipelines[one.pipeline] = held.together(one)

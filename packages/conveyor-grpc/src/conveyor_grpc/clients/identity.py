@@ -1,4 +1,4 @@
-"""Get a certificate, renew it, and let others join."""
+"""The client for certificates, join tokens and revocations."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class IdentityClient:
         self._timeout_s = timeout_s
 
     async def join(self, request: wire.JoinRequest) -> wire.JoinResponse:
-        """Get a first certificate; asked again for the same key, it is one use of the token."""
+        """Request a first certificate. Retries with the same key use the token only once."""
         return await self._channel.call(
             lambda channel: IdentityServiceStub(channel).Join,
             request,
@@ -39,8 +39,9 @@ class IdentityClient:
         )
 
     async def renew(self, request: bytes, *, worker: int = 0) -> wire.RenewResponse:
-        """Get the next certificate of whoever the channel speaks as, from any router; or that of a
-        further process of this sidecar, by its number.
+        """Renew the caller's certificate on any router.
+
+        If `worker` is set, request a certificate for that worker process of this sidecar instead.
         """
         return await self._channel.call_any(
             lambda channel: IdentityServiceStub(channel).Renew,
@@ -51,7 +52,7 @@ class IdentityClient:
     async def create_token(
         self, token: JoinToken, role: str, *, namespace: str, uses: int, lifetime_s: float
     ) -> Sequence[str]:
-        """Let the holders of a token join; return where the routers are."""
+        """Register a join token, and return the routers' addresses."""
         request = wire.CreateTokenRequest(
             token_id=token.token_id,
             public_key=token.public_key,
@@ -69,7 +70,7 @@ class IdentityClient:
         return response.router_addresses
 
     async def tokens(self) -> Sequence[wire.Token]:
-        """Return the join tokens that are valid."""
+        """Return the valid join tokens."""
         response = await self._channel.call(
             lambda channel: IdentityServiceStub(channel).ListTokens,
             wire.ListTokensRequest(),
@@ -79,7 +80,7 @@ class IdentityClient:
         return response.tokens
 
     async def delete_token(self, token_id: str) -> bool:
-        """Let nobody join with a token any more; return whether there was one."""
+        """Delete a join token, and return whether it existed."""
         response = await self._channel.call(
             lambda channel: IdentityServiceStub(channel).DeleteToken,
             wire.DeleteTokenRequest(token_id=token_id),
@@ -91,10 +92,10 @@ class IdentityClient:
     async def revoke(
         self, role: str, name: str, *, namespace: str, reason: str, force: bool = False
     ) -> wire.RevokeResponse:
-        """Have all current certificates of an identity rejected.
+        """Revoke all current certificates of an identity.
 
         Raises:
-            NotFoundError: the routers do not know the identity, and `force` is false.
+            NotFoundError: The routers do not know the identity, and `force` is false.
         """
         request = wire.RevokeRequest(
             role=role, name=name, namespace=namespace, reason=reason, force=force
@@ -127,12 +128,12 @@ class IdentityClient:
 
 
 async def renew_certificate(client: IdentityClient, credentials: Credentials) -> None:
-    """Get the next certificate of this process or person, and keep it where the last one is.
+    """Renew the certificate of this process or user, and replace its files.
 
     Raises:
-        ControlError: no router answers, or none renews it.
-        OSError: the files cannot be written.
-        ValueError: its key is none of P-256, so it comes from elsewhere.
+        ControlError: No router responded, or the renewal was rejected.
+        OSError: The files cannot be written.
+        ValueError: The key is not a P-256 key, so it was not issued by Conveyor.
     """
     answer = await client.renew(request_for(load_key(credentials.newest().key_pem)))
     files = credentials.files
@@ -144,11 +145,11 @@ async def renew_certificate(client: IdentityClient, credentials: Credentials) ->
 async def join_cluster(
     token: JoinToken, request: wire.JoinRequest, *, timeout_s: float
 ) -> wire.JoinResponse:
-    """Call the routers that a token names, as its holder, and return the first certificate.
+    """Join the cluster that a token names, and return the first certificate.
 
     Raises:
-        UnauthenticatedError: the token is not good, or not any more.
-        ControlError: no router answers, or none leads.
+        UnauthenticatedError: The token is invalid or has expired.
+        ControlError: No router responded, or there is no leader.
     """
     security = CallSecurity.to_join(token, time.time())
     async with LeaderChannel(token.routers, security=security) as channel:
@@ -157,13 +158,13 @@ async def join_cluster(
         except UnreachableError as error:
             for router in token.routers:
                 if await _listens(router):
-                    # Whoever holds no valid token does not get as far as to hear that.
+                    # An invalid token fails the TLS handshake, so the router cannot say why.
                     raise UnauthenticatedError(
-                        f"{router} does not take this join token: it has expired or was deleted,"
-                        " or a router of another cluster, or one without certificates, is there,"
-                        " or the two clocks differ by more than five minutes (here it is"
-                        f" {time.strftime('%Y-%m-%d %H:%M', time.gmtime())} UTC). Compare them, or"
-                        " ask for another token (conveyor token create)"
+                        f"{router} rejected the join token: the token has expired or was deleted, "
+                        "the router belongs to another cluster or does not use certificates, or "
+                        "the clocks differ by more than five minutes (local time is "
+                        f"{time.strftime('%Y-%m-%d %H:%M', time.gmtime())} UTC); check the "
+                        "clocks, or create a new token with `conveyor token create`"
                     ) from error
             raise
 
@@ -177,20 +178,20 @@ async def join_as_pod(
     trust_domain: str,
     timeout_s: float,
 ) -> wire.JoinResponse:
-    """Return the first certificate of a pod, which shows its service-account token.
+    """Join with a pod's service account token, and return the first certificate.
 
     Args:
-        routers: Where they are.
-        request: Of the pod; the token is put into it.
-        token: The file that Kubernetes keeps new.
-        authorities: PEM file with those that the routers' certificates are from.
+        routers: The routers' addresses.
+        request: The join request. The token is added to it.
+        token: The token file, which Kubernetes rotates.
+        authorities: A PEM file with the CAs of the routers' certificates.
         trust_domain: The cluster's name in certificates.
-        timeout_s: For the whole call.
+        timeout_s: The overall timeout.
 
     Raises:
-        OSError: a file cannot be read.
-        UnauthenticatedError: Kubernetes does not know the token.
-        ControlError: no router answers, or none leads.
+        OSError: A file cannot be read.
+        UnauthenticatedError: Kubernetes rejected the token.
+        ControlError: No router responded, or there is no leader.
     """
     request.service_account_token = (await asyncio.to_thread(token.read_text)).strip()
     believed = await asyncio.to_thread(authorities.read_bytes)

@@ -1,4 +1,4 @@
-"""Register services, find them, and take part in consumer groups."""
+"""The client for service registration, discovery and consumer groups."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class RegistryClient:
     """Calls `RegistryService` on the leader."""
 
     def __init__(self, channel: LeaderChannel, *, timeout_s: float = TIMEOUT_S) -> None:
-        """Use `channel`, which stays the caller's to close; `timeout_s` bounds each call."""
+        """Create a client with a timeout per call. The caller closes `channel`."""
         self._channel = channel
         self._timeout_s = timeout_s
 
@@ -27,7 +27,7 @@ class RegistryClient:
         group_id: str = "",
         lease_s: float | None = None,
     ) -> wire.RegisterResponse:
-        """Register a service that has no sidecar; the answer says how often to send heartbeats."""
+        """Register a service that has no sidecar. The response has the heartbeat interval."""
         request = wire.RegisterRequest(
             service_id=service_id, description=description, endpoint=endpoint, group_id=group_id
         )
@@ -41,7 +41,7 @@ class RegistryClient:
         )
 
     async def deregister(self, service_id: str) -> bool:
-        """Remove a service; True if it was there."""
+        """Remove a service, and return whether it was registered."""
         response = await self._channel.call(
             lambda channel: RegistryServiceStub(channel).Deregister,
             wire.DeregisterRequest(service_id=service_id),
@@ -59,7 +59,7 @@ class RegistryClient:
         """Renew a service's lease.
 
         Raises:
-            NotFoundError: the leader does not know it; register again.
+            NotFoundError: The leader does not know the service. Register it again.
         """
         return await self._channel.call(
             lambda channel: RegistryServiceStub(channel).Heartbeat,
@@ -76,7 +76,7 @@ class RegistryClient:
         kind: Kind.ValueType = KIND_UNSPECIFIED,
         healthy_only: bool = False,
     ) -> Sequence[wire.Service]:
-        """Return the services that match all that is given."""
+        """Return the services that match all given filters."""
         response = await self._channel.call(
             lambda channel: RegistryServiceStub(channel).ListServices,
             wire.ListServicesRequest(
@@ -96,7 +96,7 @@ class RegistryClient:
         *,
         partition_names: Sequence[str] = (),
     ) -> wire.GroupAssignment:
-        """Join a consumer group, or join it again; the answer holds the partitions to read."""
+        """Join or rejoin a consumer group, and return the partitions to read."""
         response = await self._channel.call(
             lambda channel: RegistryServiceStub(channel).JoinGroup,
             wire.JoinGroupRequest(
@@ -114,7 +114,7 @@ class RegistryClient:
     async def heartbeat_group(
         self, group_id: str, member_id: str, generation: int
     ) -> wire.GroupAssignment:
-        """Stay a member; the answer holds the present generation and its partitions."""
+        """Renew the membership, and return the current generation and its partitions."""
         response = await self._channel.call(
             lambda channel: RegistryServiceStub(channel).HeartbeatGroup,
             wire.HeartbeatGroupRequest(
@@ -126,7 +126,7 @@ class RegistryClient:
         return response.assignment
 
     async def leave_group(self, group_id: str, member_id: str) -> bool:
-        """Leave a group, which moves its partitions to the others; True if it was a member."""
+        """Leave a group, which reassigns its partitions. Return whether it was a member."""
         response = await self._channel.call(
             lambda channel: RegistryServiceStub(channel).LeaveGroup,
             wire.LeaveGroupRequest(group_id=group_id, member_id=member_id),

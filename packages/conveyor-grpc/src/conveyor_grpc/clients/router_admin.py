@@ -1,4 +1,4 @@
-"""What operators and the command line ask of the routers."""
+"""The client for the routers' administration API."""
 
 from __future__ import annotations
 
@@ -14,12 +14,10 @@ WATCH_SILENCE_S = 15.0
 
 
 class RouterAdminClient:
-    """Calls `RouterAdmin`: the leader, save `cluster_status`, which any router answers for
-    itself.
-    """
+    """Calls `RouterAdmin` on the leader, except where a method says that any router serves it."""
 
     def __init__(self, channel: LeaderChannel, *, timeout_s: float = TIMEOUT_S) -> None:
-        """Use `channel`, which stays the caller's to close; `timeout_s` bounds each unary call."""
+        """Create a client with a timeout per unary call. The caller closes `channel`."""
         self._channel = channel
         self._timeout_s = timeout_s
 
@@ -34,25 +32,27 @@ class RouterAdminClient:
         allow_reset: Sequence[str] = (),
         renames: Mapping[str, str] | None = None,
     ) -> wire.ApplyResponse:
-        """Apply documents, all or none.
+        """Apply documents atomically.
 
         Args:
-            documents: canonical JSON, one document each, of any kinds, in any order.
-            dry_run: tell what would happen, change nothing.
-            expected_revision: refuse if anything was applied since this revision; 0 takes any.
-            forecast: with `dry_run`, also tell what would become of what runs.
-            nothing_under_way: stages and edges of an exactly-once pipeline may change in any case:
-                with `dry_run`, or if it is stopped and stays so, and the caller sets it back.
-            allow_reset: stages whose state or positions may be discarded, each as
-                `namespace/pipeline/stage`; `*` allows all.
-            renames: when restoring a checkpoint, the current ID of a stage by the document's ID.
+            documents: Documents of any kind as canonical JSON, in any order.
+            dry_run: Report the result without changing anything.
+            expected_revision: Reject the request if anything was applied after this revision. 0
+                skips the check.
+            forecast: With `dry_run`, also predict the effect on running pipelines.
+            nothing_under_way: Allow any change to the stages and edges of an exactly-once pipeline.
+                Honored with `dry_run`, or if the pipeline stays stopped and the caller rewinds it.
+            allow_reset: Stages whose state or positions may be discarded, each as
+                `namespace/pipeline/stage`. `*` allows all.
+            renames: When restoring a checkpoint, maps stage IDs in the document to current stage
+                IDs.
 
         Returns:
-            One entry per document. Refused documents are entries with problems, not exceptions.
-            Routers of an older release leave the forecast out.
+            One entry per document. A rejected document has problems in its entry and does not
+                raise. Routers of an older release omit the forecast.
 
         Raises:
-            ConflictError: the revision is no longer the expected one.
+            ConflictError: The revision is no longer the expected one.
         """
         return await self._channel.call(
             lambda channel: RouterAdminStub(channel).Apply,
@@ -80,9 +80,9 @@ class RouterAdminClient:
     ) -> wire.DeleteResponse:
         """Delete a pipeline or a service document.
 
-        A pipeline that runs drains first and is gone when its last stage has stopped; until then
-        it is listed as draining. With `dry_run` nothing is deleted, and a `forecast` tells what
-        would become of what runs.
+        A running pipeline is listed as draining until its last stage has stopped, and is then
+        removed. With `dry_run` nothing is deleted, and `forecast` predicts the effect on running
+        pipelines.
         """
         return await self._channel.call(
             lambda channel: RouterAdminStub(channel).Delete,
@@ -94,16 +94,17 @@ class RouterAdminClient:
         )
 
     async def drain_sidecar(self, sidecar_id: str, *, cancel: bool = False) -> None:
-        """Give the sidecar's work to others, or let it have some again; see `SidecarClient`."""
+        """Move a sidecar's assignments to other sidecars, or cancel the drain."""
         from conveyor_grpc.clients.sidecar import SidecarClient  # noqa: PLC0415 - seldom needed
 
-        reason = "it has work again" if cancel else "an operator drains it"
+        reason = "drain cancelled by an operator" if cancel else "drained by an operator"
         sidecars = SidecarClient(self._channel, timeout_s=self._timeout_s)
         await sidecars.drain_sidecar(sidecar_id, reason, cancel=cancel)
 
     async def list(self, kind: str, *, namespace: str = "") -> wire.ListResponse:
-        """List what there is of a kind: Pipeline, Source, Transform, Sink, Lookup,
-        Service, Sidecar, Group.
+        """List the resources of one kind.
+
+        The kinds are Pipeline, Source, Transform, Sink, Lookup, Service, Sidecar and Group.
         """
         return await self._channel.call(
             lambda channel: RouterAdminStub(channel).List,
@@ -115,13 +116,13 @@ class RouterAdminClient:
     async def list_pipelines(
         self, *, namespace: str = "", problems: bool = True, in_full_max: int = 0
     ) -> Sequence[wire.Resource]:
-        """List the pipelines with their statuses; routers of an older release leave these out.
+        """List the pipelines with their statuses. Routers of an older release omit the statuses.
 
         Args:
-            namespace: Only those in it; all if empty.
-            problems: Whether statuses have them; without them they come sooner.
-            in_full_max: Of more pipelines than these the statuses have no instances and no
-                positions, which takes half the time. 0: they always have them.
+            namespace: The namespace to list. Empty lists all.
+            problems: Whether to include problems in the statuses. Omitting them is faster.
+            in_full_max: With more pipelines than this, the statuses omit instances and positions,
+                which halves the time. 0 means no limit.
         """
         found: list[wire.Resource] = []
         after = ""
@@ -148,17 +149,17 @@ class RouterAdminClient:
         """Return one resource.
 
         Raises:
-            NotFoundError: there is none; the message names the nearest.
+            NotFoundError: It does not exist. The message suggests the most similar name.
         """
         return (await self.get_at_revision(kind, name, namespace=namespace)).resource
 
     async def get_at_revision(
         self, kind: str, name: str, *, namespace: str = ""
     ) -> wire.GetResponse:
-        """Do the same, and tell the revision, which `apply` can expect.
+        """Return one resource and the revision to pass to `apply` as `expected_revision`.
 
         Raises:
-            NotFoundError: there is none; the message names the nearest.
+            NotFoundError: It does not exist. The message suggests the most similar name.
         """
         return await self._channel.call(
             lambda channel: RouterAdminStub(channel).Get,
@@ -170,8 +171,9 @@ class RouterAdminClient:
     async def cluster_status(
         self, *, endpoint: str | None = None, brief: bool = False
     ) -> wire.ClusterStatusResponse:
-        """Return the view that one router has of the cluster: of `endpoint`, else of the
-        first to answer; a `brief` one leaves out what it told each sidecar.
+        """Return the cluster status as seen by `endpoint`, or by the first router to respond.
+
+        `brief` omits the list of tables that the router has sent to sidecars.
         """
         response = await self._channel.call_any(
             lambda channel: RouterAdminStub(channel).ClusterStatus,
@@ -185,7 +187,7 @@ class RouterAdminClient:
     async def pipeline_status(
         self, name: str, *, namespace: str = ""
     ) -> wire.PipelineStatusResponse:
-        """Return phase, assignments, counters per stage and positions of a pipeline."""
+        """Return a pipeline's phase, assignments, stage counters and positions."""
         return await self._channel.call(
             lambda channel: RouterAdminStub(channel).PipelineStatus,
             wire.PipelineStatusRequest(namespace=namespace, name=name),
@@ -196,12 +198,12 @@ class RouterAdminClient:
     async def audit(
         self, name: str, *, namespace: str = "", since_s: float | None = None
     ) -> wire.AuditResponse:
-        """Return what the ledger has found on the edges of a pipeline.
+        """Return the audit results for the edges of a pipeline.
 
         Args:
-            name: of the pipeline.
-            namespace: where it is; empty is the default one.
-            since_s: how far back; None is as far as the leader remembers.
+            name: The pipeline's name.
+            namespace: The pipeline's namespace. Empty means `default`.
+            since_s: How far back to report. None returns the leader's whole history.
         """
         request = wire.AuditRequest(namespace=namespace, name=name)
         if since_s is not None:
@@ -225,25 +227,26 @@ class RouterAdminClient:
         dry_run: bool = False,
         reset_state: bool = False,
     ) -> wire.SeekResponse:
-        """Have partitions of a source read on from elsewhere: by default from the beginning.
+        """Move the positions of a source's partitions, by default to the beginning.
 
         Args:
-            name: of the pipeline; one that had completed runs again.
-            namespace: where it is; empty is the default one.
-            stage: the source; empty is the only one.
-            partitions: which; empty is all.
-            offset: of one partition: the next one to read, where offsets are stable.
-            position: of one partition, as its source has given it.
-            dry_run: tell where they stand, change nothing.
-            reset_state: also give the transforms downstream an empty state. Routers before 0.3.0
-                ignore it: check `reset_state` in the response to a dry run first.
+            name: The pipeline's name. A completed pipeline starts again.
+            namespace: The pipeline's namespace. Empty means `default`.
+            stage: The source stage. May be empty if there is only one.
+            partitions: The partitions to move. Empty means all.
+            offset: The next offset to read, for one partition with stable offsets.
+            position: An opaque position that the source reported, for one partition.
+            dry_run: Report the current positions without changing them.
+            reset_state: Also give the transforms downstream an empty state. Routers before 0.3.0
+                ignore it, so check `reset_state` in the response to a dry run first.
 
         Returns:
-            Where they stood before.
+            The previous positions.
 
         Raises:
-            NotFoundError: there is no such pipeline, source or partition.
-            InvalidRequestError: the position is not one of this source, or more than one is meant.
+            NotFoundError: The pipeline, source or partition does not exist.
+            InvalidRequestError: The position is invalid for this source, or the selection is
+                ambiguous.
         """
         request = wire.SeekRequest(
             namespace=namespace, name=name, stage=stage, partitions=partitions, dry_run=dry_run
@@ -263,11 +266,11 @@ class RouterAdminClient:
     async def reset_state(
         self, name: str, stages: Sequence[str], *, namespace: str = "", dry_run: bool = False
     ) -> wire.ResetStateResponse:
-        """Give transforms of a pipeline an empty state; source positions stay.
+        """Give transforms of a pipeline an empty state. Source positions are unchanged.
 
         Raises:
-            NotFoundError: there is no such pipeline or transform.
-            RefusedError: a router or sidecar runs a release that does not support it.
+            NotFoundError: The pipeline or transform does not exist.
+            RefusedError: A router or sidecar runs a release that does not support it.
         """
         return await self._channel.call(
             lambda channel: RouterAdminStub(channel).ResetState,
@@ -279,16 +282,17 @@ class RouterAdminClient:
     async def seek_back(
         self, name: str, *, namespace: str, stage: str, positions: Sequence[Position]
     ) -> wire.SeekResponse:
-        """Have each partition of a source read on from a position that it had before.
+        """Rewind each partition of a source to an earlier position.
 
         Args:
-            name: of the pipeline.
-            namespace: where it is.
-            stage: the source.
-            positions: as they were told; a partition whose position has none begins anew.
+            name: The pipeline's name.
+            namespace: The pipeline's namespace.
+            stage: The source stage.
+            positions: Positions as the routers reported them. An entry without a position rewinds
+                its partition to the beginning.
 
         Raises:
-            NotFoundError: there is no such pipeline, source or partition.
+            NotFoundError: The pipeline, source or partition does not exist.
         """
         request = wire.SeekRequest(namespace=namespace, name=name, stage=stage, positions=positions)
         request.knows_storage_ids = True
@@ -302,10 +306,10 @@ class RouterAdminClient:
     async def report_checkpoints(
         self, name: str, *, namespace: str, report: wire.CheckpointReport
     ) -> None:
-        """Tell the leader how the checkpoints of a pipeline fare in one place.
+        """Report the status of a pipeline's checkpoints in one storage location.
 
         Raises:
-            NotFoundError: there is no such pipeline.
+            NotFoundError: The pipeline does not exist.
         """
         await self._channel.call(
             lambda channel: RouterAdminStub(channel).ReportCheckpoints,
@@ -317,10 +321,11 @@ class RouterAdminClient:
     async def watch_events(
         self, *, kind: str = "", namespace: str = "", name: str = ""
     ) -> AsyncGenerator[wire.Event, None]:
-        """Yield what changes from now on, and bookmarks between; any router serves it.
+        """Yield future change events, with bookmarks in between. Any router serves the watch.
 
-        Ends with an exception when the stream breaks (`FellBehindError`: read again, then watch
-        again).
+        Raises:
+            ControlError: The stream failed. After `FellBehindError`, list the resources again and
+                start a new watch.
         """
         stream = self._channel.stream_any(
             lambda channel: RouterAdminStub(channel).WatchEvents,

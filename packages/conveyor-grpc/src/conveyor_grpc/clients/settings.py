@@ -1,4 +1,4 @@
-"""What the command line asks of one process: its settings that can change while it runs."""
+"""The client for the live settings of a router or sidecar."""
 
 from __future__ import annotations
 
@@ -10,24 +10,24 @@ from conveyor_grpc.wire.settings_pb2_grpc import SettingsStub
 
 
 class SettingsClient:
-    """Calls `Settings` of one router or sidecar."""
+    """Calls the `Settings` service of one router or sidecar."""
 
     def __init__(
         self, channel: LeaderChannel, endpoint: str | None = None, *, timeout_s: float = TIMEOUT_S
     ) -> None:
-        """Use `channel`, which stays the caller's to close.
+        """Create a client. The caller closes `channel`.
 
         Args:
-            channel: Leads to the process, or to the routers.
-            endpoint: Which router is meant.
-            timeout_s: Bounds each call.
+            channel: A channel to the sidecar, or to the routers.
+            endpoint: The router to call.
+            timeout_s: The timeout of each call.
         """
         self._channel = channel
         self._endpoint = endpoint
         self._timeout_s = timeout_s
 
     async def list(self) -> Sequence[wire.Setting]:
-        """Return what can change, as it is."""
+        """Return the settings that can change at runtime, with their current values."""
         response = await self._channel.call_any(
             lambda channel: SettingsStub(channel).ListSettings,
             wire.ListSettingsRequest(),
@@ -39,14 +39,15 @@ class SettingsClient:
     async def change(
         self, values: Mapping[str, str], for_s: float | None = None
     ) -> Sequence[wire.Setting]:
-        """Change all of these or none, and return what there is then.
+        """Change settings atomically, and return all live settings.
 
         Args:
-            values: Texts by key; an empty one puts back what file and environment say.
-            for_s: Put them back after so many seconds; None: they stay until the process ends.
+            values: New values by key. An empty value restores the one from the file or environment.
+            for_s: Revert the changes after this many seconds. With None they last until the process
+                exits.
 
         Raises:
-            InvalidRequestError: with what is wrong with keys and values.
+            InvalidRequestError: A key or value is invalid.
         """
         request = wire.ChangeSettingsRequest(values=values)
         if for_s is not None:

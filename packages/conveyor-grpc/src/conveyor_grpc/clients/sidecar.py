@@ -1,4 +1,4 @@
-"""What a sidecar asks of the routers: registration, heartbeats, its table."""
+"""The client that a sidecar uses for registration, heartbeats and its routing table."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ if TYPE_CHECKING:
     from conveyor_grpc.wire.sidecar_pb2_grpc import SidecarServiceAsyncStub
 
 WATCH_SILENCE_S = 15.0
-"""Routers send a progress message at least each 5 s; a stream silent for three of them is dead."""
+"""Routers send progress at least every 5 s. A stream that misses three messages is dead."""
 
 RECONNECT_MIN_S, RECONNECT_MAX_S = 0.2, 2.0
 
 
 class SidecarClient:
-    """Calls `SidecarService`: the leader for what changes something, any router for the table."""
+    """Calls `SidecarService`. Changes go to the leader, and any router serves the table."""
 
     def __init__(self, channel: LeaderChannel, *, timeout_s: float = TIMEOUT_S) -> None:
-        """Use `channel`, which stays the caller's to close; `timeout_s` bounds each unary call.
+        """Create a client with a timeout per unary call. The caller closes `channel`.
 
-        A registration, which may have to wait for many others, has four times as long, and a
-        heartbeat twice: a busy leader that is asked again before it answers never gets through.
+        Registrations get four times the timeout and heartbeats twice, because they may queue behind
+        many others, and early retries would keep a busy leader from catching up.
         """
         self._channel = channel
         self._timeout_s = timeout_s
@@ -43,19 +43,19 @@ class SidecarClient:
         )
 
     def _stub(self, channel: grpc.aio.Channel) -> SidecarServiceAsyncStub:
-        """Return the methods over a channel; to make them anew costs more than to call one."""
+        """Return the cached stub for a channel. Creating a stub costs more than a call."""
         stub = self._stubs.get(channel)
         if stub is None:
             stub = self._stubs[channel] = SidecarServiceStub(channel)
         return stub
 
     async def links_are_open(self) -> bool:
-        """Ask any router whether the processes of the cluster reach each other in the clear.
+        """Ask any router whether the cluster uses plaintext between machines.
 
-        A router of a release that does not say so counts as one that denies it.
+        Returns False if the router's release does not support the call.
 
         Raises:
-            ControlError: none has answered.
+            ControlError: No router responded.
         """
         try:
             response = await self._channel.call_any(
@@ -75,7 +75,7 @@ class SidecarClient:
     async def register_sidecar(
         self, request: wire.RegisterSidecarRequest
     ) -> wire.RegisterSidecarResponse:
-        """Replace all that the cluster knows of this sidecar, its services included. Idempotent."""
+        """Replace the registration of this sidecar and its services. Idempotent."""
         response = await self._channel.call(
             lambda channel: self._stub(channel).RegisterSidecar,
             request,
@@ -88,9 +88,7 @@ class SidecarClient:
     async def heartbeat(
         self, request: wire.SidecarHeartbeatRequest
     ) -> wire.SidecarHeartbeatResponse:
-        """Say that this sidecar lives, with its counters; the answer carries revision and
-        commands.
-        """
+        """Send a heartbeat with counters. The response has the leader's revision and commands."""
         response = await self._channel.call(
             lambda channel: self._stub(channel).Heartbeat,
             request,
@@ -103,12 +101,12 @@ class SidecarClient:
     async def watch_table(
         self, sidecar_id: str, boot_id: str, revision_known: int = 0
     ) -> AsyncGenerator[wire.TableUpdate, None]:
-        """Yield this sidecar's table, then each later one, and progress between them; never ends.
+        """Yield this sidecar's table, each later version, and progress updates in between.
 
-        Any router serves it; the watches of many sidecars spread over the routers, and move when
-        one comes or goes. A broken or silent stream is opened again at another router, from the
-        newest revision seen, so revisions never go backwards. Only what is different travels; the
-        tables that are yielded are whole. Close the generator to stop.
+        Any router serves the watch. Watches are spread across the routers and rebalance when one
+        joins or leaves. A failed or silent stream is reopened on another router from the newest
+        revision seen, so revisions never decrease. Only deltas are transferred, but the yielded
+        tables are complete. The generator runs until you close it.
         """
         newest = revision_known
         held = HeldTable()
@@ -144,9 +142,9 @@ class SidecarClient:
     async def drain_sidecar(
         self, sidecar_id: str, reason: str, *, cancel: bool = False
     ) -> wire.DrainSidecarResponse:
-        """Take the sidecar's assignments away; it may leave when its table is empty.
+        """Move the sidecar's assignments elsewhere. It may exit once its table is empty.
 
-        With `cancel` it is given work again.
+        With `cancel`, the sidecar gets assignments again.
         """
         return await self._channel.call(
             lambda channel: self._stub(channel).DrainSidecar,
@@ -156,7 +154,7 @@ class SidecarClient:
         )
 
     async def deregister_sidecar(self, sidecar_id: str, boot_id: str) -> bool:
-        """Remove the sidecar and its services at once; True if it was there."""
+        """Remove the sidecar and its services immediately. Return whether it was registered."""
         response = await self._channel.call(
             lambda channel: self._stub(channel).DeregisterSidecar,
             wire.DeregisterSidecarRequest(sidecar_id=sidecar_id, boot_id=boot_id),
@@ -166,7 +164,7 @@ class SidecarClient:
         return response.existed
 
     async def quarantine_records(self, pipeline: str, records: Iterable[QuarantinedRecord]) -> None:
-        """Let every sidecar know records that kill the service of a stage. Idempotent."""
+        """Quarantine records that crash a stage's service, on all sidecars. Idempotent."""
         await self._channel.call(
             lambda channel: self._stub(channel).QuarantineRecords,
             wire.QuarantineRecordsRequest(pipeline=pipeline, records=records),
@@ -177,7 +175,7 @@ class SidecarClient:
     async def release_records(
         self, pipeline: str, fingerprints: Iterable[bytes], reason: str
     ) -> None:
-        """Let such records reach their services again. Idempotent."""
+        """Release records from quarantine, so that they are delivered again. Idempotent."""
         await self._channel.call(
             lambda channel: self._stub(channel).ReleaseRecords,
             wire.ReleaseRecordsRequest(pipeline=pipeline, fingerprints=fingerprints, reason=reason),

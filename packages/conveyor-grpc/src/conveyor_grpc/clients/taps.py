@@ -1,4 +1,4 @@
-"""What the command line asks of one sidecar: the records that its services get."""
+"""The client for tapping the records that a sidecar delivers to its services."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from conveyor_grpc.wire import taps_pb2 as wire
 from conveyor_grpc.wire.taps_pb2_grpc import TapsStub
 
 SILENCE_S = 10.0
-"""A sidecar says something each second."""
+"""A sidecar sends a message every second."""
 
 
 class TapsClient:
-    """Calls `Taps` of the one sidecar whose data plane a channel leads to."""
+    """Calls the `Taps` service of one sidecar, over a channel to its data plane."""
 
     def __init__(self, channel: LeaderChannel) -> None:
-        """Use `channel`, which stays the caller's to close."""
+        """Create a client. The caller closes `channel`."""
         self._channel = channel
 
     async def tap(self, request: wire.TapRequest) -> AsyncGenerator[wire.TappedRecords, None]:
-        """Yield records as they pass, until this is closed or the sidecar ends.
+        """Yield records as they are delivered, until you close the generator or the sidecar exits.
 
         Raises:
-            ControlError: the sidecar cannot be reached, or refuses.
+            ControlError: The sidecar is unreachable or rejected the request.
         """
         stream = self._channel.stream_any(
             lambda channel: TapsStub(channel).Tap, request, silence_s=SILENCE_S

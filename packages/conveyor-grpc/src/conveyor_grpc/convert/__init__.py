@@ -1,3 +1,1 @@
-"""Between the objects of the lower packages and the messages of the wire; nothing else knows
-both.
-"""
+"""Conversions between the lower packages' objects and protobuf messages."""

@@ -1,4 +1,4 @@
-"""What an operation does to the data of stages, as messages."""
+"""Converts the effects of an operation on stage data to messages."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from conveyor_registry.core.data_effects import DataEffect
 
 
 def effect_messages(effects: Iterable[DataEffect]) -> list[wire.DataEffect]:
-    """Return the messages for effects."""
+    """Convert effects to messages."""
     return [
         wire.DataEffect(
             stage=one.stage,

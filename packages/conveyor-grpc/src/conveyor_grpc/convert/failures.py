@@ -1,4 +1,4 @@
-"""Exceptions of the lower packages into those of the error table: one literal table per package."""
+"""Maps the exceptions of the lower packages to `ControlError` subclasses."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ REJECTION_CODES: dict[str, type[ControlError]] = {
     "fenced": FencedError,
     "invalid": InvalidRequestError,
 }
-"""Codes of `CommandRejected` that say more than that the state forbids it."""
+"""The `CommandRejected` codes that map to something more specific than `RefusedError`."""
 
 _FOREIGN: dict[type[BaseException], Callable[[Any], ControlError]] = {
     raft.NotLeader: _not_leader,
@@ -85,7 +85,7 @@ _FOREIGN: dict[type[BaseException], Callable[[Any], ControlError]] = {
 
 
 def to_control_error(error: BaseException) -> ControlError | None:
-    """Return the table's exception for `error`, or None if nobody foresaw it."""
+    """Return the `ControlError` for an exception, or None if the exception is unexpected."""
     if isinstance(error, ControlError):
         return error
     for kind in type(error).__mro__:

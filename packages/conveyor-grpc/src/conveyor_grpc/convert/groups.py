@@ -1,4 +1,4 @@
-"""Consumer groups."""
+"""Converts consumer groups to messages."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def group_message(record: GroupRecord) -> wire.Group:
 
 
 def assignment_message(assignment: PartitionAssignment) -> wire.GroupAssignment:
-    """Return the message for what one member reads."""
+    """Return the message for one member's assignment."""
     return wire.GroupAssignment(
         group_id=assignment.group_id,
         member_id=assignment.member_id,

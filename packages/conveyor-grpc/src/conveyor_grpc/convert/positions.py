@@ -1,4 +1,4 @@
-"""Positions of source partitions, both ways."""
+"""Converts the positions of source partitions to and from messages."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from conveyor_raft.router import PositionCommit, PositionRecord
 
 
 def commit_of(message: wire.PositionCommit) -> PositionCommit:
-    """Return the commit, checked.
+    """Validate and convert a position commit.
 
     Raises:
-        pydantic.ValidationError: a name, number or the position is outside its bounds.
+        pydantic.ValidationError: A name, a number or the position is out of bounds.
     """
     return PositionCommit(
         pipeline_id=message.pipeline,

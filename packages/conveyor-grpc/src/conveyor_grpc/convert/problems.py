@@ -1,4 +1,4 @@
-"""Problems of documents, both ways."""
+"""Converts validation problems to messages."""
 
 from __future__ import annotations
 

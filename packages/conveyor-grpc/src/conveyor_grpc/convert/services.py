@@ -1,4 +1,4 @@
-"""Services: what a process offers and what is recorded of it, both ways."""
+"""Converts service descriptions and records to and from messages."""
 
 from __future__ import annotations
 
@@ -14,8 +14,11 @@ from conveyor_registry.model.addresses import check_address
 from conveyor_sdk.wire import info_pb2
 
 NO_PARTITIONS = "the source has no partitions yet"
-"""A sidecar registers such a source as unhealthy, for this reason. Routers before 0.3.0 would
-otherwise assign it a partition "0"; later ones know `no_partitions`, and record it as healthy."""
+"""The reason with which a sidecar registers a source without partitions as unhealthy.
+
+Routers before 0.3.0 would otherwise assign it a partition "0". Later routers support
+`no_partitions`, and record the source as healthy.
+"""
 
 TYPE_OF_KIND = {
     info_pb2.KIND_SOURCE: ServiceType.SOURCE,
@@ -40,7 +43,7 @@ MESSAGE_OF_HEALTH = {
 
 
 def health_of(value: wire.ServiceHealth.ValueType) -> ServiceHealth:
-    """Return the health that a message says; one of a later release counts as unknown."""
+    """Convert a health value. Values from a later release become UNKNOWN."""
     return _HEALTH_OF_MESSAGE.get(value, ServiceHealth.UNKNOWN)
 
 
@@ -57,10 +60,12 @@ def timestamp(milliseconds: int) -> Timestamp | None:
 
 
 def check_endpoint(address: str, path: str, *, beside: bool = False) -> None:
-    """Raise unless others (or only the sidecar `beside`) may be told to connect to an address.
+    """Validate an address that other processes will connect to.
+
+    With `beside`, only the service's own sidecar will connect to it.
 
     Raises:
-        InvalidRequestError: naming where it stands in the request, and what is wrong with it.
+        InvalidRequestError: The address is not allowed. The message starts with `path`.
     """
     try:
         check_address(address, beside=beside)
@@ -80,17 +85,17 @@ def offer_of(
     grpc_services: tuple[str, ...] = (),
     described: bool = True,
 ) -> ServiceOffer:
-    """Return what a process offers, checked.
+    """Validate a service description and convert it to an offer.
 
     Raises:
-        InvalidRequestError: the description has no kind.
-        pydantic.ValidationError: a name or number is outside its bounds.
+        InvalidRequestError: The description has no kind.
+        pydantic.ValidationError: A name or number is out of bounds.
     """
     service_type = TYPE_OF_KIND.get(description.kind)
     if service_type is None:
         raise InvalidRequestError(
-            f"service {service_id!r} says no kind (or one this release does not know):"
-            " its description must be a source, transform, sink or lookup"
+            f"service {service_id!r} has no kind, or a kind that this release does not support; "
+            "it must be a source, transform, sink or lookup"
         )
     if description.no_partitions and health_reason == NO_PARTITIONS:
         health, health_reason = wire.SERVICE_HEALTH_HEALTHY, ""
@@ -126,11 +131,11 @@ def offer_of(
 
 
 def local_offer(service: sidecar_wire.LocalService, namespace: str) -> ServiceOffer:
-    """Return what a sidecar found beside itself, checked.
+    """Validate a service that a sidecar discovered and convert it to an offer.
 
     Raises:
-        InvalidRequestError: it has no kind, or an address that nobody should connect to.
-        pydantic.ValidationError: a name or number is outside its bounds.
+        InvalidRequestError: The service has no kind, or its address is not allowed.
+        pydantic.ValidationError: A name or number is out of bounds.
     """
     check_endpoint(service.endpoint, f"endpoint of {service.service_id!r:.80}", beside=True)
     return offer_of(
@@ -147,7 +152,7 @@ def local_offer(service: sidecar_wire.LocalService, namespace: str) -> ServiceOf
 
 
 def description_message(record: ServiceRecord) -> info_pb2.ServiceDescription:
-    """Return what a recorded service said of itself."""
+    """Return the description of a registered service."""
     message = info_pb2.ServiceDescription(
         name=record.service_name,
         kind=KIND_OF_TYPE[record.service_type],

@@ -1,4 +1,4 @@
-"""Sidecars: their registration and what is recorded of them."""
+"""Converts sidecar registrations and records to and from messages."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from conveyor_registry import model
 
 
 def register_command(request: wire.RegisterSidecarRequest, lease_ms: int) -> RegisterSidecar:
-    """Return the command of a registration.
+    """Convert a registration request to a command.
 
     Raises:
-        InvalidRequestError: a service without a kind, or an address that nobody should connect to.
-        pydantic.ValidationError: something is outside its bounds.
+        InvalidRequestError: A service has no kind, or an address is not allowed.
+        pydantic.ValidationError: A field is out of bounds.
     """
     check_endpoint(request.endpoint, "endpoint")
     namespace = request.namespace or model.DEFAULT_NAMESPACE
@@ -40,10 +40,10 @@ def register_command(request: wire.RegisterSidecarRequest, lease_ms: int) -> Reg
 
 
 def quarantine_command(request: wire.QuarantineRecordsRequest) -> RouterCommand:
-    """Return the command for what a sidecar has found out.
+    """Convert a quarantine request to a command.
 
     Raises:
-        pydantic.ValidationError: something is outside its bounds.
+        pydantic.ValidationError: A field is out of bounds.
     """
     return RouterCommand.QuarantineRecords(
         pipeline_id=request.pipeline,
@@ -68,7 +68,7 @@ def sidecar_message(
     load: float = 0.0,
     dead_letters: Sequence[wire.DeadLetterCount] = (),
 ) -> wire.Sidecar:
-    """Return the message for a recorded sidecar, with what the leader heard from it."""
+    """Return the message for a registered sidecar, including data from its heartbeats."""
     return wire.Sidecar(
         sidecar_id=record.sidecar_id,
         boot_id=record.boot_id,

@@ -1,4 +1,4 @@
-"""The parts of a sidecar's table."""
+"""Converts the parts of a sidecar's routing table to messages."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def instance_message(instance: TableInstance) -> wire.StageInstance:
 
 
 def brief_instance_message(instance: TableInstance) -> wire.StageInstance:
-    """Return what other sidecars need to know of a stage instance."""
+    """Return the message for a stage instance, with only the fields that other sidecars need."""
     service = instance.service
     capabilities = ServiceDescription(stable_offsets=service.stable_offsets)
     if service.call_timeout_ms:
@@ -72,7 +72,7 @@ def head_message(
     quarantine: Iterable[QuarantinedRecord],
     seeks: Mapping[str, int],
 ) -> wire.TablePipeline:
-    """Return what a table says of a pipeline as a whole: all but instances and partitions."""
+    """Return a pipeline's table entry without its instances and partitions."""
     return wire.TablePipeline(
         pipeline=record.pipeline_id,
         version=record.version,

@@ -1,1 +1,1 @@
-"""Who a process or a person is, proved by certificate, and what each may ask for."""
+"""Certificate-based authentication and authorization of processes and users."""

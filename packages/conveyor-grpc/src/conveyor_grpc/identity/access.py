@@ -1,10 +1,10 @@
-"""Who may call what: one table for all servers of Conveyor, and what of a request is the caller's.
+"""Authorization: the roles that may call each method, and namespace checks on requests.
 
-What for: a certificate says who somebody is; this says what he may do. Whatever does not stand in
-`ALLOWED` is refused, and a test compares the table with every protocol.
+One table covers all Conveyor servers. A method that is not in `ALLOWED` is denied, and a test
+compares the table with the protocol files.
 
-Rules kept: a sidecar speaks for itself alone; whoever belongs to a namespace reaches nothing
-outside of it, and is refused there in the same words whether it exists or not.
+A sidecar may act only for itself. A caller that belongs to a namespace cannot access any other
+namespace, and gets the same error whether or not the resource exists.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _SERVICES: Mapping[str, Mapping[str, frozenset[Role]]] = {
         "Heartbeat": _SIDECARS,
         "WatchTable": _SIDECARS,
         "DrainSidecar": _SIDECARS | _OPERATORS,
-        "DeregisterSidecar": _SIDECARS,  # operators have Revoke, which ends its access, too
+        "DeregisterSidecar": _SIDECARS,  # Operators use Revoke, which also ends its access.
         "QuarantineRecords": _SIDECARS,
         "ReleaseRecords": _SIDECARS | _OPERATORS,
         "RelayRegistrations": _ROUTERS,
@@ -103,7 +103,7 @@ ALLOWED: Mapping[str, frozenset[Role]] = {
     for service, methods in _SERVICES.items()
     for method, roles in methods.items()
 }
-"""Roles by a method's full name."""
+"""The allowed roles, by full method name."""
 
 _OF_ITSELF = "/conveyor.control.v1.Settings/"
 _OF_ALL = frozenset(
@@ -115,20 +115,20 @@ _OF_ALL = frozenset(
         "ListAccessRequest",
     }
 )
-"""Requests that mean every namespace if they name none; elsewhere that is `default`."""
+"""Requests in which an empty namespace means all namespaces instead of `default`."""
 _FOUND_ANYWHERE = frozenset({"Service", "Sidecar"})
-"""Kinds of which `Get` finds one in every namespace if it names none."""
+"""Kinds that `Get` searches in all namespaces if the request names none."""
 _DEFAULT_NAMESPACE = "default"
 _KIND_OF_NAMESPACES = "Namespace"
 _OF_NAMESPACES = "*"
-"""What documents belong to that say how much a namespace may have: nobody's own."""
+"""The pseudo-namespace of Namespace documents, which no namespaced caller may change."""
 
 
 def check_method(caller: Principal, method: str) -> None:
-    """Raise unless somebody may call a method at all.
+    """Check that the caller's role may call a method.
 
     Raises:
-        DeniedError: saying who may.
+        DeniedError: It may not. The message lists the allowed roles.
     """
     roles = ALLOWED.get(method, frozenset())
     if caller.role not in roles:
@@ -137,30 +137,31 @@ def check_method(caller: Principal, method: str) -> None:
 
 
 def check_process(caller: Principal, method: str, process: Principal) -> None:
-    """Raise if a method is about the process that is asked, and that serves others, too.
+    """Check that a namespaced caller does not access the settings of a cluster-wide process.
 
     Raises:
-        DeniedError: a router's settings concern every namespace.
+        DeniedError: The process is a router, whose settings affect every namespace.
     """
     if method.startswith(_OF_ITSELF) and caller.namespace and not process.namespace:
         raise DeniedError(
-            f"{caller} has no access to the settings of a router; allowed: operator of the whole"
-            " cluster"
+            f"{caller} has no access to the settings of a router; allowed: cluster-wide operator"
         )
 
 
 def check_request(caller: Principal, request: object) -> None:
-    """Raise if a request is about somebody else; have one about all mean the caller's namespace.
+    """Check that a request stays within the caller's scope.
+
+    A request for all namespaces is narrowed in place to the caller's namespace.
 
     Raises:
-        DeniedError: naming what is not the caller's.
+        DeniedError: The request names another sidecar or namespace.
     """
     if not isinstance(request, Message):
         return
     if caller.role is Role.SIDECAR:
         own = getattr(request, "sidecar_id", caller.name)
         if own != caller.name:
-            raise DeniedError(f"{caller} may not speak for sidecar {own!r:.80}")
+            raise DeniedError(f"{caller} may not act on behalf of sidecar {own!r:.80}")
     if not caller.namespace:
         return
     if type(request).__name__ == "SidecarHeartbeatRequest":
@@ -170,17 +171,16 @@ def check_request(caller: Principal, request: object) -> None:
     for namespace in _namespaces_in(request):
         if namespace == _OF_NAMESPACES:
             raise DeniedError(
-                f"{caller} may not change what a namespace may have; allowed: operator of the whole"
-                " cluster"
+                f"{caller} may not change namespace quotas; allowed: cluster-wide operator"
             )
         if namespace != caller.namespace:
             raise DeniedError(f"{caller} has no access to the namespace {namespace!r:.80}")
 
 
 def _keep_own_counts(request: Any, own: str) -> None:
-    """Leave out what a heartbeat counts of other namespaces' pipelines.
+    """Remove the counters of other namespaces' pipelines from a heartbeat.
 
-    A sidecar that had another namespace in an earlier life may still have dead letters of it.
+    A sidecar that used to run in another namespace may still hold dead letters from it.
     """
     for counts in (request.stages, request.edges, request.dead_letters):
         kept = [one for one in counts if one.pipeline.startswith(own)]
@@ -197,16 +197,16 @@ def _means_all(request: Any) -> bool:
 
 
 def _namespaces_in(request: Any) -> Iterator[str]:
-    """Find every namespace that a request names, or means by naming none."""
+    """Yield every namespace that a request names or defaults to."""
     fields, kind = request.DESCRIPTOR.fields_by_name, type(request).__name__
     if kind == "GetRequest" and request.kind == _KIND_OF_NAMESPACES:
-        yield request.name  # found by it, whatever else the request says
+        yield request.name  # The lookup uses only the name.
         return
     if kind == "DeleteRequest" and request.kind == _KIND_OF_NAMESPACES:
         yield _OF_NAMESPACES
     if "namespace" in fields:
         yield request.namespace or _DEFAULT_NAMESPACE
-    elif "group_id" in fields:  # consumer groups are all there
+    elif "group_id" in fields:  # All consumer groups are in the default namespace.
         yield _DEFAULT_NAMESPACE
     if "pipeline" in fields:
         yield request.pipeline.partition("/")[0]
@@ -216,11 +216,11 @@ def _namespaces_in(request: Any) -> Iterator[str]:
         for commit in request.commits:
             yield from _namespaces_in(commit)
     if "documents" in fields and len(request.documents) <= APPLY_DOCUMENTS_MAX:
-        yield from map(_namespace_of, request.documents)  # nobody looks at more than these
+        yield from map(_namespace_of, request.documents)  # Larger requests are rejected later.
 
 
 def _namespace_of(document: bytes) -> str:
-    """Return the namespace of a document; whoever reads it later refuses what is none."""
+    """Return a document's namespace. Malformed documents are rejected later."""
     try:
         data = json.loads(document)
     except (ValueError, RecursionError):
