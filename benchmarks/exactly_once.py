@@ -27,8 +27,8 @@ from conveyor_sdk import Context, sink
 from conveyor_sdk.carrier import Origin, encode_call, lineage, service_request
 from conveyor_sdk.carrier.requests import record_field
 from conveyor_sdk.databases import SqliteDatabase
-from conveyor_sdk.record_requests import SinkRequest
-from conveyor_sdk.sinks import Sink
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest
+from conveyor_sdk.handlers.sinks import Sink
 from conveyor_sdk.wire import record_pb2
 
 CALL_RECORDS = 2_000

@@ -23,11 +23,11 @@ from typing import Any, NamedTuple
 from consensus import rows
 
 from conveyor_sdk import transform
-from conveyor_sdk.calls import run_unwaiting
 from conveyor_sdk.carrier import Origin, encode_call, lineage
 from conveyor_sdk.carrier.requests import record_field, request_parts
 from conveyor_sdk.databases import PostgresDatabase
-from conveyor_sdk.record_requests import TransformRequest
+from conveyor_sdk.handlers.calls.called_service import run_unwaiting
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
 from conveyor_sdk.state import State, tumbling
 from conveyor_sdk.wire import record_pb2, transform_pb2
 

@@ -24,13 +24,13 @@ from consensus import rows
 
 from conveyor_sdk.carrier import Origin, encode_call, lineage
 from conveyor_sdk.carrier.requests import record_field, request_parts
-from conveyor_sdk.database_service import noted_stage
-from conveyor_sdk.database_transforms import DatabaseTransform
-from conveyor_sdk.databases.database import SqlTransaction
+from conveyor_sdk.destinations.database import SqlTransaction
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
+from conveyor_sdk.handlers.transactional.database_service import noted_stage
+from conveyor_sdk.handlers.transactional.database_transforms import DatabaseTransform
+from conveyor_sdk.handlers.transforms import Transform
 from conveyor_sdk.record import to_wire
-from conveyor_sdk.record_requests import TransformRequest
-from conveyor_sdk.state import changes
-from conveyor_sdk.transforms import Transform
+from conveyor_sdk.state.checkpoints import changes
 from conveyor_sdk.wire import record_pb2
 
 EXAMPLE = Path(__file__).resolve().parents[1] / "examples" / "nexmark"

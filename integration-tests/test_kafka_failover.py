@@ -12,8 +12,8 @@ from harness.servers.kafka import kafka
 
 from conveyor_sdk import Busy, Reject
 from conveyor_sdk.databases import KafkaDatabase
-from conveyor_sdk.databases.kafka_notes import NOTES, KafkaNotes
-from conveyor_sdk.databases.written_runs import Changes, Run
+from conveyor_sdk.destinations.deduplication.written_runs import Changes, Run
+from conveyor_sdk.destinations.kafka.dedup import NOTES, KafkaNotes
 from conveyor_sdk.kafka_topics import KafkaTopic
 
 pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(400)]

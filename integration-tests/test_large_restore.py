@@ -18,9 +18,10 @@ from conveyor_operations.checkpoints.progress import Progress
 from conveyor_operations.checkpoints.stage_states import StageState
 from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_sdk import transform
+from conveyor_sdk._runtime.server import Server as ServiceServer
 from conveyor_sdk.databases import SqliteDatabase
-from conveyor_sdk.server import Server as ServiceServer
-from conveyor_sdk.state import State, saved_state
+from conveyor_sdk.state import State
+from conveyor_sdk.state.checkpoints import saved_state
 from conveyor_sdk.wire.state_pb2_grpc import add_StageStateServicer_to_server
 from conveyor_sidecar.stage_states import StageStates
 

@@ -14,7 +14,7 @@ from harness.deployment import deployed
 
 from conveyor_grpc.identity.authority import Authority, key_pem, new_key
 from conveyor_grpc.identity.principals import Principal, Role
-from conveyor_sdk.local_token import VARIABLE, presented
+from conveyor_sdk.process.local_token import VARIABLE, presented
 from conveyor_sdk.wire import transform_pb2
 
 LOCAL, REMOTE = "marked-local-token-4711", "marked-remote-token-0815"

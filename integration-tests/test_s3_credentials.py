@@ -27,8 +27,8 @@ from harness.servers.minio import CREDENTIALS
 from conveyor_control import StoreUnavailable, open_store
 from conveyor_sdk import sink
 from conveyor_sdk.databases import DeltaDatabase, ObjectDatabase
-from conveyor_sdk.record_requests import SinkRequest
-from conveyor_sdk.s3_access import S3Access
+from conveyor_sdk.destinations.s3_access import S3Access
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest
 from conveyor_sdk.wire import record_pb2, sink_pb2
 
 BUCKET = "credentials"

@@ -18,7 +18,7 @@ from harness.apps import app
 from harness.deployment import Deployment, deployed
 
 from conveyor_cli.processes import LocalProcess, wait_until
-from conveyor_sdk.position import OpaquePositions
+from conveyor_sdk.positions.position import OpaquePositions
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.long]
 

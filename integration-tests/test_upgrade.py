@@ -17,7 +17,7 @@ from harness.apps import app
 from harness.deployment import deployed
 
 from conveyor_cli.processes import LocalProcess, program, wait_until
-from conveyor_sdk.position import OpaquePositions
+from conveyor_sdk.positions.position import OpaquePositions
 
 FIRST = "e78c3d9"
 """The commit of the first release."""

@@ -15,7 +15,7 @@ from harness.deployment import deployed
 
 from conveyor_cli.processes import children_of, free_ports, wait_until
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_sdk.position import OpaquePositions
+from conveyor_sdk.positions.position import OpaquePositions
 
 PIPELINE = """
 apiVersion: conveyor/v1

@@ -27,6 +27,8 @@ ROOT = Path(__file__).resolve().parent.parent
 LONG_MODULE_LINES = 400
 FUNCTION_LINES_MAX = 60
 DRAWERS = {"utils", "util", "common", "helpers", "helper", "misc", "manager", "handler", "handlers"}
+# In the SDK, a handler is a defined term: the user's decorated function.
+SDK_HANDLERS = ROOT / "packages/conveyor-sdk/src/conveyor_sdk/handlers"
 GENERATED = ("_pb2.py", "_pb2_grpc.py")
 INIT_NODES = (ast.Import, ast.ImportFrom, ast.Assign, ast.AnnAssign, ast.Expr)
 
@@ -63,7 +65,7 @@ def check_module(path: Path) -> Iterator[tuple[str, str]]:
     tree = ast.parse(text)
     if not ast.get_docstring(tree):
         yield "docstring", "the module has no docstring"
-    if path.stem in DRAWERS or path.parent.name in DRAWERS:
+    if path.stem in DRAWERS or (path.parent.name in DRAWERS and path.parent != SDK_HANDLERS):
         yield "drawer", f"{path.stem!r} is a catch-all name; name the module for its job"
     if path.name == "__init__.py":
         for node in tree.body:

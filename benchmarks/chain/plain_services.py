@@ -24,7 +24,7 @@ from frames import AllArrivals, Frames
 from grpc_reflection.v1alpha import reflection
 from pushing import PushServer, start, written
 
-from conveyor_sdk.allocator import keep_freed_memory
+from conveyor_sdk.process.allocator import keep_freed_memory
 from conveyor_sdk.wire import closed_pb2, info_pb2, info_pb2_grpc, source_pb2
 
 PACKAGE = "conveyor.service.v1"

@@ -10,7 +10,7 @@ import pytest
 PACKAGES = Path(__file__).resolve().parents[2] / "packages"
 COPIES = [
     PACKAGES / "conveyor-raft/src/conveyor_raft/transport/channels.py",
-    PACKAGES / "conveyor-sdk/src/conveyor_sdk/channels.py",
+    PACKAGES / "conveyor-sdk/src/conveyor_sdk/process/channels.py",
 ]
 
 

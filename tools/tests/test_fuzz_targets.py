@@ -7,7 +7,7 @@ import pytest
 from harness.fuzzing import csv_files, http2_frames, protobuf_loops
 
 from conveyor_sdk.carrier import payloads
-from conveyor_sdk.csv_reader import CsvReader
+from conveyor_sdk.readers.csv.reader import CsvReader
 from conveyor_sidecar.http2.connection import Connection
 
 

@@ -26,7 +26,7 @@ import psycopg
 from deltalake import DeltaTable
 
 from conveyor_sdk.databases import Database
-from conveyor_sdk.databases.database import SqlTransaction
+from conveyor_sdk.destinations.database import SqlTransaction
 from conveyor_sdk.state import State
 from harness.servers.kafka_clients import committed
 from harness.staged_files import StagedFiles

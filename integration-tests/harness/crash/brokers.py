@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from conveyor_sdk.databases.kafka_notes import NOTES
+from conveyor_sdk.destinations.kafka.dedup import NOTES
 from harness.servers.kafka_clients import coordinator, partition_state
 
 VICTIMS = ("only", "leader", "coordinator", "deduplication")

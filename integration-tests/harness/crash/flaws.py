@@ -7,7 +7,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from conveyor_sdk.databases import sqlite
+from conveyor_sdk.destinations.sqlite import database as sqlite
 from harness.staged_files import StagedFiles
 
 FLUSHED_COMMITS = 5

@@ -43,8 +43,8 @@ from conveyor_sdk.databases import (
     SqliteDatabase,
     TwoPhaseDatabase,
 )
-from conveyor_sdk.databases.kafka import Writer
-from conveyor_sdk.databases.object_folder import ObjectFolder
+from conveyor_sdk.destinations.kafka.destination import Writer
+from conveyor_sdk.destinations.objects.directory import ObjectFolder
 from conveyor_sdk.state import State
 from conveyor_sidecar import main as sidecar_main
 from conveyor_sidecar import node

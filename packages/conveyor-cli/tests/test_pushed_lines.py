@@ -68,7 +68,7 @@ def test_csv_is_read_as_a_source_reads_it() -> None:
 
 def test_an_idle_pipe_does_not_hold_back_its_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     """The writer keeps the pipe open, as `tail -f` does."""
-    monkeypatch.setattr("conveyor_sdk.csv_reader._IDLE_PIPE_S", 0)
+    monkeypatch.setattr("conveyor_sdk.readers.csv.reader._IDLE_PIPE_S", 0)
     reading, writing = os.pipe()
     with os.fdopen(reading, "rb") as pipe, os.fdopen(writing, "wb", buffering=0) as writer:
         writer.write(b"id;city\n1;Bonn\n")

@@ -8,7 +8,7 @@ import pytest
 
 from conveyor_grpc.wire.checkpoint_pb2 import Position
 from conveyor_operations.pipelines.positions import PositionError, position_text, sought
-from conveyor_sdk.position import OpaquePositions
+from conveyor_sdk.positions.position import OpaquePositions
 
 NOON = datetime(2026, 1, 31, 12, tzinfo=UTC)
 

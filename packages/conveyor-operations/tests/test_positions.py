@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from conveyor_grpc.wire.checkpoint_pb2 import Position
 from conveyor_operations.pipelines.positions import PositionError, check, position_text, sought
-from conveyor_sdk.position import OpaquePositions, StableOffsets
+from conveyor_sdk.positions.position import OpaquePositions, StableOffsets
 
 SDK = OpaquePositions()
 

@@ -11,7 +11,7 @@ PAGES_OF_A_BATCH = COPIES * BATCH_BYTES // 4096
 
 PROGRAM = f"""
 import resource, sys
-from conveyor_sdk.allocator import keep_freed_memory
+from conveyor_sdk.process.allocator import keep_freed_memory
 
 if sys.argv[1] == "kept":
     keep_freed_memory()

@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 import pytest
 
 from conveyor_sdk import Busy, Partial, Record, Reject, Retry, sink, transform
-from conveyor_sdk.calls import MalformedCall, run_unwaiting
-from conveyor_sdk.record_requests import SinkRequest, TransformRequest
+from conveyor_sdk.handlers.calls.called_service import MalformedCall, run_unwaiting
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRequest
 from conveyor_sdk.wire import record_pb2, sink_pb2, transform_pb2
 
 RETRY = record_pb2.FAILURE_KIND_RETRY

@@ -12,7 +12,7 @@ import grpc.aio
 import pytest
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
-from conveyor_sdk.channels import open_channel
+from conveyor_sdk.process.channels import open_channel
 
 pytestmark = pytest.mark.asyncio
 

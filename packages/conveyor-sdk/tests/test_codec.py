@@ -21,11 +21,11 @@ from pydantic import BaseModel
 
 from conveyor_sdk import CodecError, Record
 from conveyor_sdk.carrier import OFFSET_MAX
-from conveyor_sdk.codec import codec_for, decode_all, decode_json, encode
-from conveyor_sdk.json_forms import depicted
-from conveyor_sdk.position import OpaquePositions, StableOffsets
+from conveyor_sdk.positions.position import OpaquePositions, StableOffsets
 from conveyor_sdk.record import other_fields, record_of, to_wire
 from conveyor_sdk.testing import run_pipeline, source_of
+from conveyor_sdk.values.codec import codec_for, decode_all, decode_json, encode
+from conveyor_sdk.values.json_forms import depicted
 from conveyor_sdk.wire import record_pb2
 
 JSON = st.recursive(

@@ -9,7 +9,9 @@ from types import SimpleNamespace
 import grpc
 import pytest
 
-from conveyor_sdk import Record, Server, call_time, handler_slots, lookup, sink, transform
+from conveyor_sdk import Record, Server, lookup, sink, transform
+from conveyor_sdk._runtime import handler_slots
+from conveyor_sdk.handlers.calls import call_time
 from conveyor_sdk.wire import lookup_pb2, record_pb2, sink_pb2, transform_pb2
 
 NOT_BEGUN = record_pb2.FAILURE_KIND_NOT_BEGUN

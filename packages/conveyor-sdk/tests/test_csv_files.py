@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from conveyor_sdk import Busy, csv_files
-from conveyor_sdk.csv_files import csv_rows
+from conveyor_sdk import Busy
+from conveyor_sdk.readers import csv_rows
+from conveyor_sdk.readers.csv import rows as csv_files
 
 TEXT = "city;amount\nKöln;1,5\nNice;2\n"
 ROWS = [{"city": "Köln", "amount": "1,5"}, {"city": "Nice", "amount": "2"}]

@@ -8,8 +8,10 @@ import zlib
 
 import pytest
 
-from conveyor_sdk import Busy, csv_files, text_lines
-from conveyor_sdk.csv_files import csv_rows
+from conveyor_sdk import Busy
+from conveyor_sdk.readers import csv_rows
+from conveyor_sdk.readers.csv import rows as csv_files
+from conveyor_sdk.readers.csv import text_lines
 
 TABLE = "id,city,amount\n1,Berlin,12.50\n2,Paris,7\n"
 ROWS = [

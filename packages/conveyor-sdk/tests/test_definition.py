@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from conveyor_sdk import DefinitionError, Record, SdkError, sink, source, transform
-from conveyor_sdk.definition import Shape
+from conveyor_sdk.handlers.definition import Shape
 from conveyor_sdk.wire import info_pb2
 
 

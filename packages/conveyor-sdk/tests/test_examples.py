@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from conveyor_sdk.definition import Service
+from conveyor_sdk.handlers.definition import Service
 from conveyor_sdk.testing import run_pipeline, source_of
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"

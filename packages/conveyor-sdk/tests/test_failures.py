@@ -12,12 +12,16 @@ from typing import TypeVar
 import pytest
 
 from conveyor_sdk import Busy, Partial, PushClient, Reject, Retry, lookup, sink, source, transform
-from conveyor_sdk.calls import CalledService
-from conveyor_sdk.failures import failure
-from conveyor_sdk.push_source import Pushing
-from conveyor_sdk.record_requests import RecordsRequest, SinkRequest, TransformRequest
+from conveyor_sdk._runtime.workers import Workers
+from conveyor_sdk.handlers.calls.called_service import CalledService
+from conveyor_sdk.handlers.calls.failures import failure
+from conveyor_sdk.handlers.calls.record_requests import (
+    RecordsRequest,
+    SinkRequest,
+    TransformRequest,
+)
+from conveyor_sdk.handlers.push_source import Pushing
 from conveyor_sdk.wire import lookup_pb2, record_pb2, sink_pb2, transform_pb2
-from conveyor_sdk.workers import Workers
 
 RETRY = record_pb2.FAILURE_KIND_RETRY
 REJECT = record_pb2.FAILURE_KIND_REJECT
@@ -319,7 +323,7 @@ async def test_a_push_source_that_loses_its_connection_is_run_again(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And one that fails while it is stopped is not."""
-    monkeypatch.setattr("conveyor_sdk.push_source.RESTART_MIN_S", 0.01)
+    monkeypatch.setattr("conveyor_sdk.handlers.push_source.RESTART_MIN_S", 0.01)
     begun = []
 
     @source.push

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from conveyor_sdk.call_time import NO_LIMIT, CallTime
-from conveyor_sdk.handler_slots import HandlerSlots, NoSlotInTime
+from conveyor_sdk._runtime.handler_slots import HandlerSlots, NoSlotInTime
+from conveyor_sdk.handlers.calls.call_time import NO_LIMIT, CallTime
 
 
 @pytest.mark.virtual_time

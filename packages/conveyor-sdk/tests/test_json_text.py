@@ -16,8 +16,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from conveyor_sdk import json_text
 from conveyor_sdk.carrier import native, payloads
+from conveyor_sdk.values import json_text
 
 pytest.importorskip("orjson")
 

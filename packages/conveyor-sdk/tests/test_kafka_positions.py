@@ -15,10 +15,11 @@ from harness.servers.kafka_clients import (
     wait_for,
 )
 
-from conveyor_sdk import Busy, Reject, kafka_reader
-from conveyor_sdk.kafka_positions import LogIdentity
+from conveyor_sdk import Busy, Reject
 from conveyor_sdk.kafka_topics import KafkaTopic
-from conveyor_sdk.log_offsets import Log
+from conveyor_sdk.positions.log_offsets import Log
+from conveyor_sdk.readers.kafka import reader as kafka_reader
+from conveyor_sdk.readers.kafka.positions import LogIdentity
 
 
 async def read(kafka, name, resume=None):

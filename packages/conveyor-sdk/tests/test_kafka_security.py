@@ -9,7 +9,7 @@ from harness.servers.kafka_security import login
 
 from conveyor_sdk import Busy, Record, sink
 from conveyor_sdk.databases import KafkaDatabase
-from conveyor_sdk.databases.written_runs import Changes, Run
+from conveyor_sdk.destinations.deduplication.written_runs import Changes, Run
 from conveyor_sdk.kafka_topics import KafkaTopic
 from conveyor_sdk.testing import run_pipeline, source_of
 
@@ -86,7 +86,7 @@ def test_a_sink_without_the_transactional_id_acl_says_so(kafka):
 async def test_a_connection_failure_names_its_cause(
     kafka, monkeypatch, caplog, side, listener, config, cause
 ):
-    monkeypatch.setattr("conveyor_sdk.kafka_client.WAIT_S", 1.0)
+    monkeypatch.setattr("conveyor_sdk.readers.kafka.client.WAIT_S", 1.0)
     servers = getattr(kafka, listener)
     topic, database = (
         KafkaTopic(servers, "any", config=config),

@@ -14,8 +14,8 @@ from harness.servers import kafka_clients
 from harness.servers.kafka_clients import make_topic, open_transaction, unique
 
 from conveyor_sdk import Busy, Record, Reject, sink, source
-from conveyor_sdk.kafka_reader import COUNT_MAX, KafkaReader
 from conveyor_sdk.kafka_topics import KafkaTopic
+from conveyor_sdk.readers.kafka.reader import COUNT_MAX, KafkaReader
 from conveyor_sdk.testing import run_pipeline
 
 AT = datetime.now(UTC).replace(microsecond=0)
@@ -136,7 +136,7 @@ async def test_what_cannot_be_read_is_said(broker: str) -> None:
         await anext(nowhere.records("0"))
     with pytest.MonkeyPatch.context() as patch, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        patch.setattr("conveyor_sdk.kafka_client.WAIT_S", 0.2)
+        patch.setattr("conveyor_sdk.readers.kafka.client.WAIT_S", 0.2)
         with pytest.raises(Busy, match="Kafka: "):
             await KafkaTopic(f"127.0.0.1:{closed.getsockname()[1]}", "away").partitions()
 

@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from conveyor_sdk import Record, Server, sink, transform
-from conveyor_sdk.late_answers import LateAnswers, ThreadCall
+from conveyor_sdk._runtime.late_responses import LateAnswers, ThreadCall
 from conveyor_sdk.wire import (
     record_pb2,
     sink_pb2,
@@ -133,8 +133,8 @@ async def test_late_outputs_of_a_transform_are_sent_when_their_records_come_agai
 
 def test_what_is_remembered_has_a_bound(monkeypatch):
     """The oldest are forgotten first, by number and by bytes."""
-    monkeypatch.setattr("conveyor_sdk.late_answers.RECORDS_MAX", 3)
-    monkeypatch.setattr("conveyor_sdk.late_answers.BYTES_MAX", 10)
+    monkeypatch.setattr("conveyor_sdk._runtime.late_responses.RECORDS_MAX", 3)
+    monkeypatch.setattr("conveyor_sdk._runtime.late_responses.BYTES_MAX", 10)
     late = LateAnswers()
     late.remember({("s", bytes([n])): b"x" for n in range(5)})
     assert [key[1][0] for key in late.known] == [2, 3, 4]

@@ -11,8 +11,8 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from conveyor_sdk import PushClient, SdkError, ServeError, Server, sink
 from conveyor_sdk.carrier import Offer, StreamRefused, connect
 from conveyor_sdk.carrier.exchange import SERVICES_PURPOSE, WRITE_METHOD
-from conveyor_sdk.channels import open_channel
-from conveyor_sdk.local_token import VARIABLE, bearer, read_local_token, token_for
+from conveyor_sdk.process.channels import open_channel
+from conveyor_sdk.process.local_token import VARIABLE, bearer, read_local_token, token_for
 from conveyor_sdk.wire import info_pb2, info_pb2_grpc, record_pb2, sink_pb2
 
 TOKEN = "the-token-of-this-pod"

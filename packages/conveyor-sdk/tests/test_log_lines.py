@@ -43,7 +43,7 @@ def test_a_reader_that_hangs_costs_lines_and_no_time(pipe):
     queue = LineQueue(writer, bytes_max=200_000)
     for _ in range(2_000):
         queue.put(LINE)
-    assert not queue.flush(patience_s=0.1)
+    assert not queue.flush(line_timeout_s=0.1)
     dropped = queue.dropped
     assert dropped > 1_500
     lines = read_until(reader, b"dropped")

@@ -6,9 +6,9 @@ import copy
 import pytest
 
 from conveyor_sdk import source
+from conveyor_sdk._runtime.sources.partition_stream import Credit, PartitionStream
 from conveyor_sdk.context import context_of
-from conveyor_sdk.log_offsets import Log, Progress
-from conveyor_sdk.partition_stream import Credit, PartitionStream
+from conveyor_sdk.positions.log_offsets import Log, Progress
 from conveyor_sdk.wire import record_pb2, source_pb2
 
 

@@ -7,9 +7,9 @@ import asyncio
 import pytest
 
 from conveyor_sdk import source
+from conveyor_sdk._runtime.sources.partition_stream import Credit
+from conveyor_sdk._runtime.sources.source_stream import SourceStream
 from conveyor_sdk.context import context_of
-from conveyor_sdk.partition_stream import Credit
-from conveyor_sdk.source_stream import SourceStream
 from conveyor_sdk.wire import record_pb2, source_pb2
 
 MANY = 2_000

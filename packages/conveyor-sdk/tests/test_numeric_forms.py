@@ -10,7 +10,7 @@ import pydantic
 import pytest
 
 from conveyor_sdk import CodecError
-from conveyor_sdk.codec import codec_for, encode
+from conveyor_sdk.values.codec import codec_for, encode
 
 NANOS = "2024-05-01T12:00:00.000000001"
 

@@ -71,7 +71,7 @@ def test_a_function_that_cannot_be_a_push_source_is_refused() -> None:
 @pytest.mark.asyncio
 async def test_a_push_source_that_fails_begins_again(monkeypatch, caplog) -> None:
     """Its exception is in the log; the process goes on."""
-    monkeypatch.setattr("conveyor_sdk.push_source.RESTART_MIN_S", 0.01)
+    monkeypatch.setattr("conveyor_sdk.handlers.push_source.RESTART_MIN_S", 0.01)
     again = asyncio.Event()
     begun = 0
 

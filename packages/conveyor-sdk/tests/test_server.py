@@ -13,7 +13,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from conveyor_sdk import ServeError, Server, sink, source, transform
-from conveyor_sdk.ports import candidate_ports, is_free
+from conveyor_sdk.process.ports import candidate_ports, is_free
 from conveyor_sdk.wire import (
     info_pb2,
     info_pb2_grpc,

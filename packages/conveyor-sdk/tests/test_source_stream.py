@@ -8,11 +8,12 @@ import time
 
 import pytest
 
-from conveyor_sdk import Busy, Record, Reject, Retry, partition_stream, source
+from conveyor_sdk import Busy, Record, Reject, Retry, source
+from conveyor_sdk._runtime.sources import partition_stream
+from conveyor_sdk._runtime.sources.loop_share import HELD_S
+from conveyor_sdk._runtime.sources.source_stream import SourceStream
 from conveyor_sdk.context import context_of
-from conveyor_sdk.loop_share import HELD_S
-from conveyor_sdk.position import OpaquePositions
-from conveyor_sdk.source_stream import SourceStream
+from conveyor_sdk.positions.position import OpaquePositions
 from conveyor_sdk.wire import record_pb2, source_pb2
 
 PLENTY = 10**9
@@ -97,7 +98,7 @@ async def test_a_bounded_source_is_read_to_its_end_in_full_batches(monkeypatch):
     """All records, in order, however slow the machine is, in batches that grow; then Finished."""
     monkeypatch.setattr(partition_stream, "LINGER_S", 60)
     monkeypatch.setattr(partition_stream, "QUICK_S", 60)
-    monkeypatch.setattr("conveyor_sdk.loop_share.HELD_S", 60)
+    monkeypatch.setattr("conveyor_sdk._runtime.sources.loop_share.HELD_S", 60)
     async with Sidecar(counter(4000)) as sidecar:
         await sidecar.open()
         await sidecar.grant()
@@ -165,7 +166,7 @@ async def test_batches_that_wait_for_credit_grow_unless_many_do(monkeypatch, wai
     monkeypatch.setattr(partition_stream, "LINGER_S", 60)
     monkeypatch.setattr(partition_stream, "QUICK_S", 0)
     monkeypatch.setattr(partition_stream, "WAITING_MAX", waiting_max)
-    monkeypatch.setattr("conveyor_sdk.loop_share.HELD_S", 60)
+    monkeypatch.setattr("conveyor_sdk._runtime.sources.loop_share.HELD_S", 60)
     async with Sidecar(counter(PLENTY)) as sidecar:
         await sidecar.open()
         sent_bytes = 0
@@ -181,7 +182,7 @@ async def test_batches_that_wait_for_credit_grow_unless_many_do(monkeypatch, wai
 async def test_many_partitions_together_leave_the_loop_its_turns(monkeypatch):
     """None keeps it for long, but one after the other they would: health checks had no answer."""
     now_s, names = 0.0, [str(number) for number in range(20)]
-    monkeypatch.setattr("conveyor_sdk.loop_share.monotonic", lambda: now_s)
+    monkeypatch.setattr("conveyor_sdk._runtime.sources.loop_share.monotonic", lambda: now_s)
 
     @source(partitions=lambda: names, bounded=True, stable_offsets=True)
     async def busy(partition, resume):
@@ -502,7 +503,7 @@ async def test_a_value_without_a_payload_form_is_named_and_the_source_goes_on(st
 @pytest.mark.asyncio
 async def test_an_unbounded_source_that_returns_is_asked_again_later(monkeypatch):
     """A poll that found nothing is no failure: it goes on behind the last record."""
-    monkeypatch.setattr("conveyor_sdk.partition_stream.REOPEN_AFTER_S", 0.01)
+    monkeypatch.setattr("conveyor_sdk._runtime.sources.partition_stream.REOPEN_AFTER_S", 0.01)
     table = ["a", "b"]
     polls = []
 

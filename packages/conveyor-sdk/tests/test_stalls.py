@@ -7,7 +7,7 @@ import time
 import pytest
 
 from conveyor_sdk import Server, sink
-from conveyor_sdk.stalls import STILL_S
+from conveyor_sdk._runtime.stalls import STILL_S
 
 
 def waits_without_await() -> None:

@@ -12,7 +12,8 @@ import grpc.aio
 import pytest
 import pytest_asyncio
 
-from conveyor_sdk import Server, call_sessions, lookup, sink, source, transform
+from conveyor_sdk import Server, lookup, sink, source, transform
+from conveyor_sdk._runtime.streams import call_sessions
 from conveyor_sdk.carrier import (
     MessageStream,
     Offer,

@@ -7,12 +7,12 @@ import asyncio
 import pytest
 
 from conveyor_sdk import source, transform
-from conveyor_sdk.record_requests import TransformRequest
-from conveyor_sdk.servicers import Handlers, SourceServicer, StreamedCalls
-from conveyor_sdk.stream_writer import StreamWriter
-from conveyor_sdk.transforms import Transform
+from conveyor_sdk._runtime.servicers import Handlers, SourceServicer, StreamedCalls
+from conveyor_sdk._runtime.sources.stream_writer import StreamWriter
+from conveyor_sdk._runtime.workers import Workers
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
+from conveyor_sdk.handlers.transforms import Transform
 from conveyor_sdk.wire import record_pb2, source_pb2, transform_pb2
-from conveyor_sdk.workers import Workers
 
 
 class Transport:

@@ -10,7 +10,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from conveyor_sdk import CodecError
-from conveyor_sdk.position import OpaquePositions, StableOffsets
+from conveyor_sdk.positions.position import OpaquePositions, StableOffsets
 
 POSITIONS = OpaquePositions()
 TYPED = (

@@ -14,8 +14,8 @@ import pytest
 from pydantic import BaseModel
 
 from conveyor_sdk import CodecError, Record, sink
-from conveyor_sdk.codec import codec_for, encode
 from conveyor_sdk.testing import run_pipeline, source_of
+from conveyor_sdk.values.codec import codec_for, encode
 
 if TYPE_CHECKING:
     from nowhere import Unknown

@@ -32,9 +32,9 @@ from pydantic import AliasChoices, AliasPath, BaseModel, ConfigDict, Field
 from pydantic.alias_generators import to_camel
 
 from conveyor_sdk import CodecError, transform
-from conveyor_sdk.codec import codec_for, encode
 from conveyor_sdk.testing import run_pipeline, source_of
-from conveyor_sdk.typed_values import Misfit, maker_for
+from conveyor_sdk.values.codec import codec_for, encode
+from conveyor_sdk.values.typed_values import Misfit, maker_for
 
 T = TypeVar("T")
 UserId = NewType("UserId", int)

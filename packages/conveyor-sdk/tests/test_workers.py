@@ -9,9 +9,9 @@ from functools import partial
 import pytest
 
 from conveyor_sdk import transform
-from conveyor_sdk.record_requests import TransformRequest
+from conveyor_sdk._runtime.workers import Workers
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
 from conveyor_sdk.wire import record_pb2, transform_pb2
-from conveyor_sdk.workers import Workers
 
 
 @pytest.mark.processes
@@ -26,7 +26,7 @@ async def test_a_call_that_never_began_leaves_nothing_behind(monkeypatch):
         release.wait(10)
         return value
 
-    monkeypatch.setattr("conveyor_sdk.workers.THREADS_MAX", 1)
+    monkeypatch.setattr("conveyor_sdk._runtime.workers.THREADS_MAX", 1)
     workers = Workers([slow])
     message = transform_pb2.TransformRequest(records=[record_pb2.Record(payload=b"x")])
     request = TransformRequest.parse(message.SerializeToString())

@@ -21,8 +21,8 @@ from conveyor_grpc.identity.principals import Principal, Role
 from conveyor_grpc.plain_sidecar import plain_sidecar_channel
 from conveyor_sdk import PushClient, PushError, Record, Server, lookup, source, transform
 from conveyor_sdk.carrier import Offer, StreamLimits, StreamRefused, connect
-from conveyor_sdk.channels import open_channel
-from conveyor_sdk.local_token import VARIABLE, bearer, presented
+from conveyor_sdk.process.channels import open_channel
+from conveyor_sdk.process.local_token import VARIABLE, bearer, presented
 from conveyor_sdk.wire import frame_pb2, info_pb2, sink_pb2, state_pb2
 from conveyor_sdk.wire.state_pb2_grpc import StageStateStub
 from conveyor_sidecar.data_plane.local_callers import LocalCallers

@@ -25,8 +25,8 @@ from conveyor_registry.model import ServiceDocument, ServiceTls
 from conveyor_sdk import Server, source
 from conveyor_sdk.carrier import StreamLimits, StreamListener
 from conveyor_sdk.carrier.exchange import SERVICES_PURPOSE
-from conveyor_sdk.channels import open_channel
-from conveyor_sdk.local_token import VARIABLE, presented
+from conveyor_sdk.process.channels import open_channel
+from conveyor_sdk.process.local_token import VARIABLE, presented
 from conveyor_sdk.wire import sink_pb2
 from conveyor_sidecar.dead_letters import read_dead_letters
 from conveyor_sidecar.routing import client_pool, stream_dialer

@@ -43,7 +43,7 @@ from conveyor_grpc.errors import (
 )
 from conveyor_grpc.knock import knocking
 from conveyor_grpc.watched_router import WatchedRouter
-from conveyor_sdk.channels import open_channel
+from conveyor_sdk.process.channels import open_channel
 
 if TYPE_CHECKING:  # who speaks in the clear needs no cryptography
     from conveyor_grpc.identity.call_security import CallSecurity, Presented

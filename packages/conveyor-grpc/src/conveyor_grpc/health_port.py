@@ -19,7 +19,7 @@ import grpc
 from grpc_health.v1 import health, health_pb2
 
 from conveyor_grpc.errors import ListenError
-from conveyor_sdk.channels import make_server
+from conveyor_sdk.process.channels import make_server
 
 READY = "ready"
 """The service by which readiness is asked for."""

@@ -6,7 +6,7 @@ import os
 
 from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.errors import UnauthenticatedError
-from conveyor_sdk.local_token import TokenError, bearer, is_beside, local_token
+from conveyor_sdk.process.local_token import TokenError, bearer, is_beside, local_token
 
 
 def plain_sidecar_channel(endpoint: str) -> LeaderChannel:

@@ -28,7 +28,7 @@ from conveyor_grpc.interceptors import (
     server_interceptors,
 )
 from conveyor_registry.model import is_loopback
-from conveyor_sdk.channels import make_server
+from conveyor_sdk.process.channels import make_server
 
 if TYPE_CHECKING:
     from conveyor_grpc.caller_limits import LimitedCallers

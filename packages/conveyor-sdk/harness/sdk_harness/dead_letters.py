@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from conveyor_sdk.databases.written_runs import runs_of
+from conveyor_sdk.destinations.deduplication.written_runs import runs_of
 from sdk_harness.laws import Source
 from sdk_harness.stages import Delivery, Parcel
 

@@ -12,8 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from conveyor_sdk.databases.handler_connection import HandlerConnection
-from conveyor_sdk.databases.sqlite import SqliteDatabase
+from conveyor_sdk.destinations.sqlite.connection import HandlerConnection
+from conveyor_sdk.destinations.sqlite.database import SqliteDatabase
 
 _TAKING_BACK = ("ROLLBACK", "RELEASE", "COMMIT")
 """Where the disk fails in one of these, SQLite ends the whole transaction."""

@@ -14,8 +14,8 @@ from itertools import count
 from typing import Any, NamedTuple
 
 from conveyor_sdk import Partial, Reject, sink, transform
-from conveyor_sdk.calls import CalledService
 from conveyor_sdk.databases import Database, PendingRows
+from conveyor_sdk.handlers.calls.called_service import CalledService
 from conveyor_sdk.state import State
 from sdk_harness.processes import Process
 

@@ -24,7 +24,9 @@ from pathlib import Path
 from typing import NamedTuple
 from unittest.mock import patch
 
-from conveyor_sdk.databases import kept_answers, remembered_state, state_log
+from conveyor_sdk.destinations.deduplication import stored_outputs as kept_answers
+from conveyor_sdk.state.backends import state_cache as remembered_state
+from conveyor_sdk.state.backends import state_log
 from sdk_harness.world import World
 
 SCENARIOS = ("storm", "every_step")

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from conveyor_sdk.calls import CalledService, run_unwaiting
 from conveyor_sdk.carrier import Origin, lineage
 from conveyor_sdk.carrier.progress import CallProgress, CommitMark
-from conveyor_sdk.record_requests import RecordsRequest
+from conveyor_sdk.handlers.calls.called_service import CalledService, run_unwaiting
+from conveyor_sdk.handlers.calls.record_requests import RecordsRequest
 from conveyor_sdk.wire import record_pb2, sink_pb2
 from sdk_harness.laws import Source
 from sdk_harness.processes import Died, FailingSqlite, Process

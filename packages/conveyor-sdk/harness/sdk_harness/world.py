@@ -18,11 +18,11 @@ from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 
-from conveyor_sdk.calls import CalledService
 from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sdk.databases import SqliteDatabase, TwoPhaseDatabase
-from conveyor_sdk.databases.database import ANSWERS, TABLE, SqlTransaction
-from conveyor_sdk.record_requests import SinkRequest, TransformRequest
+from conveyor_sdk.destinations.database import ANSWERS, TABLE, SqlTransaction
+from conveyor_sdk.handlers.calls.called_service import CalledService
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRequest
 from conveyor_sdk.state import State
 from conveyor_sdk.wire import record_pb2, sink_pb2, transform_pb2
 from sdk_harness.dead_letters import DeadLetters, Letter

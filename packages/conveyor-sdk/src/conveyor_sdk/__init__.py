@@ -2,7 +2,7 @@
 
 import lazy_loader
 
-import conveyor_sdk.forks  # noqa: F401 - before anything that imports gRPC
+import conveyor_sdk.process.forks  # noqa: F401 - before anything that imports gRPC
 
 __version__ = "0.3.0"
 

@@ -1,5 +1,6 @@
 """Write Conveyor services in Python: sources, transforms, lookups and sinks, in ten lines each."""
 
+from ._runtime.server import Server, run, serve
 from .context import Context
 from .errors import (
     Busy,
@@ -13,14 +14,14 @@ from .errors import (
     SdkError,
     ServeError,
 )
-from .lookups import Lookup, lookup
+from .handlers.decorators import sink, transform
+from .handlers.lookups import Lookup, lookup
+from .handlers.sinks import Sink
+from .handlers.sources import Source, source
+from .handlers.transforms import Transform
 from .push_client import PushClient
 from .push_outcome import PushOutcome
 from .record import Record
-from .server import Server, run, serve
-from .sinks import Sink, sink
-from .sources import Source, source
-from .transforms import Transform, transform
 
 __all__ = [
     "Busy",

@@ -20,8 +20,8 @@ import time
 from collections.abc import AsyncGenerator
 from datetime import timedelta
 
+from conveyor_sdk.handlers.sources import Source, source
 from conveyor_sdk.record import Record
-from conveyor_sdk.sources import Source, source
 from conveyor_sdk.state.window_kinds import microseconds, time_of
 
 TICK = "conveyor.tick"

@@ -41,7 +41,16 @@ class Context:
     watermark: datetime | None = None
 
     @property
-    def lineage(self) -> bytes:
+    def record_ids(self) -> Sequence[bytes]:
+        """A 16-byte ID for each record of the call, in order. Empty for sources.
+
+        A record has the same ID each time it is delivered, so a sink can use the ID as an
+        idempotency key.
+        """
+        return self.lineages
+
+    @property
+    def record_id(self) -> bytes:
         """The lineage of the record, for handlers of single records.
 
         Raises:
@@ -53,6 +62,11 @@ class Context:
                 "ctx.lineages"
             )
         return self.lineages[0]
+
+    @property
+    def lineage(self) -> bytes:
+        """The former name of `record_id`."""
+        return self.record_id
 
     @property
     def log(self) -> logging.LoggerAdapter[logging.Logger]:

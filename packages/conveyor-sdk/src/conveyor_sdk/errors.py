@@ -111,6 +111,11 @@ class PushError(SdkError):
         self.sent = sent
 
 
+def both_names(function: str, new: str, old: str) -> str:
+    """Return the error message for a call that passes both names of a renamed argument."""
+    return f"{function} got both {new}= and {old}=; {old}= is the former name, so pass only {new}="
+
+
 def text_of(value: object) -> str:
     """Return the text of an exception or a reason, even if it fails to say one."""
     try:

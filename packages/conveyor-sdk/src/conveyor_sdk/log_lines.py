@@ -30,7 +30,7 @@ BYTES_MAX = 4 * 1024 * 1024
 """What may wait: some 10,000 lines."""
 LINE_OVERHEAD = 64
 """What a waiting line takes besides its text."""
-PATIENCE_S = 1.0
+LINE_TIMEOUT_S = 1.0
 """A reader that takes nothing for so long is not waited for."""
 FLUSH_S = 3.0
 """How long the end of a process waits for a slow reader."""
@@ -104,17 +104,17 @@ class LineQueue:
             self._bytes += size
             self._changed.notify_all()
 
-    def flush(self, timeout_s: float = FLUSH_S, patience_s: float = PATIENCE_S) -> bool:
+    def flush(self, timeout_s: float = FLUSH_S, line_timeout_s: float = LINE_TIMEOUT_S) -> bool:
         """Wait until everything is written; tell whether it is.
 
         Args:
             timeout_s: How long at most.
-            patience_s: How long at most for one line: a reader that takes none has hung.
+            line_timeout_s: How long at most for one line: a reader that takes none has hung.
         """
         end = time.monotonic() + timeout_s
         with self._changed:
             while self._busy or self._pending():
-                taken, left = self._taken, min(patience_s, end - time.monotonic())
+                taken, left = self._taken, min(line_timeout_s, end - time.monotonic())
                 if left <= 0 or not self._changed.wait_for(lambda: self._taken != taken, left):  # noqa: B023
                     return False
         return True

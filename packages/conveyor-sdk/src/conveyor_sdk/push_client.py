@@ -31,20 +31,20 @@ from types import TracebackType
 import grpc
 import grpc.aio
 
-from conveyor_sdk.cancellation import cancellations
 from conveyor_sdk.carrier import FRAME_BYTES_TARGET, FRAME_RECORDS_MAX, RECORD_BYTES_MAX
-from conveyor_sdk.channels import open_channel
-from conveyor_sdk.definition import NAME_PATTERN
-from conveyor_sdk.errors import PushError, Reject, SdkError
-from conveyor_sdk.failures import handler_errors, kind_of, too_large
-from conveyor_sdk.forks import own_connection
-from conveyor_sdk.local_token import bearer, local_token, token_for
-from conveyor_sdk.ports import port_or_default
+from conveyor_sdk.errors import PushError, Reject, SdkError, both_names
+from conveyor_sdk.handlers.calls.failures import handler_errors, kind_of, too_large
+from conveyor_sdk.handlers.definition import NAME_PATTERN
+from conveyor_sdk.process.cancellation import cancellations
+from conveyor_sdk.process.channels import open_channel
+from conveyor_sdk.process.forks import own_connection
+from conveyor_sdk.process.local_token import bearer, local_token, token_for
+from conveyor_sdk.process.ports import port_or_default
 from conveyor_sdk.push_outcome import PushOutcome, outcomes_of
 from conveyor_sdk.record import to_wire
 from conveyor_sdk.wire import ingress_pb2, record_pb2
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 KEPT_RECORDS_MAX = 10_000
 KEPT_BYTES_MAX = 32 * 1024 * 1024
 SIDECAR_PORT = 9091
@@ -107,16 +107,19 @@ class PushClient:
         *,
         pipeline: str = "",
         sidecar: str | Callable[[], str] | None = None,
-        patience: float = PATIENCE_S,
+        timeout: float | None = None,
         token: str | None = None,
+        patience: float = TIMEOUT_S,
     ) -> None:
+        if timeout is not None and patience is not TIMEOUT_S:  # Identity detects any given value.
+            raise TypeError(both_names("PushClient", "timeout", "patience"))
         if not NAME_PATTERN.fullmatch(source):
             raise SdkError(f"{source!r} is not the name of a source: use a-z, 0-9 and -")
         self.source = source
         self.client_id = uuid.uuid4().hex
         self._pipeline = pipeline
         self._sidecar = sidecar or sidecar_address(os.environ)
-        self._patience = patience
+        self._timeout_s = patience if timeout is None else timeout
         self._token = local_token(os.environ) if token is None else token
         self._waiting: deque[_Item] = deque()
         self._sent: dict[int, list[_Item]] = {}
@@ -173,7 +176,7 @@ class PushClient:
             raise too_large(size)
         item: _Item | None = None
         try:
-            async with asyncio.timeout(self._patience):
+            async with asyncio.timeout(self._timeout_s):
                 while self._kept_records >= KEPT_RECORDS_MAX or self._kept_bytes >= KEPT_BYTES_MAX:
                     await self._changed.wait()
                 item = self._add(_Item(record, size))
@@ -184,7 +187,7 @@ class PushClient:
         except TimeoutError:
             sent = item is not None and item.sent
             raise PushError(
-                f"a record for {self.source!r} has not ended within {self._patience:g} s: "
+                f"a record for {self.source!r} has not ended within {self._timeout_s:g} s: "
                 f"{self._trouble}{'' if sent else '; it was never sent'}",
                 sent=sent,
             ) from None
@@ -328,9 +331,9 @@ class PushClient:
         """Have more or less under way, by how long it took until a batch had ended."""
         full = self._under_way >= self._window
         self._under_way -= records
-        if took_s > SLOW * self._patience:
+        if took_s > SLOW * self._timeout_s:
             self._window = max(1, self._window // 2)
-        elif took_s < QUICK * self._patience and full:
+        elif took_s < QUICK * self._timeout_s and full:
             self._window = min(2 * self._window, KEPT_RECORDS_MAX)
 
 

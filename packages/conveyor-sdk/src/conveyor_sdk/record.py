@@ -16,9 +16,9 @@ from typing import Any, Generic, TypeVar
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from conveyor_sdk.carrier import RECORD_BYTES_MAX
-from conveyor_sdk.codec import Codec, encode
 from conveyor_sdk.errors import CodecError
-from conveyor_sdk.metadata import Metadata, checked_metadata
+from conveyor_sdk.values.codec import Codec, encode
+from conveyor_sdk.values.metadata import Metadata, checked_metadata
 from conveyor_sdk.wire import record_pb2
 
 T = TypeVar("T")

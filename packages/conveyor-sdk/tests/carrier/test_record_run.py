@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from conveyor_sdk.carrier import native
 from conveyor_sdk.carrier.record_run import LOOK, NOT_TAKEN, TAKEN
-from conveyor_sdk.record_requests import SinkRequest, TransformRequest
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRequest
 from conveyor_sdk.wire import closed_pb2, record_pb2, sink_pb2
 
 pytestmark = pytest.mark.usefixtures("each_kind_of_loops")

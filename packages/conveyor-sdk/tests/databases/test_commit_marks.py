@@ -11,15 +11,16 @@ import pytest
 from deltalake import DeltaTable
 
 from conveyor_sdk import Record, Reject, sink, transform
-from conveyor_sdk.calls import run_unwaiting
 from conveyor_sdk.carrier import Origin, lineage
 from conveyor_sdk.carrier.lineage import cursor_id
 from conveyor_sdk.carrier.progress import CallProgress, CommitMark
-from conveyor_sdk.databases import DeltaDatabase, ObjectDatabase, deduplication
-from conveyor_sdk.databases.database import SqlTransaction
-from conveyor_sdk.databases.deduplication import has_handled
-from conveyor_sdk.record_requests import SinkRequest, TransformRequest
-from conveyor_sdk.sinks import Sink
+from conveyor_sdk.databases import DeltaDatabase, ObjectDatabase
+from conveyor_sdk.destinations.database import SqlTransaction
+from conveyor_sdk.destinations.deduplication import written_records as deduplication
+from conveyor_sdk.destinations.deduplication.written_records import has_handled
+from conveyor_sdk.handlers.calls.called_service import run_unwaiting
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRequest
+from conveyor_sdk.handlers.sinks import Sink
 from conveyor_sdk.state import State
 from conveyor_sdk.wire import record_pb2, sink_pb2, transform_pb2
 

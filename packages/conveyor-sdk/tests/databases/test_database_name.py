@@ -15,17 +15,17 @@ from harness.servers.postgresql import make_database
 from harness.staged_files import StagedFiles
 
 from conveyor_sdk import sink, transform
+from conveyor_sdk._runtime.servicers import ServiceDescribed
 from conveyor_sdk.databases import (
     Database,
     FileDatabase,
     PostgresDatabase,
     SqliteDatabase,
     TwoPhaseDatabase,
-    database_name,
 )
-from conveyor_sdk.databases.database_name import NOT_REACHED, DatabaseName
-from conveyor_sdk.record_requests import SinkRequest, TransformRequest
-from conveyor_sdk.servicers import ServiceDescribed
+from conveyor_sdk.destinations import database_name
+from conveyor_sdk.destinations.database_name import NOT_REACHED, DatabaseName
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRequest
 from conveyor_sdk.wire import record_pb2, sink_pb2
 
 

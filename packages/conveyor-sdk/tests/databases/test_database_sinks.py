@@ -15,8 +15,8 @@ from harness.servers.postgresql import make_database
 from conveyor_sdk import Busy, Context, DefinitionError, Partial, Reject, sink
 from conveyor_sdk.carrier import LINEAGE_BYTES
 from conveyor_sdk.databases import PostgresDatabase, SqliteDatabase
-from conveyor_sdk.record_requests import SinkRequest
-from conveyor_sdk.sinks import Sink
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest
+from conveyor_sdk.handlers.sinks import Sink
 from conveyor_sdk.testing import run_pipeline, source_of
 
 
@@ -130,7 +130,7 @@ ZOMBIE = """
 import asyncio, sys
 from conveyor_sdk import sink
 from conveyor_sdk.databases import PostgresDatabase, SqliteDatabase
-from conveyor_sdk.record_requests import SinkRequest
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest
 from conveyor_sdk.wire import sink_pb2
 
 kind, where, add, *calls = sys.argv[1:]

@@ -14,10 +14,10 @@ import pytest
 
 from conveyor_sdk import DefinitionError, Reject, transform
 from conveyor_sdk.databases import SqliteDatabase
-from conveyor_sdk.record_requests import TransformRequest
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
+from conveyor_sdk.handlers.transforms import Transform
 from conveyor_sdk.state import State
 from conveyor_sdk.testing import run_pipeline, source_of
-from conveyor_sdk.transforms import Transform
 from conveyor_sdk.wire import transform_pb2
 
 NUMBERS = itertools.count(1)

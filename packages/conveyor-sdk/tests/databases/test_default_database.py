@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from conveyor_sdk import DefinitionError, transform
-from conveyor_sdk.database_transforms import DatabaseTransform
 from conveyor_sdk.databases import PostgresDatabase
-from conveyor_sdk.default_database import default_database
-from conveyor_sdk.record_requests import TransformRequest
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
+from conveyor_sdk.handlers.transactional.database_transforms import DatabaseTransform
+from conveyor_sdk.handlers.transactional.default_database import default_database
 from conveyor_sdk.state import State
 from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.wire import transform_pb2

@@ -17,9 +17,9 @@ from deltalake import DeltaTable
 
 from conveyor_sdk import Busy, DefinitionError, Reject, sink, transform
 from conveyor_sdk.databases import DeltaDatabase, Rows
-from conveyor_sdk.databases.delta_notes import NotesStore
-from conveyor_sdk.record_requests import SinkRequest
-from conveyor_sdk.sinks import Sink
+from conveyor_sdk.destinations.delta.dedup import NotesStore
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest
+from conveyor_sdk.handlers.sinks import Sink
 from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.wire import sink_pb2
 
@@ -228,7 +228,7 @@ def test_a_table_of_many_calls_has_few_objects(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each call adds one; its price would grow with their number."""
-    monkeypatch.setattr("conveyor_sdk.databases.delta.COMPACT_AFTER", 5)
+    monkeypatch.setattr("conveyor_sdk.destinations.delta.destination.COMPACT_AFTER", 5)
     lake = Lake(str(tmp_path), {})
     orders = [{"city": "Nice", "sum": number} for number in range(23)]
     run_pipeline(source_of(orders), saving(lake.database()), batch=1)

@@ -18,8 +18,8 @@ from harness.servers.minio import minio as run_minio
 
 from conveyor_sdk import sink
 from conveyor_sdk.databases import DeltaDatabase
-from conveyor_sdk.databases.delta_table import OpenTable
-from conveyor_sdk.record_requests import SinkRequest
+from conveyor_sdk.destinations.delta.table import OpenTable
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest
 from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.wire import record_pb2, sink_pb2
 
@@ -185,7 +185,7 @@ def test_a_failed_compaction_does_not_fail_committed_records(tmp_path, monkeypat
     def fail(*arguments, **named):
         raise Exception("no compaction")
 
-    monkeypatch.setattr("conveyor_sdk.databases.delta.COMPACT_AFTER", 1)
+    monkeypatch.setattr("conveyor_sdk.destinations.delta.destination.COMPACT_AFTER", 1)
     monkeypatch.setattr(deltalake.table.TableOptimizer, "compact", fail)
     assert not Place(str(tmp_path), {}).writer()(1)
 

@@ -23,9 +23,11 @@ from deltalake import DeltaTable, Field, Schema, write_deltalake
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from conveyor_sdk import DefinitionError, Reject, json_text, sink
-from conveyor_sdk.databases import DeltaDatabase, Rows, delta_scalars
+from conveyor_sdk import DefinitionError, Reject, sink
+from conveyor_sdk.databases import DeltaDatabase, Rows
+from conveyor_sdk.destinations.delta import scalars as delta_scalars
 from conveyor_sdk.testing import run_pipeline, source_of
+from conveyor_sdk.values import json_text
 
 AT = datetime(2026, 1, 2, 3, 4, 5, 678901, tzinfo=timezone(timedelta(hours=2)))
 NAIVE = AT.replace(tzinfo=None)

@@ -12,13 +12,14 @@ from typing import Any
 import pytest
 
 from conveyor_sdk import Context, DefinitionError, Record, transform
-from conveyor_sdk.call_time import NO_LIMIT, CallTime
 from conveyor_sdk.carrier import Origin, encode_call, from_records, service_request
 from conveyor_sdk.carrier.columns import write_u32
 from conveyor_sdk.carrier.end_of_input import end_of_input
 from conveyor_sdk.databases import SqliteDatabase
-from conveyor_sdk.end_handler import HIGHEST_WATERMARK
-from conveyor_sdk.record_requests import TransformRequest
+from conveyor_sdk.handlers.calls.call_time import NO_LIMIT, CallTime
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
+from conveyor_sdk.handlers.transactional.end_handler import HIGHEST_WATERMARK
+from conveyor_sdk.handlers.transforms import Transform
 from conveyor_sdk.state import State, tumbling
 from conveyor_sdk.testing import (
     PIPELINE,
@@ -27,7 +28,6 @@ from conveyor_sdk.testing import (
     run_pipeline_async,
     source_of,
 )
-from conveyor_sdk.transforms import Transform
 from conveyor_sdk.wire import record_pb2, transform_pb2
 
 FIRST = datetime(2026, 1, 1, tzinfo=UTC)
@@ -172,7 +172,7 @@ async def test_windows_that_give_out_nothing_may_take_several_calls(
 ) -> None:
     """One call would go on beyond its time-out, and all that it did would be done anew."""
     clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
-    monkeypatch.setattr("conveyor_sdk.call_time.time", clock)
+    monkeypatch.setattr("conveyor_sdk.handlers.calls.call_time.time", clock)
 
     @transform(database=target.database)
     def count(record: Record[object], state: State) -> None:

@@ -9,9 +9,10 @@ from itertools import count
 import pytest
 
 from conveyor_sdk import Record, Reject, Retry, transform
-from conveyor_sdk.record_requests import TransformRequest
-from conveyor_sdk.state import isolation, tumbling
-from conveyor_sdk.state.unemitted import LETTER_TYPE
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
+from conveyor_sdk.handlers.transactional import isolation
+from conveyor_sdk.handlers.transactional.unemitted import LETTER_TYPE
+from conveyor_sdk.state import tumbling
 from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.wire import transform_pb2
 

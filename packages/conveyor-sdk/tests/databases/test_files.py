@@ -9,10 +9,11 @@ from typing import Any
 import pytest
 
 from conveyor_sdk import Busy, Reject, sink
-from conveyor_sdk.databases import FileDatabase, Files, files
-from conveyor_sdk.databases.sqlite import SqliteDatabase
-from conveyor_sdk.record_requests import SinkRequest
-from conveyor_sdk.sinks import Sink
+from conveyor_sdk.databases import FileDatabase, Files
+from conveyor_sdk.destinations.files import destination as files
+from conveyor_sdk.destinations.sqlite.database import SqliteDatabase
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest
+from conveyor_sdk.handlers.sinks import Sink
 from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.wire import sink_pb2
 

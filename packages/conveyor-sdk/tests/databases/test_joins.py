@@ -13,10 +13,10 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from conveyor_sdk import Record, transform
-from conveyor_sdk.databases.state_table import STATE
+from conveyor_sdk.handlers.transforms import Transform
 from conveyor_sdk.state import Late, Pair, State, tumbling
+from conveyor_sdk.state.backends.state_table import STATE
 from conveyor_sdk.testing import run_pipeline, source_of
-from conveyor_sdk.transforms import Transform
 
 NOON = datetime(2020, 1, 1, 12, tzinfo=UTC)
 SECOND = timedelta(seconds=1)

@@ -16,9 +16,9 @@ from harness.servers.kafka_clients import committed, make_topic, open_transactio
 
 from conveyor_sdk import Busy, DefinitionError, Record, Reject, sink, transform
 from conveyor_sdk.databases import KafkaDatabase, Messages
-from conveyor_sdk.databases import kafka as module
-from conveyor_sdk.record_requests import SinkRequest
-from conveyor_sdk.sinks import Sink
+from conveyor_sdk.destinations.kafka import destination as module
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest
+from conveyor_sdk.handlers.sinks import Sink
 from conveyor_sdk.testing import PIPELINE, run_pipeline, source_of
 from conveyor_sdk.wire import sink_pb2
 
@@ -189,7 +189,7 @@ def test_the_notes_of_a_stage_are_found_behind_an_open_transaction(
     dead = open_transaction(broker, notes, b"1", key=b"other/stage 0")
     assert not run_pipeline(source_of(range(5)), save).dead_letters
     with monkeypatch.context() as patch:
-        patch.setattr("conveyor_sdk.databases.kafka_notes.WAIT_S", 0.5)
+        patch.setattr("conveyor_sdk.destinations.kafka.dedup.WAIT_S", 0.5)
         with pytest.raises(Busy, match="cannot be read to its end"):
             KafkaDatabase(broker, notes=notes).written(f"{PIPELINE}/save")
     dead.abort_transaction(10)
@@ -215,6 +215,6 @@ def test_what_cannot_work_is_said_at_once(broker: str) -> None:
 
     with pytest.MonkeyPatch.context() as patch, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        patch.setattr("conveyor_sdk.kafka_client.WAIT_S", 0.2)
+        patch.setattr("conveyor_sdk.readers.kafka.client.WAIT_S", 0.2)
         with pytest.raises(Busy, match="Kafka: "):
             KafkaDatabase(f"127.0.0.1:{closed.getsockname()[1]}").written("default/p/save")

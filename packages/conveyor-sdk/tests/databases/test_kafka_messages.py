@@ -16,8 +16,8 @@ from harness.servers.kafka_clients import (
 
 from conveyor_sdk import DefinitionError, Record, sink, source
 from conveyor_sdk.databases import KafkaDatabase
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest
 from conveyor_sdk.kafka_topics import KafkaTopic
-from conveyor_sdk.record_requests import SinkRequest
 from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.wire import record_pb2, sink_pb2
 

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from conveyor_sdk.carrier import Origin, lineage
-from conveyor_sdk.databases.database import ANSWERS, SqlTransaction
-from conveyor_sdk.databases.kept_answers import PACK_BYTES, packed, unpacked
-from conveyor_sdk.databases.written_runs import Run, below
+from conveyor_sdk.destinations.database import ANSWERS, SqlTransaction
+from conveyor_sdk.destinations.deduplication.stored_outputs import PACK_BYTES, packed, unpacked
+from conveyor_sdk.destinations.deduplication.written_runs import Run, below
 
 FIRST = int.from_bytes(lineage(Origin("p", "numbers", "0"), 0, 0), "big")
 OTHER = int.from_bytes(lineage(Origin("p", "numbers", "1"), 0, 0), "big")

@@ -12,9 +12,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from conveyor_sdk import Record, Reject, transform
-from conveyor_sdk.databases.state_table import STATE
-from conveyor_sdk.state import State, keyed_maps
+from conveyor_sdk.state import State
+from conveyor_sdk.state.backends.state_table import STATE
 from conveyor_sdk.state.entries import Entries
+from conveyor_sdk.state.keyed import keyed_maps
 from conveyor_sdk.testing import run_pipeline, source_of
 
 NOON = datetime(2020, 1, 1, 12, tzinfo=UTC)

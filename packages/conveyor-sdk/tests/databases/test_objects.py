@@ -23,11 +23,12 @@ import pytest
 from harness.servers.minio import CREDENTIALS
 
 from conveyor_sdk import DefinitionError, Reject, sink, transform
-from conveyor_sdk.calls import run_unwaiting
-from conveyor_sdk.databases import ObjectDatabase, Objects, object_folder
-from conveyor_sdk.databases.database_name import DatabaseName
-from conveyor_sdk.record_requests import SinkRequest
-from conveyor_sdk.sinks import Sink
+from conveyor_sdk.databases import ObjectDatabase, Objects
+from conveyor_sdk.destinations.database_name import DatabaseName
+from conveyor_sdk.destinations.objects import directory as object_folder
+from conveyor_sdk.handlers.calls.called_service import run_unwaiting
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest
+from conveyor_sdk.handlers.sinks import Sink
 from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.wire import record_pb2, sink_pb2
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from conveyor_sdk.databases.remembered_state import CHARACTERS_MAX, ENTRIES_MAX, RememberedState
-from conveyor_sdk.databases.state_changes import EntryChanges
-from conveyor_sdk.databases.state_table import Changes, Entry, Spot
+from conveyor_sdk.state.backends.state_cache import CHARACTERS_MAX, ENTRIES_MAX, RememberedState
+from conveyor_sdk.state.backends.state_changes import EntryChanges
+from conveyor_sdk.state.backends.state_table import Changes, Entry, Spot
 
 PLACE = "shop/per-hour", "values"
 

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from conveyor_sdk.databases import Database, PostgresDatabase, SqliteDatabase
-from conveyor_sdk.databases.database import SqlTransaction
-from conveyor_sdk.databases.postgresql import STAGES_MAX
-from conveyor_sdk.databases.state_table import STATE
-from conveyor_sdk.databases.state_text import key_of, key_text, value_of
+from conveyor_sdk.destinations.database import SqlTransaction
+from conveyor_sdk.destinations.postgresql.database import STAGES_MAX
 from conveyor_sdk.state import State
+from conveyor_sdk.state.backends.state_table import STATE
+from conveyor_sdk.state.backends.state_text import key_of, key_text, value_of
 
 BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
 KEYS = (

@@ -17,7 +17,8 @@ import pytest
 from pyarrow import parquet
 
 from conveyor_sdk import Busy, Reject, sink
-from conveyor_sdk.databases import FileDatabase, ObjectDatabase, parquet_rows
+from conveyor_sdk.databases import FileDatabase, ObjectDatabase
+from conveyor_sdk.destinations.formats import parquet_rows
 from conveyor_sdk.testing import run_pipeline, source_of
 
 BOTH = pytest.mark.parametrize("kind", [ObjectDatabase, FileDatabase])

@@ -10,13 +10,14 @@ import grpc
 import pytest
 
 from conveyor_sdk import transform
+from conveyor_sdk._runtime.server import Server
 from conveyor_sdk.carrier import Origin, lineage
-from conveyor_sdk.channels import open_channel
 from conveyor_sdk.databases import Database
-from conveyor_sdk.record_requests import TransformRequest
-from conveyor_sdk.server import Server
-from conveyor_sdk.state import State, saved_state
-from conveyor_sdk.state.saved_state import IncompleteState, SavedEntry
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
+from conveyor_sdk.process.channels import open_channel
+from conveyor_sdk.state import State
+from conveyor_sdk.state.checkpoints import saved_state
+from conveyor_sdk.state.checkpoints.saved_state import IncompleteState, SavedEntry
 from conveyor_sdk.testing import PIPELINE, run_pipeline, source_of
 from conveyor_sdk.wire import state_pb2 as wire
 from conveyor_sdk.wire.state_pb2_grpc import StageStateStub

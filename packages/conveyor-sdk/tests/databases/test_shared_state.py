@@ -22,21 +22,22 @@ import pytest
 from harness.servers.postgresql import make_database
 
 from conveyor_sdk import Record, Reject, transform
-from conveyor_sdk.calls import run_unwaiting
+from conveyor_sdk._runtime.state_service import StageStateServicer
 from conveyor_sdk.carrier import Origin, encode_call, lineage
 from conveyor_sdk.carrier.requests import record_field, request_parts
 from conveyor_sdk.databases import PostgresDatabase
-from conveyor_sdk.databases.contention import SHARED_CALLS, TURNS_MAX, Contention
-from conveyor_sdk.databases.database import SqlTransaction, Transaction
-from conveyor_sdk.databases.deduplication import WrittenRecords
-from conveyor_sdk.databases.lasting_values import form_of_text
-from conveyor_sdk.databases.remembered_state import forms_of
-from conveyor_sdk.databases.state_commits import COMMITS, VERSIONS_KEPT
-from conveyor_sdk.databases.state_table import STATE
-from conveyor_sdk.databases.state_text import key_text
-from conveyor_sdk.record_requests import TransformRequest
-from conveyor_sdk.state import Late, State, saved_state, session, tumbling
-from conveyor_sdk.state_service import StageStateServicer
+from conveyor_sdk.destinations.database import SqlTransaction, Transaction
+from conveyor_sdk.destinations.deduplication.written_records import WrittenRecords
+from conveyor_sdk.handlers.calls.called_service import run_unwaiting
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
+from conveyor_sdk.state import Late, State, session, tumbling
+from conveyor_sdk.state.backends.contention import SHARED_CALLS, TURNS_MAX, Contention
+from conveyor_sdk.state.backends.persistent_values import form_of_text
+from conveyor_sdk.state.backends.state_cache import forms_of
+from conveyor_sdk.state.backends.state_commits import COMMITS, VERSIONS_KEPT
+from conveyor_sdk.state.backends.state_table import STATE
+from conveyor_sdk.state.backends.state_text import key_text
+from conveyor_sdk.state.checkpoints import saved_state
 from conveyor_sdk.wire import record_pb2, state_pb2, transform_pb2
 
 BEGIN = datetime(2026, 1, 1, tzinfo=UTC)

@@ -16,11 +16,12 @@ import pytest
 
 from conveyor_sdk import DefinitionError, Record, Reject, transform
 from conveyor_sdk.databases import PostgresDatabase, SqliteDatabase
-from conveyor_sdk.databases.state_table import STATE
-from conveyor_sdk.record_requests import TransformRequest
-from conveyor_sdk.state import State, Windows, changes, saved_state, session, sliding, tumbling
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
+from conveyor_sdk.handlers.transforms import Transform
+from conveyor_sdk.state import State, Windows, session, sliding, tumbling
+from conveyor_sdk.state.backends.state_table import STATE
+from conveyor_sdk.state.checkpoints import changes, saved_state
 from conveyor_sdk.testing import PipelineRun, run_pipeline, source_of
-from conveyor_sdk.transforms import Transform
 from conveyor_sdk.wire import transform_pb2
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from conveyor_sdk.databases import Database
-from conveyor_sdk.databases.noted_changes import CHANGES
-from conveyor_sdk.state import changes, saved_state
-from conveyor_sdk.state.changes import UnknownMoment
+from conveyor_sdk.state.backends.change_tracking import CHANGES
+from conveyor_sdk.state.checkpoints import changes, saved_state
+from conveyor_sdk.state.checkpoints.changes import UnknownMoment
 from conveyor_sdk.state.entries import Entries, Entry
 
 Known = dict[tuple[str, str, int], tuple[int, str]]

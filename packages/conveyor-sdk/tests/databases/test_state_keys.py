@@ -12,11 +12,11 @@ from random import Random
 import pytest
 
 from conveyor_sdk import Record, transform
-from conveyor_sdk.databases.lasting_values import FOREVER
-from conveyor_sdk.databases.state_table import PUT
-from conveyor_sdk.record_requests import TransformRequest
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
+from conveyor_sdk.handlers.transactional.item_outputs import record_key
 from conveyor_sdk.state import State, session, sliding, tumbling
-from conveyor_sdk.state.item_outputs import record_key
+from conveyor_sdk.state.backends.persistent_values import FOREVER
+from conveyor_sdk.state.backends.state_table import PUT
 from conveyor_sdk.wire import record_pb2, transform_pb2
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)

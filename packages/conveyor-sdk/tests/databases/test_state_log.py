@@ -11,11 +11,13 @@ from typing import Any
 
 import pytest
 
-from conveyor_sdk.databases import SqliteDatabase, remembered_state, sqlite
-from conveyor_sdk.databases.database import SqlTransaction
-from conveyor_sdk.databases.state_log import LOG, LOG_ENTRIES_MAX
-from conveyor_sdk.databases.state_table import STATE
+from conveyor_sdk.databases import SqliteDatabase
+from conveyor_sdk.destinations.database import SqlTransaction
+from conveyor_sdk.destinations.sqlite import database as sqlite
 from conveyor_sdk.state import State
+from conveyor_sdk.state.backends import state_cache as remembered_state
+from conveyor_sdk.state.backends.state_log import LOG, LOG_ENTRIES_MAX
+from conveyor_sdk.state.backends.state_table import STATE
 
 PLACE = "shop/last", "values"
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from conveyor_sdk import Record
-from conveyor_sdk.databases.state_table import STATE
 from conveyor_sdk.state import State, session, tumbling
+from conveyor_sdk.state.backends.state_table import STATE
 
 NOON = datetime(2020, 1, 1, 12, tzinfo=UTC)
 KEYS = 40

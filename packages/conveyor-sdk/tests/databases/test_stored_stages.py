@@ -3,10 +3,11 @@
 import pytest
 
 from conveyor_sdk.databases import FileDatabase, ObjectDatabase
-from conveyor_sdk.databases.database_name import DatabaseName
-from conveyor_sdk.databases.stored_stages import PurgeUnsupportedError, StageKey, stored_stages
-from conveyor_sdk.databases.written_runs import Changes, Run
-from conveyor_sdk.state import State, changes, saved_state
+from conveyor_sdk.destinations.database_name import DatabaseName
+from conveyor_sdk.destinations.deduplication.written_runs import Changes, Run
+from conveyor_sdk.destinations.stored_stages import PurgeUnsupportedError, StageKey, stored_stages
+from conveyor_sdk.state import State
+from conveyor_sdk.state.checkpoints import changes, saved_state
 
 SHOP = "default/shop"
 OLD, NEW, RESET = StageKey(1, "count"), StageKey(12, "count"), StageKey(12, "count+7")

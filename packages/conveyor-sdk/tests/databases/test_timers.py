@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from conveyor_sdk import Record, transform
+from conveyor_sdk.handlers.transforms import Transform
 from conveyor_sdk.state import State
 from conveyor_sdk.testing import run_pipeline, source_of
-from conveyor_sdk.transforms import Transform
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 

@@ -25,8 +25,8 @@ from conveyor_sdk.databases import (
     SqliteDatabase,
     TwoPhaseDatabase,
 )
-from conveyor_sdk.record_requests import SinkRequest
-from conveyor_sdk.sinks import Sink
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest
+from conveyor_sdk.handlers.sinks import Sink
 from conveyor_sdk.testing import run_pipeline, source_of
 from conveyor_sdk.wire import record_pb2, sink_pb2
 

@@ -7,7 +7,7 @@ from itertools import pairwise
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from conveyor_sdk.databases.written_runs import (
+from conveyor_sdk.destinations.deduplication.written_runs import (
     REACH,
     Run,
     below,

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
 from conveyor_sdk.carrier.progress import NO_PROGRESS, CallProgress
-from conveyor_sdk.databases.database import AnswerTransaction
-from conveyor_sdk.databases.deduplication import HandledRecords, WrittenRecords
-from conveyor_sdk.databases.written_runs import Changes, Run
+from conveyor_sdk.destinations.database import AnswerTransaction
+from conveyor_sdk.destinations.deduplication.written_records import HandledRecords, WrittenRecords
+from conveyor_sdk.destinations.deduplication.written_runs import Changes, Run
 from conveyor_sidecar.core.acked_marks import ended_marks
 from conveyor_sidecar.core.effects import CallService
 from conveyor_sidecar.core.redrive_ids import call_progress, service_frame

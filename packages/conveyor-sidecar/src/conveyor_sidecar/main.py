@@ -25,8 +25,8 @@ from conveyor_grpc.event_loop import run_process
 from conveyor_grpc.process import configure_logging, stop_signals
 from conveyor_grpc.standard_error import take_standard_error
 from conveyor_grpc.telemetry import configure_telemetry, process_name
-from conveyor_sdk.allocator import keep_freed_memory
 from conveyor_sdk.carrier import native
+from conveyor_sdk.process.allocator import keep_freed_memory
 from conveyor_sidecar.errors import SidecarError
 from conveyor_sidecar.identity import DataDirectory, configured_id
 from conveyor_sidecar.node import SidecarNode

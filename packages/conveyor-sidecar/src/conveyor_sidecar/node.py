@@ -36,8 +36,8 @@ from conveyor_grpc.wire.accounts_pb2_grpc import add_AccountsServicer_to_server
 from conveyor_grpc.wire.settings_pb2_grpc import add_SettingsServicer_to_server
 from conveyor_grpc.wire.taps_pb2_grpc import add_TapsServicer_to_server
 from conveyor_sdk.carrier import StreamLimits
-from conveyor_sdk.local_token import TokenError, read_local_token, token_for
 from conveyor_sdk.log_lines import dropped_lines
+from conveyor_sdk.process.local_token import TokenError, read_local_token, token_for
 from conveyor_sdk.wire.state_pb2_grpc import add_StageStateServicer_to_server
 from conveyor_sidecar.account_service import SERVICE as ACCOUNTS_SERVICE
 from conveyor_sidecar.account_service import AccountsServicer

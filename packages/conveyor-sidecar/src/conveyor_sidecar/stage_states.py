@@ -10,7 +10,7 @@ import grpc
 
 from conveyor_grpc.errors import NotFoundError, NotReadyError, from_rpc_error
 from conveyor_grpc.interceptors import Context
-from conveyor_sdk.channels import open_channel
+from conveyor_sdk.process.channels import open_channel
 from conveyor_sdk.wire import state_pb2 as wire
 from conveyor_sdk.wire.state_pb2_grpc import StageStateServicer, StageStateStub
 from conveyor_sidecar.discovery import FoundProcess

@@ -16,7 +16,7 @@ from conveyor_cli.push.csv_flags import csv_flags
 from conveyor_cli.push.pushed_lines import NoRecordError, read, record_of
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_sdk import PushClient, PushError, PushOutcome, Record, Reject, SdkError
-from conveyor_sdk.csv_reader import CsvOptions
+from conveyor_sdk.readers.csv.reader import CsvOptions
 
 UNDER_WAY_MAX = 2_000
 SAID_MAX = 5

@@ -26,9 +26,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-import conveyor_sdk.server
-from conveyor_sdk.definition import Service, declared_services
-from conveyor_sdk.server import DRAIN_S, Server
+import conveyor_sdk._runtime.server
+from conveyor_sdk._runtime.server import DRAIN_S, Server
+from conveyor_sdk.handlers.definition import Service, declared_services
 
 MAIN = "__main__"
 
@@ -41,14 +41,14 @@ class Program:
         self._control = control
         self._key = key
         self._host = f"unix:{endpoint}"
-        self._run = conveyor_sdk.server.run
-        self._serve = conveyor_sdk.server.serve
+        self._run = conveyor_sdk._runtime.server.run
+        self._serve = conveyor_sdk._runtime.server.serve
         self._served = False
 
     def run(self) -> int:
         """Load the file and serve what it declares; return the exit code."""
         # What the file imports as `conveyor_sdk.run` and `conveyor_sdk.serve`.
-        vars(conveyor_sdk.server).update(run=self.run_services, serve=self.serve_services)
+        vars(conveyor_sdk._runtime.server).update(run=self.run_services, serve=self.serve_services)
         try:
             self._load()
         except Exception as error:  # whatever the file raises is its author's to read

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from conveyor_cli.push.pushed_lines import flag
-from conveyor_sdk.csv_reader import CsvOptions
+from conveyor_sdk.readers.csv.reader import CsvOptions
 
 
 def csv_flags(command: Callable[..., None]) -> Callable[..., None]:

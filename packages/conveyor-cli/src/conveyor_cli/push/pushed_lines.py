@@ -15,8 +15,8 @@ from datetime import UTC, datetime
 from typing import IO, Any
 
 from conveyor_sdk import Record
-from conveyor_sdk.csv_reader import CsvError, CsvOptions, CsvReader
-from conveyor_sdk.text_lines import NotTextError, TextLines
+from conveyor_sdk.readers.csv.reader import CsvError, CsvOptions, CsvReader
+from conveyor_sdk.readers.csv.text_lines import NotTextError, TextLines
 
 Value = str | dict[str, Any]
 LINES_TOGETHER = 1_000

@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from conveyor_control.store.bucket import BucketStore
-from conveyor_sdk.s3_access import open_bucket
+from conveyor_sdk.destinations.s3_access import open_bucket
 
 if TYPE_CHECKING:
     from obstore.store import ClientConfig

@@ -31,7 +31,7 @@ from pydantic import (
 )
 
 from conveyor_grpc.wire.checkpoint_pb2 import Position
-from conveyor_sdk import json_text
+from conveyor_sdk.values import json_text
 
 SUFFIX = ".checkpoint"
 FORMAT = 1

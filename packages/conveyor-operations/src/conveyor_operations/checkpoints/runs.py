@@ -27,7 +27,7 @@ from pydantic import Field
 from conveyor_control.errors import UnreadableObject
 from conveyor_control.store.base import ControlStore
 from conveyor_operations.checkpoints.file import CheckpointError, SavedPart
-from conveyor_sdk import json_text
+from conveyor_sdk.values import json_text
 from conveyor_sdk.wire.state_pb2 import StateEntry
 
 PART_BYTES = 4 * 1024 * 1024

@@ -35,7 +35,7 @@ from conveyor_operations.checkpoints.file import (
     parsed,
 )
 from conveyor_operations.checkpoints.runs import Run, StoredRuns, merged
-from conveyor_sdk import json_text
+from conveyor_sdk.values import json_text
 
 FORMAT = 2
 READ_AT_ONCE = 16
@@ -47,7 +47,7 @@ class SharedStage(SavedStage):
     """A transform whose state is in runs."""
 
     mark: str = ""
-    """The moment, as the service knows it; see `conveyor_sdk.state.changes`."""
+    """The moment, as the service knows it; see `conveyor_sdk.state.checkpoints.changes`."""
     changed: int = 0
     """So many entries have changed since the checkpoint before; all, if there was none."""
     runs: Sequence[Run] = Field(default=())

@@ -16,8 +16,8 @@ text, without the SDK             ``cursor-9``             its UTF-8
 anything else                     ``base64:AP8=``          as they are
 ================================  =======================  ========================================
 
-The identity of a log that follows an offset (`conveyor_sdk.log_offsets`) is not shown, and a seek
-drops it.
+The identity of a log that follows an offset (`conveyor_sdk.positions.log_offsets`) is not shown,
+and a seek drops it.
 
 ``base64:…``, ``0x…`` (hexadecimal) and ``j[…]`` always mean exactly these bytes. A text that could
 be taken for one of them is shown as a JSON string, in quotes, or as base64; a number above the
@@ -33,10 +33,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from conveyor_grpc.wire.checkpoint_pb2 import Position
 from conveyor_sdk.errors import CodecError
-from conveyor_sdk.log_offsets import LOG_MARKER
+from conveyor_sdk.positions.log_offsets import LOG_MARKER
 
 if TYPE_CHECKING:
-    from conveyor_sdk.position import OpaquePositions
+    from conveyor_sdk.positions.position import OpaquePositions
 
 START = "start"
 OFFSET_MAX = 2**63 - 1
@@ -176,7 +176,7 @@ def _reading(position: Position) -> _Offset | _Value | _Typed | _Text | _Opaque:
 
 def _sdk_positions() -> OpaquePositions:
     """How conveyor-sdk writes values; most commands show no position, and do without its import."""
-    from conveyor_sdk.position import OpaquePositions  # noqa: PLC0415
+    from conveyor_sdk.positions.position import OpaquePositions  # noqa: PLC0415
 
     return OpaquePositions()
 
@@ -193,7 +193,7 @@ def _sdk_value(data: bytes) -> _Value | _Typed | _Opaque | None:
 
 
 def _typed_text(value: object) -> str:
-    from conveyor_sdk import json_text  # noqa: PLC0415 - see `_sdk_positions`
+    from conveyor_sdk.values import json_text  # noqa: PLC0415 - see `_sdk_positions`
 
     form = json_text.loads(json_text.dumps(value))
     return form if isinstance(form, str) and _is_plain(form) else _json(form)
@@ -211,7 +211,7 @@ def _typed_like(committed: object, text: str, example: str) -> object:
 
 
 def _converted(committed: Any, value: Any) -> Any:
-    from conveyor_sdk.typed_scalars import conversion_for  # noqa: PLC0415 - see `_sdk_positions`
+    from conveyor_sdk.values.typed_scalars import conversion_for  # noqa: PLC0415 - see `_sdk_positions`
 
     if committed is None or value is None:
         return value

@@ -1,29 +1,6 @@
-"""What a transform remembers from record to record: values, lists, maps, windows, timers, joins."""
+"""State that a transform keeps between records: values, lists, maps, windows, timers, joins."""
 
-from conveyor_sdk.state.ended_entries import Late
-from conveyor_sdk.state.joins import Join, Pair
-from conveyor_sdk.state.keyed_lists import KeyedList, KeyedLists
-from conveyor_sdk.state.keyed_maps import KeyedMap, KeyedMaps
-from conveyor_sdk.state.state import State
-from conveyor_sdk.state.timers import Timer, Timers
-from conveyor_sdk.state.window_kinds import WindowKind, session, sliding, tumbling
-from conveyor_sdk.state.windows import Window, Windows
+import lazy_loader
 
-__all__ = [
-    "Join",
-    "KeyedList",
-    "KeyedLists",
-    "KeyedMap",
-    "KeyedMaps",
-    "Late",
-    "Pair",
-    "State",
-    "Timer",
-    "Timers",
-    "Window",
-    "WindowKind",
-    "Windows",
-    "session",
-    "sliding",
-    "tumbling",
-]
+# `__init__.pyi` lists the names. Each module is imported when one of its names is first used.
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

@@ -18,8 +18,8 @@ from dis import opmap
 from types import CodeType
 from typing import Any, NamedTuple, TypeVar
 
-from conveyor_sdk.databases.state_table import Entry
 from conveyor_sdk.state.advice import warn_once
+from conveyor_sdk.state.backends.state_table import Entry
 
 T = TypeVar("T")
 _GET_ITER = opmap["GET_ITER"]

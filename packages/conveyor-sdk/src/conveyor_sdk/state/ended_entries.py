@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from conveyor_sdk.databases.state_table import Entry
 from conveyor_sdk.errors import Reject
+from conveyor_sdk.state.backends.state_table import Entry
 from conveyor_sdk.state.emissions import Emissions
 from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.value_types import UNTYPED, ValueType

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from conveyor_sdk.databases.database import SqlTransaction
-from conveyor_sdk.databases.lasting_values import FOREVER
-from conveyor_sdk.databases.remembered_state import KnownState, Read
-from conveyor_sdk.databases.state_table import (
+from conveyor_sdk.destinations.database import SqlTransaction
+from conveyor_sdk.state.backends.persistent_values import FOREVER
+from conveyor_sdk.state.backends.state_cache import KnownState, Read
+from conveyor_sdk.state.backends.state_table import (
     FIRST_END,
     STATE,
     WITHIN,

@@ -21,10 +21,16 @@ from operator import itemgetter
 from types import EllipsisType
 from typing import Any, NamedTuple
 
-from conveyor_sdk.databases.state_table import Entry
-from conveyor_sdk.databases.state_text import key_of, key_text, literal_text, value_of, value_text
 from conveyor_sdk.errors import Reject
 from conveyor_sdk.record import Record
+from conveyor_sdk.state.backends.state_table import Entry
+from conveyor_sdk.state.backends.state_text import (
+    key_of,
+    key_text,
+    literal_text,
+    value_of,
+    value_text,
+)
 from conveyor_sdk.state.emissions import Item, TrackedList
 from conveyor_sdk.state.ended_entries import TAKEN_MAX, EndedEntries, ItemSource, Late
 from conveyor_sdk.state.entries import Entries

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from time import time_ns
 
-from conveyor_sdk.databases.lasting_values import FOREVER
+from conveyor_sdk.state.backends.persistent_values import FOREVER
 from conveyor_sdk.state.entries import Entries
 
 EARLIEST = -FOREVER

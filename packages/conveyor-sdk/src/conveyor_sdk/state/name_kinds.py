@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import json
 
-from conveyor_sdk.databases.database import SqlTransaction
-from conveyor_sdk.databases.lasting_values import FOREVER
-from conveyor_sdk.databases.state_table import SAMPLE, WITHIN, Entry
-from conveyor_sdk.databases.state_text import key_text
+from conveyor_sdk.destinations.database import SqlTransaction
 from conveyor_sdk.errors import Busy
+from conveyor_sdk.state.backends.persistent_values import FOREVER
+from conveyor_sdk.state.backends.state_table import SAMPLE, WITHIN, Entry
+from conveyor_sdk.state.backends.state_text import key_text
 
 SHARED_NAMES = "names with several kinds"
 """The state that has, for each such name, the list of its kinds."""

@@ -9,23 +9,24 @@ from types import EllipsisType
 from typing import Any, Literal
 
 from conveyor_sdk.carrier.end_of_input import HIGHEST_WATERMARK_US
-from conveyor_sdk.databases.database import SqlTransaction
-from conveyor_sdk.databases.lasting_values import FOREVER
-from conveyor_sdk.databases.state_table import SEEKS, WATERMARK, Entry
+from conveyor_sdk.destinations.database import SqlTransaction
+from conveyor_sdk.errors import both_names
+from conveyor_sdk.state.backends.persistent_values import FOREVER
+from conveyor_sdk.state.backends.state_table import SEEKS, WATERMARK, Entry
 from conveyor_sdk.state.emissions import Emissions
 from conveyor_sdk.state.ended_entries import EndedEntries, ItemSource, Late
 from conveyor_sdk.state.entries import Entries
 from conveyor_sdk.state.joins import Join, JoinSide
-from conveyor_sdk.state.keyed_lists import KeyedLists
-from conveyor_sdk.state.keyed_maps import KeyedMaps
-from conveyor_sdk.state.keyed_values import KeyedValues
-from conveyor_sdk.state.lasting_dictionary import LastingDictionary
+from conveyor_sdk.state.keyed.keyed_lists import KeyedLists
+from conveyor_sdk.state.keyed.keyed_maps import KeyedMaps
+from conveyor_sdk.state.keyed.keyed_values import KeyedValues
+from conveyor_sdk.state.keyed.persistent_dictionary import LastingDictionary
+from conveyor_sdk.state.keyed.typed_dictionary import TypedDictionary
 from conveyor_sdk.state.lifetime import Lifetime
 from conveyor_sdk.state.name_kinds import SHARED_NAMES, NameKinds, stored_name
 from conveyor_sdk.state.record_times import NO_RECORD
 from conveyor_sdk.state.stored_keys import AnyKeyEntries
 from conveyor_sdk.state.timers import Timers
-from conveyor_sdk.state.typed_dictionary import TypedDictionary
 from conveyor_sdk.state.value_types import DeclaredType, ValueType, value_type
 from conveyor_sdk.state.window_kinds import Regular, WindowKind, microseconds, moment_of, time_of
 from conveyor_sdk.state.windows import Window, Windows
@@ -179,7 +180,12 @@ class State:
         return known is None or bool(known.value)
 
     def values(
-        self, name: str = "values", *, of: Any = None, kept: Duration | None = None
+        self,
+        name: str = "values",
+        *,
+        of: Any = None,
+        ttl: Duration | None = None,
+        kept: Duration | None = None,
     ) -> KeyedValues:
         """Return a dictionary that stays.
 
@@ -187,48 +193,65 @@ class State:
             name: Tells several of them apart.
             of: The type of the values, such as `Decimal` or `list[Order]`: any type that a
                 handler's hint may name. None: values come back as JSON has them.
-            kept: An entry lasts until the watermark is so far beyond the record that has set it,
+            ttl: An entry lasts until the watermark is so far beyond the record that has set it,
                 such as `"7d"`; None: until it is deleted.
+            kept: The former name of `ttl`.
 
         Raises:
-            ValueError: `kept` is no duration, or the name is empty.
+            ValueError: `ttl` is no duration, or the name is empty.
         """
-        asked = name, kept, of
+        if kept is not None:
+            ttl = _former_ttl("values", ttl, kept)
+        asked = name, ttl, of
         if (known := self._values.get(asked)) is not None:
             return known
         self._open("values", name)
         values: KeyedValues | None = None
         if isinstance(declared := _type_of("values", name, of), DeclaredType):
-            values = TypedDictionary(self.values(name, kept=kept), declared)
-        elif kept is None and name not in self._named:
+            values = TypedDictionary(self.values(name, ttl=ttl), declared)
+        elif ttl is None and name not in self._named:
             values = self._lasting(name)
         if values is None:
-            values = self._keyed_values(name, kept)
+            values = self._keyed_values(name, ttl)
         self._values[asked] = values
         return values
 
     def lists(
-        self, name: str = "lists", *, of: Any = None, kept: Duration | None = None
+        self,
+        name: str = "lists",
+        *,
+        of: Any = None,
+        ttl: Duration | None = None,
+        kept: Duration | None = None,
     ) -> KeyedLists:
         """Return a list for each key: `state.lists("visits")[user].append(page)`.
 
-        Args and errors are those of `values`; `of` and `kept` apply to each item.
+        Args and errors are those of `values`; `of` and `ttl` apply to each item.
         """
-        if (known := self._lists.get((name, kept, of))) is None:
-            entries = self._kept(self._open("lists", name), kept)
-            known = self._lists[name, kept, of] = KeyedLists(*entries, _type_of("lists", name, of))
+        if kept is not None:
+            ttl = _former_ttl("lists", ttl, kept)
+        if (known := self._lists.get((name, ttl, of))) is None:
+            entries = self._expiring(self._open("lists", name), ttl)
+            known = self._lists[name, ttl, of] = KeyedLists(*entries, _type_of("lists", name, of))
         return known
 
     def maps(
-        self, name: str = "maps", *, of: Any = None, kept: Duration | None = None
+        self,
+        name: str = "maps",
+        *,
+        of: Any = None,
+        ttl: Duration | None = None,
+        kept: Duration | None = None,
     ) -> KeyedMaps:
         """Return a dictionary for each key: `state.maps("carts")[user][product] = 2`.
 
-        Args and errors are those of `values`; `of` and `kept` apply to each field's value.
+        Args and errors are those of `values`; `of` and `ttl` apply to each field's value.
         """
-        if (known := self._maps.get((name, kept, of))) is None:
-            entries = self._kept(self._open("maps", name), kept)
-            known = self._maps[name, kept, of] = KeyedMaps(*entries, _type_of("maps", name, of))
+        if kept is not None:
+            ttl = _former_ttl("maps", ttl, kept)
+        if (known := self._maps.get((name, ttl, of))) is None:
+            entries = self._expiring(self._open("maps", name), ttl)
+            known = self._maps[name, ttl, of] = KeyedMaps(*entries, _type_of("maps", name, of))
         return known
 
     def window(
@@ -417,15 +440,15 @@ class State:
     def _source(self, name: str, declared: ValueType) -> ItemSource:
         return ItemSource(name, declared, self.emissions)
 
-    def _keyed_values(self, name: str, kept: Duration | None = None) -> KeyedValues:
-        return KeyedValues(*self._kept(name, kept), _type_of("values", name, None))
+    def _keyed_values(self, name: str, ttl: Duration | None = None) -> KeyedValues:
+        return KeyedValues(*self._expiring(name, ttl), _type_of("values", name, None))
 
-    def _kept(self, name: str, kept: Duration | None) -> tuple[Entries, Lifetime]:
+    def _expiring(self, name: str, ttl: Duration | None) -> tuple[Entries, Lifetime]:
         entries = self._entries(name)
-        if (lifetime := self._lifetimes.get((name, kept))) is None:
-            length = None if kept is None else microseconds(kept)
+        if (lifetime := self._lifetimes.get((name, ttl))) is None:
+            length = None if ttl is None else microseconds(ttl)
             lifetime = Lifetime(entries, self._now, length, self._record_moment)
-            self._lifetimes[name, kept] = lifetime
+            self._lifetimes[name, ttl] = lifetime
         return entries, lifetime
 
     def _record_moment(self) -> int | None:
@@ -470,3 +493,10 @@ def _type_of(kind: str, name: str, hint: Hashable) -> ValueType:
 
 def _time(moment: int | None) -> datetime | None:
     return None if moment is None else time_of(moment)
+
+
+def _former_ttl(method: str, ttl: Duration | None, kept: Duration) -> Duration:
+    """Return the value of `kept=`, the former name of `ttl=`, unless both were passed."""
+    if ttl is not None:
+        raise TypeError(both_names(f"state.{method}()", "ttl", "kept"))
+    return kept

@@ -14,10 +14,10 @@ import json
 from collections.abc import Sequence
 from hashlib import sha256
 
-from conveyor_sdk.databases.database import SqlTransaction
-from conveyor_sdk.databases.lasting_values import FOREVER
-from conveyor_sdk.databases.state_table import WITHIN, Entry
-from conveyor_sdk.databases.state_text import literal_text
+from conveyor_sdk.destinations.database import SqlTransaction
+from conveyor_sdk.state.backends.persistent_values import FOREVER
+from conveyor_sdk.state.backends.state_table import WITHIN, Entry
+from conveyor_sdk.state.backends.state_text import literal_text
 from conveyor_sdk.state.entries import Entries
 
 KEY_BYTES_MAX = 2_048

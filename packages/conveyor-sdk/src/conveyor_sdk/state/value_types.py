@@ -14,12 +14,12 @@ from functools import lru_cache
 from typing import Any
 from uuid import UUID
 
-from conveyor_sdk import json_text
-from conveyor_sdk.databases.state_text import changed_type, key_of, value_of
 from conveyor_sdk.errors import Reject, text_of
-from conveyor_sdk.json_forms import depicted, fault_in, kind_name, with_article
 from conveyor_sdk.state.advice import is_issued, warn_once
-from conveyor_sdk.typed_values import is_supported, maker_for
+from conveyor_sdk.state.backends.state_text import changed_type, key_of, value_of
+from conveyor_sdk.values import json_text
+from conveyor_sdk.values.json_forms import depicted, fault_in, kind_name, with_article
+from conveyor_sdk.values.typed_values import is_supported, maker_for
 
 _EXACT = frozenset({int, str, bool, float, bytes, date, datetime, UUID})
 """Types whose instances need no check: they come back equal, or have no JSON form at all."""

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 from functools import partial, reduce
 from typing import Any
 
-from conveyor_sdk.databases.state_table import Entry
-from conveyor_sdk.databases.state_text import key_of, key_text, value_of
+from conveyor_sdk.state.backends.state_table import Entry
+from conveyor_sdk.state.backends.state_text import key_of, key_text, value_of
 from conveyor_sdk.state.emissions import Item, TrackedList
 from conveyor_sdk.state.ended_entries import TAKEN_MAX, EndedEntries, ItemSource
 from conveyor_sdk.state.entries import Entries

@@ -13,10 +13,10 @@ from contextlib import AbstractContextManager, contextmanager
 from enum import Enum, auto
 from unittest.mock import patch
 
-from conveyor_sdk.calls import CalledService
-from conveyor_sdk.database_service import DatabaseService
-from conveyor_sdk.database_transforms import DatabaseTransform
-from conveyor_sdk.databases.database import Database, Transaction
+from conveyor_sdk.destinations.database import Database, Transaction
+from conveyor_sdk.handlers.calls.called_service import CalledService
+from conveyor_sdk.handlers.transactional.database_service import DatabaseService
+from conveyor_sdk.handlers.transactional.database_transforms import DatabaseTransform
 from conveyor_sdk.testing.scenario import Scenario
 
 IN_A_ROW_MAX = 2

@@ -9,10 +9,10 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from datetime import timedelta
 from time import time_ns
 
-from conveyor_sdk.calls import CalledService
 from conveyor_sdk.errors import SdkError
-from conveyor_sdk.sinks import Sink
-from conveyor_sdk.sources import Source, source
+from conveyor_sdk.handlers.calls.called_service import CalledService
+from conveyor_sdk.handlers.sinks import Sink
+from conveyor_sdk.handlers.sources import Source, source
 from conveyor_sdk.state.window_kinds import microseconds
 from conveyor_sdk.testing.results import PipelineRun
 from conveyor_sdk.testing.run import Run

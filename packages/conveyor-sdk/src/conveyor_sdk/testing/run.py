@@ -6,19 +6,19 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from time import time_ns
 
-from conveyor_sdk.calls import CalledService
+from conveyor_sdk._runtime.workers import Workers
 from conveyor_sdk.carrier import Frame, Origin, from_records
 from conveyor_sdk.carrier.columns import write_u32
 from conveyor_sdk.carrier.end_of_input import end_of_input
-from conveyor_sdk.database_service import flush_databases
-from conveyor_sdk.sources import Source
+from conveyor_sdk.handlers.calls.called_service import CalledService
+from conveyor_sdk.handlers.sources import Source
+from conveyor_sdk.handlers.transactional.database_service import flush_databases
 from conveyor_sdk.testing.results import PIPELINE, PipelineRun
 from conveyor_sdk.testing.scenario import Scenario
 from conveyor_sdk.testing.source_reader import SourceReader
 from conveyor_sdk.testing.stages import Stages
 from conveyor_sdk.testing.temporary_states import temporary_states
 from conveyor_sdk.testing.virtual_time import VirtualTime, tick_at
-from conveyor_sdk.workers import Workers
 
 
 class Run:

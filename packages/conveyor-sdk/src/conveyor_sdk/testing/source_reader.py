@@ -14,16 +14,16 @@ from dataclasses import dataclass
 from itertools import accumulate, pairwise
 from typing import NamedTuple
 
+from conveyor_sdk._runtime.sources.source_stream import SourceStream
+from conveyor_sdk._runtime.workers import Workers
 from conveyor_sdk.carrier import Origin, SourceRecords, split_read_response
 from conveyor_sdk.carrier.columns import read_u32
 from conveyor_sdk.context import context_of
 from conveyor_sdk.errors import SdkError
-from conveyor_sdk.source_stream import SourceStream
-from conveyor_sdk.sources import Source
+from conveyor_sdk.handlers.sources import Source
 from conveyor_sdk.testing.results import PIPELINE, DeadLetter, PipelineRun
 from conveyor_sdk.testing.scenario import Scenario
 from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2
-from conveyor_sdk.workers import Workers
 
 MESSAGES_MAX = 16
 EARLIEST = -(2**63)

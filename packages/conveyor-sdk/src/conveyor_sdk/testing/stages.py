@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from conveyor_sdk.calls import CalledService
+from conveyor_sdk._runtime.workers import Workers
 from conveyor_sdk.carrier import (
     Frame,
     derive,
@@ -18,18 +18,18 @@ from conveyor_sdk.carrier import (
     split_transform_response,
 )
 from conveyor_sdk.carrier.dead_letter_routes import is_dead_letter, reason_and_detail
-from conveyor_sdk.codec import decode_json
-from conveyor_sdk.database_service import DatabaseService
 from conveyor_sdk.errors import CodecError
-from conveyor_sdk.record_requests import SinkRequest, TransformRequest
+from conveyor_sdk.handlers.calls.called_service import CalledService
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRequest
+from conveyor_sdk.handlers.transactional.database_service import DatabaseService
+from conveyor_sdk.handlers.transforms import Transform
 from conveyor_sdk.testing.crashes import Crashed, Crashes
 from conveyor_sdk.testing.repeats import FirstAnswers
 from conveyor_sdk.testing.results import DeadLetter, PipelineRun
 from conveyor_sdk.testing.scenario import Scenario
 from conveyor_sdk.testing.virtual_time import VirtualTime
-from conveyor_sdk.transforms import Transform
+from conveyor_sdk.values.codec import decode_json
 from conveyor_sdk.wire import closed_pb2, record_pb2, sink_pb2
-from conveyor_sdk.workers import Workers
 
 BUSY_TRIES_MAX = 100
 

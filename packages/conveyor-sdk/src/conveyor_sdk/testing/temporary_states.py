@@ -7,8 +7,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from conveyor_sdk.database_transforms import DatabaseTransform
-from conveyor_sdk.databases.sqlite import SqliteDatabase
+from conveyor_sdk.destinations.sqlite.database import SqliteDatabase
+from conveyor_sdk.handlers.transactional.database_transforms import DatabaseTransform
 
 
 @contextmanager

@@ -8,11 +8,11 @@ from conveyor_sdk.carrier import Frame, Origin, from_records
 from conveyor_sdk.carrier.columns import write_u32
 from conveyor_sdk.carrier.requests import record_field
 from conveyor_sdk.clock import TICK
-from conveyor_sdk.codec import encode
 from conveyor_sdk.state.window_kinds import time_of
 from conveyor_sdk.testing.results import PIPELINE
 from conveyor_sdk.testing.scenario import Scenario
 from conveyor_sdk.testing.source_reader import SourceReader
+from conveyor_sdk.values.codec import encode
 from conveyor_sdk.wire import record_pb2
 
 CLOCK = "conveyor.clock"

@@ -10,10 +10,10 @@ from harness.servers.pgbouncer import pgbouncer
 from harness.servers.postgresql import make_database
 
 from conveyor_sdk import sink
-from conveyor_sdk.call_time import NO_LIMIT
 from conveyor_sdk.databases import PostgresDatabase
-from conveyor_sdk.record_requests import SinkRequest, TransformRequest
-from conveyor_sdk.sinks import Sink
+from conveyor_sdk.handlers.calls.call_time import NO_LIMIT
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRequest
+from conveyor_sdk.handlers.sinks import Sink
 from conveyor_sdk.wire import closed_pb2, record_pb2, sink_pb2, transform_pb2
 
 NAME = "server_faults"

@@ -10,9 +10,9 @@ import pytest
 from harness.staged_files import StagedFiles
 
 from conveyor_sdk import Server, sink
-from conveyor_sdk.blocked_calls import unless_blocked
-from conveyor_sdk.call_time import CallTime
+from conveyor_sdk._runtime.blocked_calls import unless_blocked
 from conveyor_sdk.databases import SqliteDatabase, TwoPhaseDatabase
+from conveyor_sdk.handlers.calls.call_time import CallTime
 from conveyor_sdk.wire import record_pb2, sink_pb2, sink_pb2_grpc
 
 pytestmark = pytest.mark.asyncio

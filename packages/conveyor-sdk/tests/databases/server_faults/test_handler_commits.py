@@ -8,7 +8,10 @@ import pytest
 from psycopg import sql
 
 from conveyor_sdk import sink, transform
-from conveyor_sdk.databases.transaction_statements import ending_statement, may_end_transaction
+from conveyor_sdk.destinations.postgresql.transaction_statements import (
+    ending_statement,
+    may_end_transaction,
+)
 
 ENDING = [
     "COMMIT",

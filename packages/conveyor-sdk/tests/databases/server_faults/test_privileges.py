@@ -14,8 +14,9 @@ from harness.staged_files import StagedFiles
 
 from conveyor_sdk import Reject, sink, transform
 from conveyor_sdk.databases import TwoPhaseDatabase, postgresql_ddl
-from conveyor_sdk.databases.stored_stages import StageKey, stored_stages
-from conveyor_sdk.state import State, changes, saved_state
+from conveyor_sdk.destinations.stored_stages import StageKey, stored_stages
+from conveyor_sdk.state import State
+from conveyor_sdk.state.checkpoints import changes, saved_state
 from conveyor_sdk.testing import run_pipeline, source_of
 
 PAGE = (Path(__file__).parents[5] / "docs" / "postgresql.md").read_text()

@@ -15,8 +15,8 @@ from harness.servers.postgresql import postgresql_server
 from harness.staged_files import StagedFiles
 
 from conveyor_sdk import Partial, Reject, sink, transform
-from conveyor_sdk.call_time import CallTime
 from conveyor_sdk.databases import PostgresDatabase, SqliteDatabase, TwoPhaseDatabase
+from conveyor_sdk.handlers.calls.call_time import CallTime
 from conveyor_sdk.state import State
 
 BOTH_WAIT = {1: "BUSY", 2: "BUSY"}

@@ -7,8 +7,9 @@ from time import sleep
 import psycopg
 import pytest
 
-from conveyor_sdk.call_time import CallTime
-from conveyor_sdk.databases import PostgresDatabase, postgresql
+from conveyor_sdk.databases import PostgresDatabase
+from conveyor_sdk.destinations.postgresql import database as postgresql
+from conveyor_sdk.handlers.calls.call_time import CallTime
 
 IDLE = "idle_in_transaction_session_timeout"
 

@@ -6,7 +6,8 @@ from contextlib import closing
 import pytest
 
 from conveyor_sdk import Partial, Reject, sink, transform
-from conveyor_sdk.databases import SqliteDatabase, sqlite
+from conveyor_sdk.databases import SqliteDatabase
+from conveyor_sdk.destinations.sqlite import database as sqlite
 
 
 @pytest.fixture

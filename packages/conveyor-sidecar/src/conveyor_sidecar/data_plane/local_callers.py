@@ -16,7 +16,7 @@ import grpc
 from conveyor_grpc.errors import UnauthenticatedError
 from conveyor_grpc.interceptors import Context, WrappingInterceptor, abort
 from conveyor_sdk.carrier import StreamRefused
-from conveyor_sdk.local_token import OPEN_METHODS, is_beside, presented, refusal
+from conveyor_sdk.process.local_token import OPEN_METHODS, is_beside, presented, refusal
 from conveyor_sdk.wire.carrier_pb2 import Introduction
 
 _OVER_TLS = [b"ssl"]

@@ -45,7 +45,7 @@ from conveyor_sdk.carrier import (
 )
 from conveyor_sdk.carrier.handshake import STREAM
 from conveyor_sdk.carrier.stream import Receive
-from conveyor_sdk.local_token import is_beside
+from conveyor_sdk.process.local_token import is_beside
 from conveyor_sdk.wire import carrier_pb2, frame_pb2
 from conveyor_sidecar.core.events import LinkDown
 from conveyor_sidecar.core.messages import LaneMessage

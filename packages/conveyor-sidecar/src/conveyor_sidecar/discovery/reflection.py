@@ -25,8 +25,8 @@ from google.protobuf.message import DecodeError
 from grpc_reflection.v1alpha import reflection_pb2
 
 from conveyor_registry.model import is_name
-from conveyor_sdk.channels import open_channel
-from conveyor_sdk.local_token import ADVICE, bearer
+from conveyor_sdk.process.channels import open_channel
+from conveyor_sdk.process.local_token import ADVICE, bearer
 from conveyor_sdk.wire import info_pb2
 from conveyor_sidecar.errors import ProbeBusyError, ProbeError, ProbeRejectedError
 

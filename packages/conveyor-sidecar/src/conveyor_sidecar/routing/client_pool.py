@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING
 import grpc
 import grpc.aio
 
-from conveyor_sdk.channels import open_channel
-from conveyor_sdk.local_token import bearer, is_beside
+from conveyor_sdk.process.channels import open_channel
+from conveyor_sdk.process.local_token import bearer, is_beside
 from conveyor_sidecar.owned_tasks import OwnedTasks
 from conveyor_sidecar.routing.stream_clients import StreamCall, StreamClients, grpc_call
 from conveyor_sidecar.routing.token_channel import no_token, with_token

@@ -20,9 +20,9 @@ from functools import partial
 import grpc
 import grpc.aio
 
-from conveyor_sdk.cancellation import cancellations
 from conveyor_sdk.carrier import MessageStream, StreamLimits
 from conveyor_sdk.carrier.handshake import STREAM
+from conveyor_sdk.process.cancellation import cancellations
 from conveyor_sdk.wire import frame_pb2
 from conveyor_sidecar.core.effects import OpenLink
 from conveyor_sidecar.core.events import LinkDown, LinkUp

@@ -18,7 +18,7 @@ from typing import Any, Protocol
 import grpc
 import grpc.aio
 
-from conveyor_sdk.local_token import Metadata
+from conveyor_sdk.process.local_token import Metadata
 from conveyor_sidecar.http2.client import Http2Call, Http2Client, NotUsableError
 
 logger = logging.getLogger(__name__)

@@ -12,7 +12,7 @@ from typing import Any, cast
 
 import grpc.aio
 
-from conveyor_sdk.local_token import Metadata, bearer
+from conveyor_sdk.process.local_token import Metadata, bearer
 
 _KINDS_OF_METHODS = frozenset({"unary_unary", "unary_stream", "stream_unary", "stream_stream"})
 

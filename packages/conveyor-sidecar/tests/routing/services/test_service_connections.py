@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 from conveyor_sdk import Server, transform
-from conveyor_sdk.call_sessions import CallSession
+from conveyor_sdk._runtime.streams.call_sessions import CallSession
 from conveyor_sdk.carrier import StreamLimits
 from conveyor_sdk.carrier.exchange import PROCESS_METHOD
 from conveyor_sdk.wire import info_pb2, record_pb2, transform_pb2

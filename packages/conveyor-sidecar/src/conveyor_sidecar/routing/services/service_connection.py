@@ -2,7 +2,8 @@
 
 A call with one request and one answer outlives its connection: the process keeps what it has
 answered until it has heard that the answer came, and `resume` tells it on the next connection which
-calls are still waited for (`conveyor_sdk.call_sessions` is the other end). So no handler runs twice
+calls are still waited for (`conveyor_sdk._runtime.streams.call_sessions` is the other end).
+So no handler runs twice
 because a connection broke. Streams of sources end with their connection.
 """
 

@@ -31,8 +31,8 @@ from conveyor_sdk.carrier import (
 )
 from conveyor_sdk.carrier.exchange import READ_METHOD, SHORT_BYTES, source_answer_of
 from conveyor_sdk.carrier.requests import plain_batch
-from conveyor_sdk.log_offsets import IDENTITY_BYTES_MAX, LOG_MARKER
-from conveyor_sdk.position import log_identity
+from conveyor_sdk.positions.log_offsets import IDENTITY_BYTES_MAX, LOG_MARKER
+from conveyor_sdk.positions.position import log_identity
 from conveyor_sdk.wire import record_pb2, source_pb2
 from conveyor_sdk.wire.carrier_pb2 import Exchange
 from conveyor_sidecar.core.effects import OpenSource

@@ -13,7 +13,7 @@ import math
 import grpc
 import grpc.aio
 
-from conveyor_sdk.local_token import ADVICE
+from conveyor_sdk.process.local_token import ADVICE
 from conveyor_sidecar.routing.client_pool import ClientPool
 from conveyor_sidecar.routing.routing_table import LocalService
 from conveyor_sidecar.routing.services.call_failures import Status

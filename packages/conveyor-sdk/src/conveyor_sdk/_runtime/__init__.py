@@ -1,0 +1,1 @@
+"""The server that runs declared services: gRPC servicers, worker threads and shutdown."""

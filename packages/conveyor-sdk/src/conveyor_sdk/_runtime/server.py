@@ -1,0 +1,304 @@
+"""A process that serves: port, health, reflection, `Describe`, signals.
+
+`run()` is the last line of a program: it serves every service that was declared, until SIGTERM or
+SIGINT. Then health says NOT_SERVING, generators of sources are closed and what they had yielded is
+sent, and every call that was begun is answered, within the drain time. Only then the port closes,
+because a sidecar takes a service without a port for gone; and the process ends with status 0.
+Ctrl-C a second time, or SIGTERM more than a second after the first signal, ends it at once.
+
+It binds loopback unless it is told otherwise: the sidecar is in the same pod. `grpc.so_reuseport`
+is off, since with it two processes would share a port in silence. With `CONVEYOR_LOCAL_TOKEN` it
+serves only those who have that token (`local_token.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import sys
+import threading
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from types import TracebackType
+
+from grpc_health.v1 import health, health_pb2, health_pb2_grpc
+from grpc_reflection.v1alpha import reflection
+
+from conveyor_sdk._runtime.open_calls import OpenCalls
+from conveyor_sdk._runtime.servicers import Handlers, InfoServicer, generic_handlers
+from conveyor_sdk._runtime.stalls import StallWatch
+from conveyor_sdk._runtime.stop_signals import stop_signals
+from conveyor_sdk._runtime.streams.stream_server import StreamServer
+from conveyor_sdk._runtime.token_check import TokenCheck
+from conveyor_sdk._runtime.workers import Workers
+from conveyor_sdk.errors import ServeError
+from conveyor_sdk.handlers.definition import Service, declared_services
+from conveyor_sdk.handlers.push_source import Pushing
+from conveyor_sdk.handlers.transactional.database_service import DatabaseService, flush_databases
+from conveyor_sdk.log_lines import flush_standard_error, patient_last_resort, standard_error_handler
+from conveyor_sdk.process.allocator import keep_freed_memory
+from conveyor_sdk.process.channels import make_server
+from conveyor_sdk.process.forks import own_sockets
+from conveyor_sdk.process.local_token import TokenError, local_token
+from conveyor_sdk.process.ports import candidate_ports, is_free
+from conveyor_sdk.wire import info_pb2, info_pb2_grpc
+
+DRAIN_S = 25.0
+HEARD_S = 0.1
+"""Between saying that nothing new is taken and refusing it: sidecars hear it, and send no more."""
+ANSWERS_SENT_S = 2.0
+"""How long the last answers may take to leave, once their handlers have returned."""
+LAST_WORDS_S = 3.0
+"""How long a process that leaves running handlers behind waits for who reads its output."""
+MESSAGE_BYTES_MAX = 16 * 1024 * 1024
+CONCURRENT_RPCS_MAX = 1024
+LOOPBACK = "127.0.0.1"
+
+_log = logging.getLogger("conveyor_sdk.server")
+
+_OPTIONS = (
+    ("grpc.so_reuseport", 0),
+    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.http2.min_recv_ping_interval_without_data_ms", 5_000),
+    ("grpc.keepalive_permit_without_calls", 1),
+)
+
+
+class Server:
+    """Serves services; an async context manager.
+
+    Args:
+        services: What to serve; at least one, no two of the same kind and name.
+        host: Address to listen on; or a socket, `unix:/path`, which needs no port.
+        ports: Ports to try in order; 0 is any free one.
+        drain: Seconds that calls in flight have when it closes.
+        environ: Has the token, and says where the sidecar is; by default the process's environment.
+
+    Raises:
+        ServeError: There is nothing to serve, or `CONVEYOR_LOCAL_TOKEN` gives no token.
+    """
+
+    def __init__(
+        self,
+        services: Sequence[Service],
+        *,
+        host: str = LOOPBACK,
+        ports: Sequence[int] = (0,),
+        drain: float = DRAIN_S,
+        environ: Mapping[str, str] | None = None,
+    ) -> None:
+        _check(services)
+        environ = os.environ if environ is None else environ
+        try:
+            self._token = local_token(environ)
+        except TokenError as error:
+            raise ServeError(str(error)) from None
+        self.host = host
+        self.port = 0
+        self._services = list(services)
+        self._ports = list(ports)
+        self._drain = drain
+        self.workers = Workers(self._services)
+        self._pushing = Pushing(self._services, environ, self._token)
+        self._apart = ExitStack()
+        self._stalls = StallWatch()
+
+    async def __aenter__(self) -> Server:
+        """Listen and serve.
+
+        Raises:
+            ServeError: No port is free.
+        """
+        checks = [TokenCheck(self._token)] if self._token else []
+        self._server = make_server(_OPTIONS, interceptors=checks, calls_max=CONCURRENT_RPCS_MAX)
+        self._handlers = Handlers(self._services, self.workers)
+        self._calls = OpenCalls(self._handlers.stopping)
+        implemented = {
+            name: self._calls.counted(handler)
+            for name, handler in generic_handlers(self._handlers).items()
+        }
+        self._server.add_generic_rpc_handlers(tuple(implemented.values()))
+        self._streams = StreamServer(implemented, self._token)
+        described = InfoServicer(self._services, self._pushing, self._streams.offers)
+        info_pb2_grpc.add_ServiceInfoServicer_to_server(described, self._server)
+        self._health = health.aio.HealthServicer()
+        health_pb2_grpc.add_HealthServicer_to_server(self._health, self._server)
+        info = info_pb2.DESCRIPTOR.services_by_name["ServiceInfo"].full_name
+        if any(isinstance(one, DatabaseService) for one in self._services):
+            from conveyor_sdk._runtime.state_service import add_stage_states  # noqa: PLC0415 - few need it
+
+            add_stage_states(self._services, self._server)
+        names = (*implemented, info, health.SERVICE_NAME, reflection.SERVICE_NAME)
+        reflection.enable_server_reflection(names, self._server)
+        for name in ("", info, *implemented):
+            await self._health.set(name, health_pb2.HealthCheckResponse.SERVING)
+        self.port = self._bind()
+        await self._streams.start(self.host)
+        places = (self.port or self.host.removeprefix("unix:"), *self._streams.places)
+        self._apart.enter_context(own_sockets(places))
+        await self._server.start()
+        self._pushing.start()
+        self._stalls.start()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        """Drain and close."""
+        await self.close(self._drain)
+
+    async def close(self, drain: float) -> None:
+        """Say that nothing new is taken, let calls in flight end within `drain` seconds, close."""
+        time = asyncio.get_running_loop().time
+        end = time() + drain
+        self._stalls.stop()
+        await self._pushing.stop(drain)  # first: what it emits may end in a sink of this process
+        await self._health.enter_graceful_shutdown()
+        await asyncio.sleep(max(0.0, min(end - time(), HEARD_S)))
+        self._handlers.stopping.set()
+        self._streams.stopping = True
+        await self._calls.ended(end - time())
+        left = max(0.0, min(end - time(), ANSWERS_SENT_S))
+        await asyncio.gather(self._server.stop(left), self._streams.close(left))
+        self.workers.close()
+        flush_databases(self._services)
+        self._apart.close()
+
+    def _bind(self) -> int:
+        if self.host.startswith("unix:"):
+            return self._bind_socket()
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        for port in self._ports:
+            if port and not is_free(self.host, port):
+                continue
+            try:
+                return self._server.add_insecure_port(f"{host}:{port}")
+            except RuntimeError as error:
+                _log.info("port %s was taken between probe and bind: %s", port, error)
+        if len(self._ports) == 1:
+            raise ServeError(
+                f"port {self._ports[0]} of {self.host} is taken by another process; stop it or "
+                "set PORT to a free one"
+            )
+        raise ServeError(
+            f"all ports from {self._ports[0]} to {self._ports[-1]} of {self.host} are taken; "
+            "stop a process, set PORT, or widen DISCOVERY_START_PORT to DISCOVERY_END_PORT for "
+            "service and sidecar"
+        )
+
+    def _bind_socket(self) -> int:
+        try:
+            self._server.add_insecure_port(self.host)
+        except RuntimeError as error:
+            raise ServeError(f"cannot listen on {self.host}: {error}") from error
+        return 0
+
+
+def _check(services: Sequence[Service]) -> None:
+    if not services:
+        raise ServeError("there is nothing to serve: declare a @source, @transform or @sink first")
+    seen: dict[tuple[str, str], Service] = {}
+    for service in services:
+        first = seen.setdefault((service.word, service.name), service)
+        if first is not service:
+            raise ServeError(
+                f"two {service.word}s are named {service.name!r}: {_place(first)} and "
+                f"{_place(service)}; give one of them another name"
+            )
+
+
+def _place(service: Service) -> str:
+    return f"{getattr(service, '__module__', '')}.{getattr(service, '__qualname__', service.name)}"
+
+
+async def serve(
+    *services: Service,
+    host: str = LOOPBACK,
+    port: int | None = None,
+    drain: float = DRAIN_S,
+    environ: Mapping[str, str] | None = None,
+) -> Server:
+    """Serve until SIGTERM or SIGINT; return the closed server.
+
+    Args:
+        *services: What to serve; by default all that were declared.
+        host: Address to listen on; or a socket, `unix:/path`, which needs no port.
+        port: Port to listen on; by default `PORT`, or the first free one of the discovery range.
+        drain: Seconds that calls in flight have at the end.
+        environ: Environment; by default the process's.
+
+    Raises:
+        ServeError: No port is free, or there is nothing to serve.
+    """
+    ports = candidate_ports(os.environ if environ is None else environ) if port is None else [port]
+    server = Server(
+        services or declared_services(),
+        host=host,
+        ports=ports,
+        drain=drain,
+        environ={**os.environ, **(environ or {})},
+    )
+    await _until_stopped(server, drain, until_exit=False)
+    return server
+
+
+async def _until_stopped(server: Server, drain: float, *, until_exit: bool) -> None:
+    with patient_last_resort(), stop_signals(until_exit=until_exit) as wish:
+        async with server:
+            names = ", ".join(f"{s.word} {s.name}" for s in server._services)
+            _log.info("serving %s on %s:%s", names, server.host, server.port)
+            await wish.asked.wait()
+            _log.info("draining; at most %s s", drain)
+            closing = asyncio.create_task(server.close(drain))
+            insisted = asyncio.create_task(wish.insisted.wait())
+            await asyncio.wait({closing, insisted}, return_when=asyncio.FIRST_COMPLETED)
+            if not closing.done():
+                await server.close(0)
+            await closing
+            insisted.cancel()
+
+
+def run(
+    *services: Service, host: str = LOOPBACK, port: int | None = None, drain: float = DRAIN_S
+) -> None:
+    """Serve until SIGTERM or SIGINT: the last line of a program. See `serve` for the arguments.
+
+    Ends the process with status 1 and one line if it cannot serve.
+    """
+    if not logging.getLogger().handlers:
+        logging.basicConfig(
+            level=logging.INFO,
+            format="%(asctime)s %(levelname)s %(name)s: %(message)s",
+            handlers=[standard_error_handler()],
+        )
+    keep_freed_memory()
+    try:
+        ports = candidate_ports(os.environ) if port is None else [port]
+        server = Server(services or declared_services(), host=host, ports=ports, drain=drain)
+        asyncio.run(_until_stopped(server, drain, until_exit=True))
+    except ServeError as error:
+        sys.exit(f"error: {error}")
+    finally:  # what Python says of an exception comes after what was logged before it
+        flush_standard_error()
+    if server.workers.busy:
+        _log.warning("%s handlers have not returned; leaving without them", server.workers.busy)
+        _last_words()
+        os._exit(1)
+
+
+def _last_words() -> None:
+    """Write out what the program has said, as long as somebody reads it."""
+
+    def write_out() -> None:
+        logging.shutdown()
+        sys.stdout.flush()
+
+    writer = threading.Thread(target=write_out, daemon=True)
+    writer.start()
+    writer.join(LAST_WORDS_S)
+    flush_standard_error()

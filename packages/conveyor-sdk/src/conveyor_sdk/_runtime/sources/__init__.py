@@ -1,0 +1,1 @@
+"""Streaming a source's partitions to the sidecar, within the credit that it grants."""

@@ -1,0 +1,448 @@
+"""One open partition of a source: reading, batching, sending within the credit.
+
+Two tasks serve an open partition: the reader drives the user's generator into a buffer of one
+batch, the sender empties it when it is full, when its oldest record has waited for the linger time,
+or at once if the last batch went out longer ago than that, as far as the credit reaches. So a
+generator that never waits is read in full batches, and one that trickles is not held up. As long as
+batches are soon full, or have to wait for credit, each next one may be larger. A generator that
+waits without `await` is made to share the loop (`loop_share.py`).
+
+What was yielded is turned into a payload at once, and copied once, when its batch is joined
+(`carrier/record_run.py`). Plain `bytes` with stable offsets do not even come by here one by one.
+
+A record above the limit is not sent; its size, digest and position are (`Oversize`), so that it is
+missed by name and the source goes on. So it is with a value that has no payload form: its dead
+letter tells which field is to blame, and shows the value.
+
+What the generator raises ends the partition with a failure after everything that it had yielded;
+the sidecar opens it again when it sees fit. When a generator simply returns, a bounded source has
+finished the partition, and any other has nothing more for the moment: it is asked again a second
+later, and the sidecar does not notice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from datetime import timedelta
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from conveyor_sdk._runtime.sources.loop_share import LoopShare
+from conveyor_sdk.carrier import (
+    FRAME_BYTES_MAX,
+    FRAME_BYTES_TARGET,
+    FRAME_RECORDS_MAX,
+    RECORD_BYTES_MAX,
+    native,
+)
+from conveyor_sdk.carrier.columns import varint
+from conveyor_sdk.carrier.record_run import NOT_TAKEN, TAKEN
+from conveyor_sdk.context import Context
+from conveyor_sdk.errors import CodecError, Outcome
+from conveyor_sdk.handlers.calls.failures import handler_errors, kind_of, meant, valid_text
+from conveyor_sdk.handlers.sources import Source
+from conveyor_sdk.positions.log_offsets import LogOffset, LogTracker, Progress
+from conveyor_sdk.positions.position import checked_offset, log_identity
+from conveyor_sdk.record import PAYLOAD_BYTES_MAX, Record, in_source, other_fields, to_wire
+from conveyor_sdk.values.codec import encode, with_payload
+from conveyor_sdk.values.json_forms import depicted
+from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2
+
+LINGER_S = 0.005
+BATCH_TIMES_MAX = 4
+"""A batch may be so many times `FRAME_RECORDS_MAX`, if those before it were quick, or waited."""
+QUICK_S = 0.01
+"""So long a batch may take that is to be followed by a larger one: nothing else runs meanwhile."""
+WAITING_MAX = 32
+"""While more partitions wait for credit their batches stay small, for the sake of memory."""
+REOPEN_AFTER_S = 1.0
+"""When the generator of an unbounded source returns, it is asked again after this."""
+_log = logging.getLogger("conveyor_sdk.partition_stream")
+
+_troubles: WeakKeyDictionary[Source, dict[str, str]] = WeakKeyDictionary()
+"""What was said last of each partition that fails, which is opened again and again."""
+
+Write = Callable[[bytes], Awaitable[None]]
+"""Sends a serialized `ReadResponse`."""
+
+
+class Credit:
+    """What the sidecar has granted for the stream, and what was sent.
+
+    Thousands of partitions may wait for it. They have their turns in the order in which they came,
+    and a grant wakes as many as it lets send.
+    """
+
+    def __init__(self) -> None:
+        self._records_limit = 0
+        self._bytes_limit = 0
+        self._records = 0
+        self._bytes = 0
+        self._waiting: deque[asyncio.Future[None]] = deque()
+
+    @property
+    def place_in_line(self) -> int:
+        """How many will wait if another one asks; 0: it need not."""
+        return len(self._waiting) + 1 if self._waiting or not self._open() else 0
+
+    def grant(self, credit: record_pb2.Credit) -> None:
+        """Raise the limits; a grant that is below an earlier one is old news."""
+        self._records_limit = max(self._records_limit, credit.records_limit)
+        self._bytes_limit = max(self._bytes_limit, credit.bytes_limit)
+        self._wake_next()
+
+    async def available(self) -> int:
+        """Return for how many records there is credit, as soon as it is the caller's turn.
+
+        What is sent is to be spent before anything else is awaited.
+        """
+        if self.place_in_line:
+            turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self._waiting.append(turn)
+            try:
+                await turn
+            except asyncio.CancelledError:
+                self._waiting.remove(turn)
+                self._wake_next()
+                raise
+            self._waiting.popleft()
+        return self._records_limit - self._records
+
+    def spend(self, records: int, size: int) -> None:
+        """Note what is being sent."""
+        self._records += records
+        self._bytes += size
+        self._wake_next()
+
+    def _wake_next(self) -> None:
+        if self._waiting and self._open() and not self._waiting[0].done():
+            self._waiting[0].set_result(None)
+
+    def _open(self) -> bool:
+        return self._records < self._records_limit and self._bytes < self._bytes_limit
+
+
+class PartitionStream:
+    """One open partition."""
+
+    def __init__(
+        self, source: Source, name: str, resume: bytes, credit: Credit, write: Write
+    ) -> None:
+        self.name = name
+        self.position = resume
+        self.has_sent = False
+        self._partition = closed_pb2.ClosedSourceBatch(partition=name).SerializeToString()
+        self._source = source
+        self._credit = credit
+        self._write = write
+        self._run = native.record_run.SourceRun(PAYLOAD_BYTES_MAX)
+        self._expect(1)
+        self._last_mark: int | bytes = resume
+        self._mark = self._offset if source.stable_offsets else source.positions.encode
+        self._stored_identity = log_identity(resume)
+        self._logs: LogTracker | None = None
+        self._resumed_at = -1
+        self._last_sent_at = 0.0
+        self._linger: asyncio.TimerHandle | None = None
+        self._ready = asyncio.Event()
+        self._room = asyncio.Event()
+        self._exhausted = False
+        self._unfit_said = False
+        self._writing = False
+        self._stopping = False
+        self._interrupted = False
+        self._tasks: tuple[asyncio.Task[None], ...] = ()
+        self._final: source_pb2.ReadResponse | None = None
+
+    async def run(self, context: Context) -> None:
+        """Read and send until the partition ends; then say how it ended."""
+        if self._stopping:
+            return
+        reader = asyncio.create_task(self._read(context))
+        sender = asyncio.create_task(self._send())
+        self._tasks = (reader, sender)
+        try:
+            await asyncio.wait(self._tasks, return_when=asyncio.FIRST_EXCEPTION)
+            for task in self._tasks:
+                if task.done() and not task.cancelled():
+                    task.result()
+            if self._final is not None and not self._stopping:
+                await self._write(self._final.SerializeToString())
+        finally:
+            self._interrupted = True
+            for task in self._tasks:
+                task.cancel()
+            await asyncio.gather(*self._tasks, return_exceptions=True)
+            if self._linger is not None:
+                self._linger.cancel()
+
+    def stop(self) -> None:
+        """Let `run` end soon: nothing more is read, what is not being sent yet is dropped."""
+        self._stopping = self._interrupted = True
+        if self._tasks:
+            reader, sender = self._tasks
+            reader.cancel()
+            if not self._writing:
+                sender.cancel()
+
+    def finish(self) -> None:
+        """Let `run` end soon: nothing more is read, and what was yielded is sent."""
+        if not self._tasks:
+            self._stopping = True
+            return
+        reader, _ = self._tasks
+        self._interrupted = True
+        reader.add_done_callback(lambda _: self._read_out())
+        reader.cancel()
+
+    def _read_out(self) -> None:
+        self._exhausted = True
+        self._ready.set()
+
+    async def _read(self, context: Context) -> None:
+        in_source.set(True)  # for this task
+        try:
+            await self._read_on(context)
+            while not (self._source.bounded or self._stopping):
+                await asyncio.sleep(REOPEN_AFTER_S)
+                await self._read_on(context)
+            if self._stopping:
+                return
+            self._final = source_pb2.ReadResponse(finished=source_pb2.Finished(partition=self.name))
+        except handler_errors(self._interrupted) as error:
+            self._final = self._failed(error)
+        self._read_out()
+
+    async def _read_on(self, context: Context) -> None:
+        """Read behind the last record until the generator returns."""
+        run, stable = self._run, self._source.stable_offsets
+        position = self._after(run.last if run.last >= 0 else self._last_mark)
+        resume = self._source.positions.decode(position) if position else None
+        if stable and isinstance(resume, int):
+            resume = self._resume_offset(resume)
+        share = LoopShare(self._source, run)
+        async with aclosing(self._source.open(self.name, resume, context)) as generator:
+            async for yielded in generator:
+                item = yielded
+                if type(item) is tuple and len(item) == 2 and type(item[0]) is dict:
+                    item = (with_payload(item[0]), item[1])
+                taken = run.take(item) if stable else NOT_TAKEN
+                if taken == TAKEN:
+                    continue
+                if taken == NOT_TAKEN:
+                    self._take(item)
+                if run.count == 1:
+                    self._wake_sender()
+                if share.due():
+                    self._ready.set()
+                    await share.give()
+                while run.full and not self._stopping:
+                    self._ready.set()
+                    self._room.clear()
+                    await self._room.wait()
+                if self._stopping:
+                    return
+
+    def _resume_offset(self, offset: int) -> int:
+        """Return `resume`, with its log if the source may have one."""
+        self._resumed_at = offset
+        if self._logs is None and not (self._stored_identity or self._source.offsets_have_gaps):
+            return offset
+        return self._tracker().resume(offset, self._stored_identity)
+
+    def _tracker(self) -> LogTracker:
+        if self._logs is None:
+            self._logs = LogTracker(self._skip)
+        return self._logs
+
+    def _skip(self, start: int, end: Progress) -> None:
+        """Move the position over a gap, unless the generator may still hold earlier records."""
+        run = self._run
+        if (
+            start == (run.last + 1 if run.last >= 0 else self._resumed_at)
+            and end.offset >= start > 0
+        ):
+            run.last = end.offset - 1
+            self._tracker().skip(end)
+            self._ready.set()
+
+    def _take(self, item: object) -> None:
+        if not isinstance(item, tuple) or len(item) != 2:
+            raise TypeError(f"a source yields pairs (value, position), not {depicted(item)}")
+        value, position = item
+        run = self._run
+        mark = self._last_mark = self._mark(position)
+        count, size = run.count, run.size
+        try:
+            if isinstance(value, Record):
+                added = run.add(encode(value.value), other_fields(value))
+            else:
+                added = run.add(encode(value), b"")
+            if added > RECORD_BYTES_MAX:
+                run.cut_back(count, size)
+                run.add_unsent(self._too_large(value, position, added))
+        except CodecError as error:
+            run.add_unsent(self._unfit(value, position, error))
+        run.marks.append(mark)
+
+    def _offset(self, position: object) -> int:
+        offset = checked_offset(int(position) if type(position) is LogOffset else position)
+        if offset <= self._run.last:
+            raise ValueError(
+                f"offset {offset} after {self._run.last}: offsets grow within a partition"
+            )
+        self._run.last = offset
+        if type(position) is LogOffset:
+            (self._logs or self._tracker()).follow(position)
+        return offset
+
+    def _too_large(self, value: object, position: object, size: int) -> source_pb2.Oversize:
+        named = self._named(position)
+        named.size = size
+        named.sha256 = hashlib.sha256(to_wire(value).payload).digest()
+        return named
+
+    def _unfit(self, value: object, position: object, error: CodecError) -> source_pb2.Oversize:
+        named = self._named(position)
+        named.reason = kind_of(error)[1]
+        named.detail = valid_text(depicted(value))
+        if not self._unfit_said:
+            self._unfit_said = True
+            _log.warning(
+                "source %s, partition %s: the record at position %s is a dead letter: %s; of "
+                "others like it only the dead letters tell",
+                self._source.name,
+                self.name,
+                depicted(position),
+                named.reason,
+            )
+        return named
+
+    def _named(self, position: object) -> source_pb2.Oversize:
+        return source_pb2.Oversize(
+            position=self._source.positions.encode(position),
+            offset=self._run.last if self._source.stable_offsets else 0,
+        )
+
+    def _wake_sender(self) -> None:
+        loop = asyncio.get_running_loop()
+        due = self._last_sent_at + LINGER_S
+        if loop.time() >= due:
+            self._ready.set()
+        else:
+            self._linger = loop.call_at(due, self._ready.set)
+
+    def _expect(self, times: int) -> None:
+        """Set how much makes a full batch."""
+        self._batch_times = times
+        self._run.count_full = times * FRAME_RECORDS_MAX
+        self._run.size_full = times * FRAME_BYTES_TARGET
+
+    async def _send(self) -> None:
+        run = self._run
+        while not self._stopping and not (self._exhausted and self._has_sent_all()):
+            await self._ready.wait()
+            self._ready.clear()
+            while run.count and not self._stopping:
+                self._adapt()
+                credit = await self._credit.available()
+                parts, marks, size = run.cut(credit, FRAME_BYTES_MAX)
+                self._credit.spend(len(marks), size)
+                if not self.has_sent:
+                    _troubles.get(self._source, {}).pop(self.name, None)
+                    self._compare_with_resume(marks[0])
+                self._room.set()
+                self._writing = True
+                batch = self._batch(parts, marks)
+                if self._logs and (identity := self._logs.new_identity(marks[-1])) is not None:
+                    await self._write(self._progress(Progress(0, identity)))
+                await self._write(batch)
+                self._writing = False
+                self.position = self._after(marks[-1])
+                self.has_sent = True
+                self._last_sent_at = asyncio.get_running_loop().time()
+            if self._logs and not self._stopping and (gap_end := self._logs.take_gap()):
+                self._writing = True
+                await self._write(self._progress(gap_end))
+                self._writing = False
+
+    def _has_sent_all(self) -> bool:
+        return not self._run.count and (self._logs is None or self._logs.gap_end is None)
+
+    def _progress(self, progress: Progress) -> bytes:
+        message = source_pb2.LogProgress(
+            partition=self.name, log_identity=progress.identity, next_offset=progress.offset
+        )
+        return source_pb2.ReadResponse(progress=message).SerializeToString()
+
+    def _compare_with_resume(self, first: int | bytes) -> None:
+        """Warn if records seem to have the offset of the next one: each restart would lose one."""
+        has_gaps = self._source.offsets_have_gaps or self._logs is not None
+        if not (self._source.stable_offsets and self.position) or has_gaps:
+            return
+        resume = self._source.positions.decode(self.position)
+        if isinstance(resume, int) and first == resume + 1:
+            _log.warning(
+                "source %s, partition %s: asked for offset %d and what follows, it began with %d."
+                " If there is no record %d, all is well; else it was lost: with stable_offsets a"
+                " record's position is its own offset, not that of the next one",
+                *(self._source.name, self.name, resume, first, resume),
+            )
+
+    def _adapt(self) -> None:
+        """Choose the size of the next batch, as this one leaves."""
+        took_s = asyncio.get_running_loop().time() - self._last_sent_at
+        quick = self._run.full and took_s < QUICK_S
+        # What has to wait for credit anyway is no later for being more.
+        grows = quick or (self.has_sent and 0 < self._credit.place_in_line <= WAITING_MAX)
+        self._expect(min(2 * self._batch_times, BATCH_TIMES_MAX) if grows else 1)
+
+    def _batch(self, parts: list[Any], marks: list[Any]) -> bytes:
+        """Return the message with these records; see `SourceRun` for what they are."""
+        rest = closed_pb2.ClosedSourceBatch()
+        if self._run.unsent:
+            sent: list[bytes] = []
+            of_sent: list[Any] = []
+            for head, body, mark in zip(parts[::2], parts[1::2], marks, strict=True):
+                if head:
+                    sent += (head, body)
+                    of_sent.append(mark)
+                else:
+                    body.before = len(of_sent)
+                    rest.oversize.append(body)
+            self._run.unsent -= len(rest.oversize)
+            parts, marks = sent, of_sent
+        (rest.offsets if self._source.stable_offsets else rest.positions).extend(marks)
+        batch = b"".join([self._partition, *parts, rest.SerializeToString()])
+        return b"".join((b"\x0a", varint(len(batch)), batch))
+
+    def _after(self, mark: int | bytes) -> bytes:
+        return mark if isinstance(mark, bytes) else self._source.positions.encode(mark)
+
+    def _failed(self, error: BaseException) -> source_pb2.ReadResponse:
+        kind, reason, after = kind_of(error)
+        said = isinstance(meant(error), Outcome)  # by the handler: nobody has to look for the cause
+        told = _troubles.setdefault(self._source, {})
+        _log.log(
+            logging.DEBUG if told.get(self.name) == reason else logging.ERROR,
+            "source %s, partition %s: %s",
+            *(self._source.name, self.name, reason),
+            exc_info=None if said else error,
+        )
+        told[self.name] = reason
+        return failure_of(self.name, kind, reason, after)
+
+
+def failure_of(
+    partition: str, kind: record_pb2.FailureKind.ValueType, reason: str, after: float | None
+) -> source_pb2.ReadResponse:
+    """Return the message that ends a partition with a failure."""
+    failure = source_pb2.SourceFailure(partition=partition, kind=kind, reason=reason)
+    if after is not None:
+        failure.retry_after.FromTimedelta(timedelta(seconds=after))
+    return source_pb2.ReadResponse(failure=failure)

@@ -1,0 +1,236 @@
+"""One stream between a sidecar and a source.
+
+The sidecar opens partitions, grants credit for the whole stream in absolute numbers, tells what has
+ended and takes partitions back; the source sends batches, and per partition at last one of
+`revoked`, `finished` or `failure`. What happens inside a partition is in `partition_stream.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from itertools import islice
+from typing import Any
+
+from conveyor_sdk._runtime.sources.partition_stream import (
+    Credit,
+    PartitionStream,
+    Write,
+    failure_of,
+)
+from conveyor_sdk._runtime.sources.stream_writer import StreamWriter
+from conveyor_sdk.context import Context
+from conveyor_sdk.handlers.calls.failures import handler_errors, kind_of
+from conveyor_sdk.handlers.sources import Source
+from conveyor_sdk.positions.log_offsets import LOG_MARKER
+from conveyor_sdk.process.cancellation import cancellations
+from conveyor_sdk.wire import record_pb2, source_pb2
+
+STOP_WITHIN_S = 10.0
+"""How long a generator may take over its `finally` blocks when its partition is taken away."""
+
+LEFT_WITHIN_S = 2.0
+"""How long what was yielded may wait for credit when the process stops; then it is read again."""
+
+NAMES_S = 1.0
+"""For how long the names of the partitions hold for those that are opened."""
+
+InThread = Callable[..., Awaitable[Any]]
+
+_log = logging.getLogger("conveyor_sdk.source_stream")
+
+
+class SourceStream:
+    """One stream with a sidecar.
+
+    Args:
+        source: That is read.
+        context: For its generators.
+        write: Sends a message.
+        in_thread: Runs a function in a thread.
+        at_once: `write` has sent the message before it waits for anything, so it may be cancelled;
+            gRPC's may not.
+    """
+
+    def __init__(
+        self,
+        source: Source,
+        context: Context,
+        write: Write,
+        in_thread: InThread,
+        *,
+        at_once: bool = False,
+    ) -> None:
+        self._source = source
+        self._context = context
+        self._in_thread = in_thread
+        self._writer = StreamWriter(write)
+        self._write = write if at_once else self._writer.write
+        self._credit = Credit()
+        self._names: dict[str, None] = {}
+        self._names_until = 0.0
+        self._open: dict[str, tuple[PartitionStream, asyncio.Task[None]]] = {}
+        self._ended: dict[str, bytes] = {}
+        self._ended_ready = asyncio.Event()
+        self._told: dict[str, bytes] = {}
+        self._told_more = asyncio.Event()
+        self._leaving = False
+
+    async def run(self, requests: AsyncIterator[source_pb2.ReadRequest]) -> None:
+        """Serve until the stream is closed or this is cancelled; no write is left begun."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                telling = group.create_task(self._tell_ended())
+                async for request in requests:
+                    await self._handle(request, group)
+                for partition, task in self._open.values():
+                    partition.stop()
+                    task.cancel()
+                telling.cancel()
+                await asyncio.wait({telling})
+                await self._tell_pending()
+        finally:
+            await self._writer.settle()
+
+    async def leave(self) -> None:
+        """Close the generators and send what they had yielded; the process stops.
+
+        A source that wants to know what has ended hears of all that it has sent, for as long as
+        this is not cancelled.
+        """
+        self._leaving = True
+        partitions = list(self._open.values())
+        for partition, _ in partitions:
+            partition.finish()
+        if partitions:
+            await asyncio.wait({task for _, task in partitions}, timeout=LEFT_WITHIN_S)
+        if self._source.on_ended is not None:
+            sent = {one.name: one.position for one, _ in partitions if one.has_sent}
+            while not all(self._was_told(name, position) for name, position in sent.items()):
+                self._told_more.clear()
+                await self._told_more.wait()
+
+    def _was_told(self, partition: str, position: bytes) -> bool:
+        """A committed stable offset can be beyond the last record, after a gap."""
+        told = self._told.get(partition, b"")
+        return told >= position if self._source.stable_offsets else told == position
+
+    async def _handle(self, request: source_pb2.ReadRequest, group: asyncio.TaskGroup) -> None:
+        match request.WhichOneof("message"):
+            case "open":
+                if not self._leaving:
+                    await self._open_partition(request.open, group)
+            case "credit":
+                self._credit.grant(request.credit)
+            case "revoke":
+                await self._revoke(request.revoke.partition)
+            case "ended":
+                if self._source.on_ended is not None:
+                    self._ended[request.ended.partition] = request.ended.position
+                    self._ended_ready.set()
+
+    async def _open_partition(
+        self, request: source_pb2.OpenPartition, group: asyncio.TaskGroup
+    ) -> None:
+        name = request.partition
+        await self._close(name)
+        before = cancellations()
+        try:
+            known = await self._knows(name)
+        except handler_errors(cancellations() > before) as error:
+            kind, reason, after = kind_of(error)
+            await self._say(failure_of(name, kind, f"partitions: {reason}", after))
+            return
+        if not known:
+            there = ", ".join(islice(self._names, 20))
+            reason = f"there is no partition {name!r}; there is: {there}"
+            await self._say(failure_of(name, record_pb2.FAILURE_KIND_REJECT, reason, None))
+            return
+        resume = b"" if request.from_start else request.resume
+        if resume and request.log_identity:
+            resume += LOG_MARKER + request.log_identity
+        partition = PartitionStream(self._source, name, resume, self._credit, self._write)
+        task = group.create_task(partition.run(self._context))
+        self._open[name] = (partition, task)
+        task.add_done_callback(lambda done: self._forget(name, done))
+
+    async def _knows(self, name: str) -> bool:
+        """Whether there is such a partition; many that are opened together are asked for once."""
+        time = asyncio.get_running_loop().time
+        if name not in self._names or time() > self._names_until:
+            self._names = dict.fromkeys(await self._source.partition_names())
+            self._names_until = time() + NAMES_S
+        return name in self._names
+
+    def _forget(self, name: str, task: asyncio.Task[None]) -> None:
+        if name in self._open and self._open[name][1] is task:
+            del self._open[name]
+
+    async def _close(self, name: str) -> PartitionStream | None:
+        """Stop a partition and return it once it has stopped, or None if it is not open."""
+        if name not in self._open:
+            return None
+        partition, task = self._open[name]
+        partition.stop()
+        _, unfinished = await asyncio.wait({task}, timeout=STOP_WITHIN_S)
+        if unfinished:
+            _log.error(
+                "source %s, partition %s: not stopped within %s s; the generator goes on unheard",
+                self._source.name,
+                name,
+                STOP_WITHIN_S,
+            )
+        return partition
+
+    async def _revoke(self, name: str) -> None:
+        partition = await self._close(name)
+        position = partition.position if partition is not None else b""
+        await self._say(
+            source_pb2.ReadResponse(revoked=source_pb2.Revoked(partition=name, position=position))
+        )
+
+    async def _say(self, message: source_pb2.ReadResponse) -> None:
+        await self._write(message.SerializeToString())
+
+    async def _tell_ended(self) -> None:
+        while True:
+            await self._ended_ready.wait()
+            await self._tell_pending()
+
+    async def _tell_pending(self) -> None:
+        """Call the function for ended, with the newest position of each partition."""
+        self._ended_ready.clear()
+        ended, self._ended = self._ended, {}
+        tell = self._source.on_ended
+        if tell is None:
+            return
+        for partition, position in ended.items():
+            before = cancellations()
+            try:
+                decoded = self._source.positions.decode(position)
+                both = len(inspect.signature(tell).parameters) == 2
+                arguments = (partition, decoded) if both else (decoded,)
+                if inspect.iscoroutinefunction(tell):
+                    await tell(*arguments)
+                elif (raised := await self._in_thread(_raised_by, tell, *arguments)) is not None:
+                    raise raised
+            except handler_errors(cancellations() > before):
+                _log.exception(
+                    "source %s, partition %s: the function for ended failed; it is called "
+                    "again with the next position",
+                    self._source.name,
+                    partition,
+                )
+            self._told[partition] = position
+        self._told_more.set()
+
+
+def _raised_by(function: Callable[..., Any], *arguments: object) -> BaseException | None:
+    """Return what `function` raises, for a future cannot carry `StopIteration` out of a thread."""
+    try:
+        function(*arguments)
+    except handler_errors() as error:
+        return error
+    return None

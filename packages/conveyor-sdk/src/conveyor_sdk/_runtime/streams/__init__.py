@@ -1,0 +1,1 @@
+"""Serving calls over the stream transport, the faster alternative to gRPC."""

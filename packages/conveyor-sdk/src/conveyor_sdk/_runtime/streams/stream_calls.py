@@ -1,0 +1,147 @@
+"""One call over the stream carrier: a handler of the gRPC server, and what it has for a context.
+
+The context has the few things of gRPC's that handlers use. So a service cannot behave differently
+on the two carriers, and a method that is added to the server is on both.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from typing import Any, NoReturn, Protocol
+
+import grpc
+
+from conveyor_sdk.carrier.errors import MalformedFrame
+from conveyor_sdk.carrier.exchange import exchange_parts, indexed_answer, lineage_of
+from conveyor_sdk.handlers.calls.failures import handler_errors, kind_of
+from conveyor_sdk.wire.carrier_pb2 import Exchange
+
+REQUESTS_MAX = 16_384
+"""Requests of one call that wait to be read."""
+
+_log = logging.getLogger("conveyor_sdk.stream_calls")
+
+
+class Caller(Protocol):
+    """Who has made the call (`call_sessions.CallSession`)."""
+
+    def say(self, call: int, message: tuple[bytes, ...], *, last: bool = False) -> None:
+        """Send a message of a call; after the last one it is over."""
+        ...
+
+    async def writable(self) -> None:
+        """Wait until the caller has read most of what was sent, or is not there."""
+        ...
+
+
+class CallEnded(Exception):  # noqa: N818 - internal signal
+    """The call ends with a status."""
+
+    def __init__(self, code: grpc.StatusCode, details: str) -> None:
+        super().__init__(details)
+        self.code = code
+        self.details = details
+
+
+class StreamedCall:
+    """One call, and what its handler has for a context."""
+
+    def __init__(self, caller: Caller, head: Exchange, handler: Any) -> None:
+        self._caller = caller
+        self._number = head.call
+        self._method = head.method
+        self._traceparent = head.traceparent
+        self._index = head.index
+        self._handler = handler
+        self._requests: deque[Any] = deque()
+        self._came: asyncio.Future[None] | None = None
+
+    @property
+    def answered_once(self) -> bool:
+        """Whether it has one request and one answer, and not a stream of them."""
+        return self._handler.unary_unary is not None
+
+    # For handlers
+
+    def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
+        """Return the metadata of the call."""
+        return (("traceparent", self._traceparent),) if self._traceparent else ()
+
+    def lineage(self) -> bytes:
+        """Return the lineage of the request's records, which is computed only if it is wanted."""
+        return lineage_of(self._index)
+
+    async def write(self, answer: Any) -> None:
+        """Send an answer on a call with many; wait while the sidecar does not read."""
+        serializer = self._handler.response_serializer
+        self._send(answer if serializer is None else serializer(answer))
+        await self._caller.writable()
+
+    async def abort(self, code: grpc.StatusCode, details: str = "") -> NoReturn:
+        """End the call with a status."""
+        raise CallEnded(code, details)
+
+    def __aiter__(self) -> StreamedCall:
+        return self
+
+    async def __anext__(self) -> Any:
+        while not self._requests:
+            self._came = asyncio.get_running_loop().create_future()
+            await self._came
+        request = self._requests.popleft()
+        if request is None:
+            raise StopAsyncIteration
+        return request
+
+    # For the session
+
+    def take(self, payload: memoryview) -> None:
+        """Let the handler have a further request.
+
+        Raises:
+            DecodeError: It is none.
+            asyncio.QueueFull: The handler does not read them.
+        """
+        self._put(self._handler.request_deserializer(payload))
+
+    def no_more(self) -> None:
+        """The sidecar has said its last request.
+
+        Raises:
+            asyncio.QueueFull: The handler does not read them.
+        """
+        self._put(None)
+
+    async def serve(self) -> None:
+        """Run the handler and end the call."""
+        end = Exchange(call=self._number, end=True)
+        try:
+            if self._handler.unary_unary is not None:
+                answer = await self._handler.unary_unary(await anext(self), self)
+                serializer = self._handler.response_serializer
+                self._send(answer if serializer is None else serializer(answer), end=True)
+                return
+            await self._handler.stream_stream(self, self)
+        except CallEnded as ended:
+            end.status, end.details = ended.code.value[0], ended.details
+        except MalformedFrame as error:
+            end.status, end.details = grpc.StatusCode.INVALID_ARGUMENT.value[0], str(error)
+        except handler_errors() as error:
+            _log.exception("a call of %s failed", self._method)
+            end.status = grpc.StatusCode.UNKNOWN.value[0]
+            end.details = kind_of(error)[1]
+        self._caller.say(self._number, exchange_parts(end), last=True)
+
+    def _put(self, request: Any) -> None:
+        if len(self._requests) >= REQUESTS_MAX:
+            raise asyncio.QueueFull
+        self._requests.append(request)
+        if self._came is not None and not self._came.done():
+            self._came.set_result(None)
+
+    def _send(self, data: bytes, *, end: bool = False) -> None:
+        head, payload = indexed_answer(self._method, data)
+        head.call, head.end = self._number, end
+        self._caller.say(self._number, exchange_parts(head, payload), last=end)

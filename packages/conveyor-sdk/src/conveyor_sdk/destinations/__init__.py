@@ -1,0 +1,6 @@
+"""Transactional destinations, in which each record takes effect exactly once."""
+
+import lazy_loader
+
+# `__init__.pyi` lists the names. Each module is imported when one of its names is first used.
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

@@ -1,0 +1,1 @@
+"""Deduplication records: which input records a stage has already committed."""

@@ -1,0 +1,261 @@
+"""A Delta Lake table as the destination of exactly-once sinks, in an object store or on a disk.
+
+The rows of a call are one commit. It also carries the stage's transaction version, which names the
+stage's deduplication records (`delta_notes`). Delta rejects the commit if that version has changed
+since the table was read, so of two processes that write for one stage at once, one retries.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import threading
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from conveyor_sdk.destinations.database import Database, Transaction
+from conveyor_sdk.destinations.deduplication.written_runs import Changes, Run, runs_within
+from conveyor_sdk.destinations.delta.dedup import Notes, NotesStore
+from conveyor_sdk.destinations.delta.rows import Rows
+from conveyor_sdk.errors import Busy, DefinitionError
+
+if TYPE_CHECKING:
+    import deltalake
+    import pyarrow as pa
+
+_log = logging.getLogger("conveyor_sdk.databases.delta")
+
+WAIT_S = 30.0
+"""So long a transaction waits for another thread that writes."""
+COMPACT_AFTER = 100
+"""Commits of a process, each with an object or more. What a commit costs grows with their number,
+and so does what reading the table costs.
+"""
+COMPACT_BYTES = 16 * 1024 * 1024
+"""Objects of that size are left as they are; smaller ones are written anew each time."""
+
+_STORE_FAULT = re.compile(
+    r"(?i)Generic (?!DeltaTable)\w+ error|object ?store|Error performing|\(os error"
+)
+"""deltalake reports many storage failures as a plain `DeltaError`, like a violated constraint."""
+_RECORD_FAULT = re.compile(r"Invalid data found|name too long|KeyTooLong|InvalidObjectName")
+_WARNINGS_MAX = 100
+_COLORS = re.compile(r"\x1b\[[0-9;]*m")
+
+
+class DeltaDestination(Database):
+    """A Delta Lake table. Sinks get `Rows`; the threads of a process take turns.
+
+    Args:
+        location: A directory, or a URL such as `s3://bucket/sales`. If there is no table, the
+            first row creates it.
+        schema: The columns to create or to add. Other new columns get their types from the rows.
+        partition_by: The partition columns of a table that the sink creates.
+        options: deltalake's `storage_options`. S3 needs none: the AWS configuration applies.
+
+    Raises:
+        DefinitionError: The extra `delta` is not installed, or an argument is invalid.
+    """
+
+    keeps_answers = False
+
+    def __init__(
+        self,
+        location: str | Path,
+        *,
+        schema: pa.Schema | None = None,
+        partition_by: Sequence[str] = (),
+        options: Mapping[str, str] | None = None,
+    ) -> None:
+        try:
+            import deltalake  # noqa: PLC0415 - comes with the extra `delta`
+            import pyarrow  # noqa: PLC0415
+
+            from conveyor_sdk.destinations.delta import storage as delta_storage  # noqa: PLC0415
+            from conveyor_sdk.destinations.delta import table as delta_table  # noqa: PLC0415
+
+            self._storage = delta_storage.DeltaStorage(location, options or {})
+            self.notes = NotesStore(self._storage.objects())
+        except ImportError as error:
+            raise DefinitionError(
+                "DeltaDestination needs the extra delta: pip install 'conveyor-sdk[delta]'"
+            ) from error
+        except Exception as error:
+            shown = re.sub(r"//[^/]*@|\?.*", "", str(location))
+            raise DefinitionError(f"{shown} is no place for a Delta table: {error}") from error
+        self._delta, self.arrow = deltalake, pyarrow
+        self._location = self._storage.url
+        self._table = delta_table.OpenTable(self._location, self.notes.fingerprint, schema)
+        self._partition_by = list(partition_by)
+        self._turn = threading.Lock()
+        self._reported: set[str] = set()
+        """The untyped columns that the log has warned of."""
+        self._commits = 0
+        """Since the last time that small objects were joined."""
+        self._known: dict[str, Notes] = {}
+        """By stage: the notes that this process has read or committed."""
+
+    @contextmanager
+    def transaction(self) -> Iterator[Transaction]:
+        """See `Database`."""
+        if not self._turn.acquire(timeout=WAIT_S):
+            raise Busy(f"{self._location}: another call has been writing for {WAIT_S:g} s", after=1)
+        try:
+            with self._faults(self._delta.exceptions.DeltaError):
+                self._table.refresh(self._storage.options())
+                table = self._table.snapshot
+                partition_by = table.metadata().partition_columns if table else self._partition_by
+                transaction = DeltaTransaction(self, self._table.writable_columns(), partition_by)
+            yield transaction
+            with self._faults():
+                transaction.commit()
+            self._warn_of(transaction.connection.untyped_columns())
+            if self._commits >= COMPACT_AFTER:
+                self._compact()
+        finally:
+            self._turn.release()
+
+    def close(self) -> None:
+        """See `Database`; nothing stays open, and the table is read anew."""
+        with self._turn:
+            self._table.snapshot = None
+            self._known.clear()
+
+    def written(self, stage: str) -> Notes:
+        """Return what holds for a stage, as of the table that was read."""
+        with self._faults(self._delta.exceptions.DeltaError):
+            version = self._table.transaction_version(_identifier(stage))
+            known = self._known.get(stage)
+            if known is None or known.version != version:
+                known = self.notes.read(stage, version)
+                self.notes.tidy(stage, version)
+                self._known[stage] = known
+            return known
+
+    def add(self, rows: pa.Table, stage: str, notes: Notes) -> None:
+        """Commit rows together with the notes of their records."""
+        before = self._known.get(stage)
+        self.notes.write(stage, notes)
+        self._commit(rows, self._delta.Transaction(_identifier(stage), notes.version))
+        self._known[stage] = notes
+        self._commits += 1
+        if before is not None and before.version:
+            self.notes.remove(stage, before.version)
+
+    def no_rows(self) -> pa.Table | None:
+        """Return an empty batch, to commit only deduplication records; None without a table."""
+        return self._table.columns().empty_table() if self._table.snapshot else None
+
+    def _commit(self, rows: pa.Table, number: deltalake.Transaction) -> None:
+        self._table.append(rows, number, self._partition_by)
+
+    def _warn_of(self, untyped: Iterable[str]) -> None:
+        for name in untyped:
+            if name not in self._reported and len(self._reported) < _WARNINGS_MAX:
+                self._reported.add(name)
+                _log.warning(
+                    "%s: column %r has only had nulls and empty values, so it has no type yet and"
+                    " will read as null in these rows. Declare it with schema=",
+                    *(self._location, name),
+                )
+
+    def _compact(self) -> None:
+        """Merge small files. The rows are committed already, so a failure does not fail them."""
+        self._commits = 0
+        try:
+            self._table.refresh(self._storage.options())
+            if self._table.snapshot is not None:
+                self._table.snapshot.optimize.compact(target_size=COMPACT_BYTES)
+        except Exception as error:  # deltalake also raises the base class
+            _log.warning("%s: compaction is postponed: %s", self._location, _text(error))
+        self._table.snapshot = None  # a fresh snapshot is faster than one with many updates
+
+    @contextmanager
+    def _faults(self, *more: type[Exception]) -> Iterator[None]:
+        """Make records wait unless their own content has failed, such as by a CHECK constraint."""
+        errors = self._delta.exceptions
+        try:
+            yield
+        except (errors.DeltaError, *self.notes.faults) as error:
+            text = _text(error)
+            if not more and _RECORD_FAULT.search(text):
+                raise
+            self._table.snapshot = None
+            if isinstance(error, errors.CommitFailedError):
+                raise Busy(f"{self._location}: {text}", after=0.1) from error
+            # The rows fitted the columns that were read, so a mismatch is a concurrent change.
+            of_table = (errors.DeltaProtocolError, errors.SchemaMismatchError)
+            waits = (*self.notes.faults, *of_table, *more)
+            if isinstance(error, waits) or _STORE_FAULT.search(text) or self._is_replaced():
+                raise Busy(f"{self._location}: {text}", after=1) from error
+            raise
+
+    def _is_replaced(self) -> bool:
+        try:
+            return self._table.is_replaced()
+        except self.notes.faults:
+            return True
+
+
+class DeltaTransaction(Transaction):
+    """See `Transaction`."""
+
+    connection: Rows
+
+    def __init__(
+        self,
+        database: DeltaDestination,
+        columns: Iterable[pa.Field],
+        partition_by: Sequence[str] = (),
+    ) -> None:
+        self.connection = Rows(database.arrow, columns, partition_by)
+        self._database = database
+        self._written: dict[str, Notes] = {}
+        """By stage, as of the beginning; to ask the table's log takes milliseconds."""
+        self._changed: dict[str, Notes] = {}
+        self._frees_space = False
+
+    @contextmanager
+    def part(self) -> Iterator[None]:
+        """See `Transaction`."""
+        with self.connection.part():
+            yield
+
+    def recorded(self, stage: str, within: Run) -> Sequence[Run]:
+        """See `Transaction`."""
+        return runs_within(self._dedup(stage).runs, within)
+
+    def record(self, stage: str, changes: Changes) -> None:
+        """See `Transaction`."""
+        self._changed[stage] = self._dedup(stage).changed(changes)
+        self._frees_space = changes.frees_space
+
+    def settle(self, stage: str, lineages: Sequence[int]) -> None:
+        """See `Transaction`; the commit fails if others have written."""
+
+    def commit(self) -> None:
+        """Add the rows. Records without rows need no deduplication record."""
+        rows = self.connection.whole()
+        if rows is None and self._frees_space:
+            rows = self._database.no_rows()
+        if rows is not None:
+            ((stage, notes),) = self._changed.items()
+            self._database.add(rows, stage, notes)
+
+    def _dedup(self, stage: str) -> Notes:
+        if stage not in self._written:
+            self._written[stage] = self._database.written(stage)
+        return self._written[stage]
+
+
+def _identifier(stage: str) -> str:
+    """Return by which name the table's log knows a stage."""
+    return f"conveyor {stage}"
+
+
+def _text(error: Exception) -> str:
+    """Return the message of deltalake or obstore as one line."""
+    text = _COLORS.sub("", str(error)).partition("Debug source:")[0]
+    return " ".join(text.replace("↳", "-").split())

@@ -1,0 +1,96 @@
+"""The rows that one transaction adds to a Delta table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from types import ModuleType
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+
+class Rows:
+    """The `db` of a sink with a `DeltaDestination`."""
+
+    def __init__(
+        self, arrow: ModuleType, columns: Iterable[pa.Field], partition_by: Sequence[str] = ()
+    ) -> None:
+        from conveyor_sdk.destinations.delta import column_types as delta_types  # noqa: PLC0415
+        from conveyor_sdk.destinations.delta import row_values as delta_values  # noqa: PLC0415
+
+        self._arrow, self._types, self._fit = arrow, delta_types, delta_values.fit_row
+        self._columns = delta_types.struct_of(columns)
+        self._has_columns = bool(self._columns.fields)
+        self._partition_by = partition_by
+        self._rows: list[dict[str, Any]] = []
+
+    def write(self, row: object) -> None:
+        """Add a row: a dictionary, a dataclass, a named tuple or a pydantic model.
+
+        A column that the row lacks is null. A column that the table lacks is added to the table.
+
+        Raises:
+            ValueError: A value does not fit its column. The row is not added.
+        """
+        values, columns = self._fit(self._columns, row)
+        if not self._has_columns and not self._rows:
+            typed = {one.name.lower() for one in self._types.arrow_fields(columns)}
+            if not typed - {name.lower() for name in self._partition_by}:
+                raise ValueError(
+                    "the first row of a table needs a value that is not null or empty, outside its"
+                    " partition columns. Declare the columns with schema="
+                )
+        for name in self._partition_by:
+            known = columns.spellings.get(name.lower(), name)
+            if known not in columns.fields or columns.fields[known].type is None:
+                raise ValueError(
+                    f"the partition column {name!r} has no type yet, and the row has no value for"
+                    " it. Declare it with schema="
+                )
+            _check_partition(known, values)
+        self._columns = columns
+        self._rows.append(values)
+
+    @contextmanager
+    def part(self) -> Iterator[None]:
+        """Enclose rows that are rolled back, with their new columns, if anything is raised."""
+        count, columns = len(self._rows), self._columns
+        try:
+            yield
+        except BaseException:
+            del self._rows[count:]
+            self._columns = columns
+            raise
+
+    def whole(self) -> pa.Table | None:
+        """Return all rows, or None if there are none. Generated columns are left to the table."""
+        if not self._rows:
+            return None
+        fields = [
+            one
+            for one in self._types.arrow_fields(self._columns)
+            if not self._columns.fields[one.name].is_generated
+            or any(row.get(one.name) is not None for row in self._rows)
+        ]
+        return self._arrow.Table.from_pylist(self._rows, self._arrow.schema(fields))
+
+    def untyped_columns(self) -> list[str]:
+        """Return the new lists, maps and structs that `whole` leaves out for lack of a type."""
+        return list(self._types.untyped(self._columns))
+
+
+def _check_partition(name: str, values: Mapping[str, object]) -> None:
+    """Reject a value that readers would not get back: the log stores it as a string."""
+    value = values.get(name)
+    if value == "":
+        raise ValueError(
+            f"column {name!r} is a partition column, in which Delta Lake reads an empty string as"
+            " null. Write None or a placeholder"
+        )
+    if isinstance(value, bytes | dict | list):
+        raise ValueError(
+            f"column {name!r} is a partition column, which cannot hold a binary or nested value."
+            " Partition by a string, a number or a date"
+        )

@@ -1,0 +1,1 @@
+"""Append-only files in a local directory as a destination."""

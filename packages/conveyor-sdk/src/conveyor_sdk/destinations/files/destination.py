@@ -1,0 +1,316 @@
+"""A folder of files that handlers write rows into, each exactly once.
+
+What for: a file has no transactions, so after a crash nobody knows which of its last rows will be
+written again. Here a small SQLite file beside them notes which records are written, as for the
+other databases, and the number of the latest transaction. Before rows are added to files, their
+lengths until then are noted with the number of this one (`BEGUN`). Whoever writes next and finds a
+number there that was never committed cuts the files back to these lengths. Numbers count only
+together with the id of the notes: those of notes that somebody has deleted say nothing.
+
+Rules kept: rows leave the memory only at the end of a transaction, so a handler that fails has
+written nothing; each step is on the disk before the next; one process writes at a time.
+"""
+
+from __future__ import annotations
+
+import csv
+import gzip
+import json
+import os
+import sqlite3
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass, field
+from pathlib import Path, PurePosixPath
+from typing import Any
+from uuid import uuid4
+
+from conveyor_sdk.destinations.database import Database, SqlTransaction, Transaction
+from conveyor_sdk.destinations.deduplication.written_runs import Changes
+from conveyor_sdk.destinations.files.durable_files import sync_folder, write_through
+from conveyor_sdk.destinations.formats.row_formats import GZIP_MAGIC, RowFormat, format_of
+from conveyor_sdk.destinations.formats.row_lines import (
+    Row,
+    cells_of,
+    csv_line,
+    fields_of,
+    joined,
+    line_of,
+)
+from conveyor_sdk.destinations.sqlite.database import SqliteDatabase
+from conveyor_sdk.errors import Busy
+
+NOTES = ".conveyor.sqlite"
+BEGUN = ".conveyor.begun"
+_CREATE = "CREATE TABLE IF NOT EXISTS conveyor_files (id TEXT, latest INTEGER)"
+_BEGIN = "INSERT INTO conveyor_files SELECT ?, 0 WHERE NOT EXISTS (SELECT 1 FROM conveyor_files)"
+_LATEST = "SELECT id, latest FROM conveyor_files"
+_COMMIT = "UPDATE conveyor_files SET latest = latest + 1"
+
+
+@dataclass(slots=True)
+class _Addition:
+    """What a transaction adds to one file."""
+
+    length: int
+    """Of the file so far."""
+    columns: Sequence[str] = ()
+    """Of a CSV file, once they are known."""
+    lines: list[bytes] = field(default_factory=list)
+
+
+class Files:
+    """What a handler gets: files of a folder, to add rows to."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._additions: dict[str, _Addition] = {}
+        self._before: dict[str, tuple[int, Sequence[str]]] = {}
+        """Lines and columns that files had when the part under way began to add to them."""
+
+    def write(self, row: Row | Any, name: str) -> None:
+        """Add a row to a file.
+
+        Args:
+            row: A dictionary, a dataclass or a pydantic model. If the name ends in `.csv` or
+                `.tsv`, its values go under the columns of the first row; otherwise it is a line of
+                JSON. Text and bytes are a line as they are.
+            name: Of the file, which is created with its directories if it does not exist. A final
+                `.gz` compresses it.
+
+        Raises:
+            ValueError: The name leads out of the directory or promises a format that is not
+                supported, or the file lacks columns of the row.
+        """
+        name = str(PurePosixPath(name))
+        addition = self._additions.get(name) or self._open(name)
+        self._before.setdefault(name, (len(addition.lines), addition.columns))
+        row_format = format_of(name)
+        if row_format.delimiter and (fields := fields_of(row)) is not None:
+            addition.lines += _csv_lines(cells_of(fields), addition, row_format.delimiter)
+        else:
+            addition.lines.append(line_of(row, name, row_format))
+
+    def _open(self, name: str) -> _Addition:
+        parts = PurePosixPath(name).parts
+        if name.startswith("/") or any(part.startswith(".") for part in parts or "."):
+            raise ValueError(f"{name!r} is no name for a file in {self._folder}")
+        row_format = format_of(name)
+        if row_format.parquet:
+            raise ValueError(
+                f"cannot write {name!r}: a FileDestination appends rows, which Parquet does not allow."
+                " Use an ObjectStoreDestination or a DeltaDestination"
+            )
+        addition = _Addition(0)
+        with _found(self._folder / name) as file:
+            if file is not None and (length := file.seek(0, os.SEEK_END)):
+                addition = _Addition(length, _columns_in(file, name, row_format))
+        self._additions[name] = addition
+        return addition
+
+    @contextmanager
+    def part(self) -> Iterator[None]:
+        """Enclose rows that are forgotten if anything is raised."""
+        outer, self._before = self._before, {}
+        try:
+            yield
+        except BaseException:
+            for name, (count, columns) in self._before.items():
+                addition = self._additions[name]
+                addition.columns = columns
+                del addition.lines[count:]
+            raise
+        finally:
+            self._before = {**self._before, **outer}
+
+    def save(self, notes: str, number: int) -> bool:
+        """Add all rows to their files, on the disk; return whether there were any.
+
+        Args:
+            notes: Their id.
+            number: Of the transaction.
+        """
+        added = {name: one for name, one in self._additions.items() if one.lines}
+        if not added:
+            return False
+        lengths = {name: one.length for name, one in added.items()}
+        write_through(self._folder / BEGUN, "wb", json.dumps([notes, number, lengths]).encode())
+        for name, one in added.items():
+            path = self._folder / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            row_format = format_of(name)
+            gap = b"" if row_format.gzip else _gap(path)
+            write_through(path, "ab", gap + joined(one.lines, row_format))
+        new = [self._folder / name for name, one in added.items() if not one.length]
+        for folder in {path.parent for path in new}:
+            sync_folder(folder)
+        return True
+
+
+class FileDestination(Database):
+    """A folder of files. Handlers get `Files`; one of them writes at a time.
+
+    Who reads them meanwhile can see half a line, and after a crash rows that are taken back. No
+    reader of an `ObjectStoreDestination` does.
+
+    Args:
+        folder: It is made if it does not exist. Files that are there already are only added to.
+    """
+
+    def __init__(self, folder: str | Path) -> None:
+        self._folder = Path(folder)
+        self._dedup = SqliteDatabase(self._folder / NOTES)
+
+    @contextmanager
+    def transaction(self) -> Iterator[Transaction]:
+        """See `Database`."""
+        with self._faults():
+            self._folder.mkdir(parents=True, exist_ok=True)
+        with self._dedup.transaction() as notes:  # by itself: the id has to last before it is used
+            assert isinstance(notes, SqlTransaction)
+            notes.execute(_CREATE, ())
+            notes.execute(_BEGIN, (uuid4().hex,))
+        with self._dedup.transaction() as notes:
+            assert isinstance(notes, SqlTransaction)
+            with self._faults():
+                (known,) = notes.execute(_LATEST, ())
+                self._cut_back(*known)
+            files = Files(self._folder)
+            yield FileTransaction(files, notes)
+            with self._faults():
+                if files.save(known[0], known[1] + 1):
+                    notes.execute(_COMMIT, ())
+
+    def _cut_back(self, notes: str, latest: int) -> None:
+        """Take back the rows of a transaction that was begun and not committed."""
+        with _found(self._folder / BEGUN) as file:
+            text = b"" if file is None else file.read()
+        try:
+            those, number, lengths = json.loads(text)
+        except ValueError:  # there is none, or the machine stopped before any row was written
+            return
+        if those == notes and number > latest:
+            for name, length in lengths.items():
+                path = self._folder / name
+                if path.exists() and path.stat().st_size > length:
+                    os.truncate(path, length)
+            write_through(self._folder / BEGUN, "wb", b"")
+
+    @contextmanager
+    def _faults(self) -> Iterator[None]:
+        """Have records wait while the disk is full, or away."""
+        try:
+            yield
+        except OSError as error:
+            raise Busy(f"{self._folder}: {error}", after=1) from error
+        except sqlite3.Error as error:
+            raise self._dedup.fault(error) from error
+
+    def named_by(self) -> Database:
+        """See `Database`."""
+        with self._faults():
+            self._folder.mkdir(parents=True, exist_ok=True)
+        return self._dedup
+
+    def close(self) -> None:
+        """See `Database`."""
+        self._dedup.close()
+
+    def abandon(self) -> None:
+        """See `Database`."""
+        self._dedup.abandon()
+
+
+class FileTransaction(SqlTransaction):
+    """See `Transaction`; what it notes stands in the SQLite file."""
+
+    connection: Files
+    is_alone = True
+
+    def __init__(self, files: Files, notes: SqlTransaction) -> None:
+        self.connection = files
+        self._dedup = notes
+
+    @contextmanager
+    def part(self) -> Iterator[None]:
+        """See `Transaction`."""
+        with self._dedup.part(), self.connection.part():
+            yield
+
+    def record(self, stage: str, changes: Changes) -> None:
+        """See `Transaction`."""
+        self._dedup.record(stage, changes)
+
+    def settle(self, stage: str, lineages: Sequence[int]) -> None:
+        """See `Transaction`."""
+        self._dedup.settle(stage, lineages)
+
+    def execute(self, statement: str, values: Sequence[object]) -> Sequence[Sequence[Any]]:
+        """See `SqlTransaction`."""
+        return self._dedup.execute(statement, values)
+
+    def execute_each(self, statement: str, rows: Sequence[Sequence[object]]) -> None:
+        """See `SqlTransaction`."""
+        self._dedup.execute_each(statement, rows)
+
+    def take_state(self, stage: str) -> None:
+        """See `SqlTransaction`."""
+        self._dedup.take_state(stage)
+
+    def note_changes(self) -> bool:
+        """See `SqlTransaction`."""
+        return self._dedup.note_changes()
+
+
+def _columns_in(file: Any, name: str, row_format: RowFormat) -> Sequence[str]:
+    """Return the header of a CSV file that is not empty.
+
+    Raises:
+        ValueError: The name ends in `.gz`, but the file is not compressed.
+    """
+    file.seek(0)
+    if row_format.gzip and file.read(len(GZIP_MAGIC)) != GZIP_MAGIC:
+        raise ValueError(
+            f"cannot append to {name!r}: the file is not gzip. Compress it, or move it away"
+        )
+    if not row_format.delimiter:
+        return ()
+    file.seek(0)
+    with gzip.open(file) if row_format.gzip else nullcontext(file) as lines:
+        texts = (line.decode("utf-8-sig") for line in lines)
+        return next(csv.reader(texts, delimiter=row_format.delimiter), ())
+
+
+def _csv_lines(row: Mapping[str, str], addition: _Addition, delimiter: str) -> list[bytes]:
+    """Return the line of a row, behind that of the columns if there is none yet."""
+    lines = []
+    if not addition.columns:
+        addition.columns = tuple(row)
+        lines.append(csv_line(addition.columns, delimiter))
+    if strangers := row.keys() - set(addition.columns):
+        raise ValueError(
+            f"the file has the columns {', '.join(addition.columns)}, and the row has"
+            f" {', '.join(sorted(strangers))}, too"
+        )
+    return [*lines, csv_line([row.get(column) for column in addition.columns], delimiter)]
+
+
+@contextmanager
+def _found(path: Path) -> Iterator[Any]:
+    """Open a file to read it; None if there is none."""
+    try:
+        file = path.open("rb")
+    except FileNotFoundError:
+        yield None
+        return
+    with file:
+        yield file
+
+
+def _gap(path: Path) -> bytes:
+    """Return what has to stand before the next line: many editors end no last line."""
+    with _found(path) as file:
+        if file is None or not file.seek(0, os.SEEK_END):
+            return b""
+        file.seek(-1, os.SEEK_END)
+        return b"" if file.read() == b"\n" else b"\n"

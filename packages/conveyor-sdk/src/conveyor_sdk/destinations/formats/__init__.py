@@ -1,0 +1,1 @@
+"""Row encodings for files and objects: CSV, JSON Lines, text and Parquet."""

@@ -1,0 +1,1 @@
+"""Kafka topics as a destination, written in Kafka transactions."""

@@ -1,0 +1,1 @@
+"""Immutable objects in an S3 bucket or a directory as a destination."""

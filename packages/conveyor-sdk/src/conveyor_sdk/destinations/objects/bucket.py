@@ -1,0 +1,120 @@
+"""Objects in a bucket of S3 or an S3-compatible server, through obstore.
+
+A server that ignores the conditions of a put would let two processes commit the same records, so
+the first conditional write is preceded by a probe.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from functools import partial
+from typing import TYPE_CHECKING
+
+import obstore
+from obstore import exceptions
+
+from conveyor_sdk.destinations.s3_access import open_bucket
+
+if TYPE_CHECKING:
+    from obstore import PutMode
+
+RETRIES = 2
+"""Of a request; after them the records wait, and the pipeline says why."""
+
+
+class ObjectBucket:
+    """See `ObjectStore`. Nothing is connected before the first call.
+
+    Args:
+        url: `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`; all but the bucket may be left out.
+
+    Raises:
+        ValueError: Something is wrong with the URL, or the endpoint's credentials are missing.
+    """
+
+    def __init__(self, url: str) -> None:
+        try:
+            self._store = open_bucket(
+                url, {}, {"max_retries": RETRIES, "retry_timeout": timedelta(seconds=10)}
+            )
+        except exceptions.BaseError as error:
+            raise ValueError(_text(error)) from error
+        self._knows_conditions = False
+
+    def read(self, key: str) -> tuple[bytes, str] | None:
+        """See `ObjectStore`."""
+        with suppress(FileNotFoundError), _faults():
+            answer = obstore.get(self._store, key)
+            version = answer.meta["e_tag"] or ""
+            return bytes(answer.bytes()), version
+        return None
+
+    def write(self, key: str, data: bytes) -> None:
+        """See `ObjectStore`."""
+        with _faults():  # in one request: the parts of an upload that is given up would stay
+            obstore.put(self._store, key, data, use_multipart=False)
+
+    def replace(self, key: str, data: bytes, version: str | None) -> bool:
+        """See `ObjectStore`."""
+        if not self._knows_conditions:
+            self._try_conditions(f"{key}.probe")
+        return self._put_if(key, data, version)
+
+    def move(self, key: str, to: str) -> None:
+        """See `ObjectStore`; it is copied, and then removed."""
+        with suppress(FileNotFoundError), _faults():
+            obstore.rename(self._store, key, to)
+
+    def keys(self, folder: str) -> list[str]:
+        """See `ObjectStore`."""
+        with _faults():
+            pages = obstore.list(self._store, folder or None)
+            return sorted(found["path"] for page in pages for found in page)
+
+    def remove(self, key: str) -> None:
+        """See `ObjectStore`."""
+        with suppress(FileNotFoundError), _faults():
+            obstore.delete(self._store, key)
+
+    def _try_conditions(self, key: str) -> None:
+        self.write(key, b"probe")
+        for version, header in ((None, "If-None-Match"), (f'"{"0" * 32}"', "If-Match")):
+            if self._put_if(key, b"probe", version):
+                raise OSError(
+                    f"this server ignores {header} in a put, so rows could be written twice;"
+                    " use one that has conditional writes"
+                )
+        self._knows_conditions = True
+
+    def _put_if(self, key: str, data: bytes, version: str | None) -> bool:
+        mode: PutMode = "create" if version is None else {"e_tag": version}
+        put = partial(obstore.put, self._store, key, data, mode=mode, use_multipart=False)
+        with _faults():
+            try:
+                try:
+                    put()
+                except exceptions.GenericError:
+                    # MinIO ends the connection after a refusal, and obstore repeats no such put.
+                    put()
+            except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
+                return False
+        return True
+
+
+@contextmanager
+def _faults() -> Iterator[None]:
+    """Raise what fails as `OSError`, and as `FileNotFoundError` only if the bucket is there."""
+    try:
+        yield
+    except FileNotFoundError as error:
+        if "NoSuchBucket" in str(error):
+            raise OSError("there is no such bucket; create it") from error
+        raise
+    except exceptions.BaseError as error:
+        raise OSError(_text(error)) from error
+
+
+def _text(error: Exception) -> str:
+    return f"{str(error).partition('Debug source:')[0].strip():.500}"

@@ -1,0 +1,1 @@
+"""PostgreSQL as a destination and as a state store."""

@@ -1,0 +1,97 @@
+"""The connection to a SQLite file that handlers get."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager
+from types import TracebackType
+from typing import Literal
+
+from conveyor_sdk.errors import Busy
+from conveyor_sdk.state.backends.state_table import STATE
+
+_WRITES = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
+
+
+class HandlerConnection(sqlite3.Connection):
+    """What a handler gets: a connection within a transaction that is not the handler's to end."""
+
+    ends = False
+    """Whether the transaction may end."""
+    others_write_state = False
+    """Whether a statement of a handler has changed the table of states."""
+    _is_own = False
+
+    def __enter__(self) -> HandlerConnection:
+        self.go_on()
+        self.execute("SAVEPOINT handler")
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> Literal[False]:
+        if self.in_transaction:
+            if kind is not None:
+                self.execute("ROLLBACK TO handler")
+            self.execute("RELEASE handler")
+        return False
+
+    def go_on(self) -> None:
+        """Raise `Busy` if SQLite has taken back the transaction, as it does on a full disk.
+
+        What follows would be committed without the note of it.
+        """
+        if not self.in_transaction:
+            raise Busy("SQLite has taken the transaction back", after=1)
+
+    def commit(self) -> None:
+        """Refuse: the rows are committed together with the note that they are written."""
+        if not self.ends:
+            raise rejected("commit()")
+        super().commit()
+
+    def rollback(self) -> None:
+        """Refuse: raise an exception instead, and nothing is written."""
+        if not self.ends:
+            raise rejected("rollback()")
+        super().rollback()
+
+    @contextmanager
+    def own(self) -> Iterator[None]:
+        """Run statements that are none of the handler's."""
+        before, self._is_own = self._is_own, True
+        try:
+            yield
+        finally:
+            self._is_own = before
+
+    def authorize(self, action: int, argument: str | None, *_: str | None) -> int:
+        """Keep statements of the handler from ending the transaction.
+
+        Called for each statement before it runs for the first time.
+        """
+        if action in _WRITES and argument == STATE and not self._is_own:
+            self.others_write_state = True
+        ends = action == sqlite3.SQLITE_TRANSACTION and not self.ends
+        return sqlite3.SQLITE_DENY if ends else sqlite3.SQLITE_OK
+
+
+def rejected(what: str) -> sqlite3.ProgrammingError:
+    """Return the error for a handler that tries to end its transaction."""
+    return sqlite3.ProgrammingError(
+        f"A handler must not use {what}. Conveyor commits when the handler returns and rolls back"
+        " when it raises. For a savepoint, use `with db:`."
+    )
+
+
+def end_transaction(connection: HandlerConnection, statement: str) -> None:
+    """Begin or end a transaction, which handlers may not."""
+    connection.ends = True
+    try:
+        connection.execute(f"{statement} -- conveyor")  # a text that no handler has prepared
+    finally:
+        connection.ends = False

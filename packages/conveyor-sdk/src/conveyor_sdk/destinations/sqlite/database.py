@@ -1,0 +1,311 @@
+"""A SQLite file that handlers write into."""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from conveyor_sdk.destinations.database import (
+    ANSWERS,
+    TABLE,
+    Database,
+    SqlTransaction,
+    Transaction,
+    key,
+)
+from conveyor_sdk.destinations.deduplication.written_runs import Changes
+from conveyor_sdk.destinations.server_trouble import ServerTrouble, trouble_in
+from conveyor_sdk.destinations.server_waits import ServerWaits
+from conveyor_sdk.destinations.sqlite.connection import HandlerConnection, end_transaction, rejected
+from conveyor_sdk.errors import Busy
+from conveyor_sdk.state.backends import change_tracking as noted_changes
+from conveyor_sdk.state.backends import state_log
+from conveyor_sdk.state.backends.change_tracking import MARKS
+from conveyor_sdk.state.backends.state_log import LoggedState
+from conveyor_sdk.state.backends.state_table import STATE, Place
+
+WAIT_S = 30.0
+"""So long a transaction waits for another process that writes."""
+
+FLUSH_AFTER_S = 2.0
+"""So long after the last of them changes of states may be missing in their table."""
+_CACHE_KIB = 64 * 1024
+"""As much of the file is kept in memory at most: what a large state needs again with each call."""
+
+_CREATE = (
+    f"CREATE TABLE IF NOT EXISTS {TABLE} (stage TEXT, first BLOB, next BLOB,"
+    " PRIMARY KEY (stage, first)) WITHOUT ROWID",
+    f"CREATE TABLE IF NOT EXISTS {ANSWERS} (stage TEXT, first BLOB, last BLOB, answers BLOB,"
+    " PRIMARY KEY (stage, first))",
+    f"CREATE TABLE IF NOT EXISTS {STATE} (stage TEXT, name TEXT, key TEXT, start INTEGER,"
+    " until INTEGER, value TEXT, PRIMARY KEY (stage, name, key, start)) WITHOUT ROWID",
+    f"CREATE INDEX IF NOT EXISTS {STATE}_until ON {STATE} (stage, name, until)",
+    state_log.CREATE,
+)
+
+
+class SqliteDatabase(Database):
+    """A SQLite file. Handlers get a `sqlite3.Connection`; one of them writes at a time.
+
+    Args:
+        path: Of the file, which is made if it does not exist. Its folder has to.
+    """
+
+    def __init__(self, path: str | Path) -> None:
+        self._path = Path(path)
+        self._lock = threading.Lock()
+        self._waits = ServerWaits()
+        self._connection: HandlerConnection | None = None
+        self._file: tuple[int, int] | None = None
+        """Which file the connection has open."""
+        self._states: LoggedState
+        self._flushing: threading.Timer | None = None
+        self._committed_s = 0.0
+
+    @contextmanager
+    def transaction(self) -> Iterator[Transaction]:
+        """See `Database`."""
+        with self._lock, self._faults(), self._transaction() as transaction:
+            yield transaction
+
+    def blocked(self, at_least_s: float) -> str | None:
+        """See `Database`."""
+        if (waited_s := self._waits.longest_s) <= at_least_s:
+            return None
+        return (
+            f"{self._path} has been locked or unresponsive for {waited_s:.0f}s. Look for another"
+            " connection with an open transaction, and check the disk."
+        )
+
+    def named_by(self) -> Database:
+        """See `Database`."""
+        return self
+
+    @property
+    def file(self) -> tuple[int, int] | None:
+        """Device and inode of the file that the latest transaction had open."""
+        return self._file
+
+    def flush(self) -> None:
+        """See `Database`; the table of states is the only one that may wait."""
+        with self._lock:
+            if self._connection is None or self._file != self._found() or not self._states.is_late:
+                return
+            try:
+                with self._transaction() as transaction:
+                    transaction.settle_state()
+            except (Busy, sqlite3.Error):  # the next call says why, if there is one
+                if self._flushing is None:
+                    self._flush_later()
+
+    def _flush_later(self) -> None:
+        self._flushing = threading.Timer(FLUSH_AFTER_S, self._flush_if_calm)
+        self._flushing.daemon = True
+        self._flushing.start()
+
+    def _flush_if_calm(self) -> None:
+        """Flush if nothing has been committed since, else look again later."""
+        with self._lock:
+            if time.monotonic() - self._committed_s < FLUSH_AFTER_S:
+                self._flush_later()
+                return
+            self._flushing = None
+        self.flush()
+
+    def close(self) -> None:
+        """See `Database`."""
+        self.flush()
+        self.abandon()
+
+    def abandon(self) -> None:
+        """See `Database`."""
+        with self._lock:
+            self._disconnect()
+
+    @contextmanager
+    def _transaction(self) -> Iterator[SqliteTransaction]:
+        with self._faults(), self._waits:
+            connection = self._connected()
+            end_transaction(connection, "BEGIN IMMEDIATE")
+        states = self._states
+        try:
+            with self._faults():
+                states.begin(others_write=connection.others_write_state)
+            yield SqliteTransaction(self, connection, states)
+            self._commit(connection)
+        except BaseException:
+            states.failed()
+            raise
+        finally:
+            if connection.in_transaction:
+                end_transaction(connection, "ROLLBACK")
+        states.committed()
+        self._committed_s = time.monotonic()
+        if states.is_late and self._flushing is None:
+            self._flush_later()
+
+    def _commit(self, connection: HandlerConnection) -> None:
+        with self._faults(), self._waits:
+            self._states.write_down()
+            end_transaction(connection, "COMMIT")
+
+    def _connected(self) -> HandlerConnection:
+        if self._connection is not None and self._file != self._found():
+            self._disconnect()  # or rows would go into a file that somebody has deleted
+        if self._connection is None:
+            self._connection, self._file = self._connect(), self._found()
+            self._states = LoggedState(self._connection)
+        return self._connection
+
+    def _disconnect(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close()
+
+    def _found(self) -> tuple[int, int] | None:
+        """Return which file is there now."""
+        try:
+            status = self._path.stat()
+        except OSError:
+            return None
+        return status.st_dev, status.st_ino
+
+    def _connect(self) -> HandlerConnection:
+        connection = sqlite3.connect(
+            self._path,
+            timeout=WAIT_S,
+            # Where SQLite has taken a transaction back, Python would begin one for the next write.
+            # That is refused (`authorize`); with None the write would be committed by itself.
+            isolation_level="DEFERRED",
+            check_same_thread=False,
+            factory=HandlerConnection,
+        )
+        try:
+            _prepare(connection)
+            connection.set_authorizer(connection.authorize)
+            for statement in _CREATE:
+                connection.execute(statement)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    @contextmanager
+    def _faults(self) -> Iterator[None]:
+        try:
+            yield
+        except sqlite3.Error as error:
+            if trouble := self.trouble(error):
+                raise trouble from error
+            raise
+
+    def trouble(self, error: BaseException) -> ServerTrouble | None:
+        """Return the failure of the file or its disk behind an exception, if there is one."""
+        return trouble_in(error, self._path)
+
+    def fault(self, error: sqlite3.Error) -> Exception:
+        """Return what a failure says of the records: nothing, where the file is to blame."""
+        return self.trouble(error) or error
+
+
+class SqliteTransaction(SqlTransaction):
+    """See `Transaction`; it keeps all others from writing."""
+
+    connection: HandlerConnection
+    is_alone = True
+
+    def __init__(
+        self, database: SqliteDatabase, connection: HandlerConnection, states: LoggedState
+    ) -> None:
+        self._database = database
+        self.connection = connection
+        self._states = states
+
+    def execute(self, statement: str, values: Sequence[object]) -> Sequence[Sequence[Any]]:
+        """See `Transaction`."""
+        self._states.prepare(statement)
+        with self.connection.own():
+            return self.connection.execute(statement, values).fetchall()
+
+    def execute_each(self, statement: str, rows: Sequence[Sequence[object]]) -> None:
+        """See `SqlTransaction`."""
+        self._states.prepare(statement)
+        with self.connection.own():
+            self.connection.executemany(statement, rows)
+
+    def read_state(self, statement: str, values: Sequence[object]) -> Sequence[Sequence[Any]]:
+        """See `SqlTransaction`."""
+        return self.connection.execute(statement, values).fetchall()
+
+    def settle_state(self) -> None:
+        """See `SqlTransaction`."""
+        self._states.settle()
+
+    def states_of(self, place: Place) -> LoggedState:
+        """See `SqlTransaction`."""
+        return self._states
+
+    def take_state(self, stage: str) -> None:
+        """See `SqlTransaction`; all others are kept from writing anyway."""
+        self.connection.go_on()
+
+    def note_changes(self) -> bool:
+        """See `SqlTransaction`."""
+        if not self.execute("SELECT 1 FROM sqlite_master WHERE name = ?", (MARKS,)):
+            for statement in noted_changes.IN_SQLITE:
+                self.connection.execute(statement)
+        return True
+
+    @contextmanager
+    def part(self) -> Iterator[None]:
+        """See `Transaction`."""
+        try:
+            with self._states.part(), self.connection:
+                yield
+        except Exception as error:
+            if not isinstance(error, Busy) and (trouble := self.trouble(error)):
+                raise trouble from None  # `error` may have it as its cause
+            if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_AUTH:
+                raise rejected("BEGIN, COMMIT, ROLLBACK or executescript()") from error
+            raise
+
+    def trouble(self, error: BaseException) -> ServerTrouble | None:
+        """See `Transaction`."""
+        return self._database.trouble(error)
+
+    def settle(self, stage: str, lineages: Sequence[int]) -> None:
+        """See `Transaction`; all others are kept from writing anyway."""
+        self.connection.go_on()
+
+    def record(self, stage: str, changes: Changes) -> None:
+        """See `Transaction`."""
+        execute = self.connection.executemany
+        execute(
+            f"DELETE FROM {TABLE} WHERE stage = ? AND first = ?",  # noqa: S608
+            [(stage, key(first)) for first in changes.gone],
+        )
+        execute(
+            f"UPDATE {TABLE} SET next = ? WHERE stage = ? AND first = ?",  # noqa: S608
+            [(key(run.next), stage, key(run.first)) for run in changes.longer],
+        )
+        execute(
+            f"INSERT INTO {TABLE} VALUES (?, ?, ?)",  # noqa: S608
+            [(stage, key(run.first), key(run.next)) for run in changes.new],
+        )
+
+
+def _prepare(connection: HandlerConnection) -> None:
+    """Have each commit last, even if the power fails right after it, and cost little.
+
+    A rollback journal that is deleted can come back then, and take back the last transaction; one
+    that is cut to nothing cannot, and is quicker. A file that has a write-ahead log keeps it.
+    """
+    if connection.execute("PRAGMA journal_mode").fetchone() == ("delete",):
+        connection.execute("PRAGMA journal_mode = TRUNCATE")
+    connection.execute("PRAGMA synchronous = FULL")
+    connection.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")

@@ -1,0 +1,1 @@
+"""The decorators `@source`, `@transform`, `@sink` and `@lookup`, and the services they declare."""

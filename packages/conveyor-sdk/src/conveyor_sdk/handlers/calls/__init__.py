@@ -1,0 +1,1 @@
+"""One call from a sidecar to a handler: its records, its deadline and its failures."""

@@ -1,0 +1,183 @@
+"""Calls that several handlers work on side by side.
+
+`concurrency=10` says how many handlers run at once, whatever the calls look like. A call brings
+many records, and a handler of single records takes one at a time, so the call is cut into parts:
+enough of them that a slow record holds up few others. Each part is a request of its own, and their
+answers together are the answer to the call, in its order.
+
+Records of one turn (on an ordered edge) stay in one part, where they are handled in their order. A
+handler of batches gets the whole call.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from conveyor_sdk.carrier import LINEAGE_BYTES
+from conveyor_sdk.handlers.calls.call_time import CallTime
+from conveyor_sdk.handlers.calls.called_service import CalledService
+from conveyor_sdk.handlers.calls.failures import ANSWER_BYTES_MAX, answer_full, failure, failures
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRequest
+from conveyor_sdk.wire import closed_pb2, lookup_pb2, sink_pb2
+
+PARTS_FOR_EACH = 4
+"""Parts that each handler gets of a large call."""
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """Some records of a call.
+
+    Attributes:
+        places: Where they stand in the call, ascending.
+        request: With these records alone.
+    """
+
+    places: Sequence[int]
+    request: Any
+
+
+def size_of(request: Any) -> int:
+    """Return how many records, or keys, a call has."""
+    lookup = isinstance(request, lookup_pb2.LookupRequest)
+    return len(request.keys if lookup else request.payloads)
+
+
+def untouched(request: Any, time: CallTime) -> bytes:
+    """Return the answer to a call that gives all of it back."""
+    return unhandled(request, [time.given_back()] * size_of(request))
+
+
+def unhandled(request: Any, outcomes: Sequence[BaseException]) -> bytes:
+    """Return the response to a call with a failure for each of its records."""
+    count = len(outcomes)
+    given_back = failures(dict(enumerate(outcomes)))
+    if isinstance(request, lookup_pb2.LookupRequest):
+        answer = lookup_pb2.LookupResponse(failures=given_back, missing=[True] * count)
+        for _ in range(count):
+            answer.found.add()
+        return answer.SerializeToString()
+    kind = (
+        sink_pb2.SinkResponse
+        if isinstance(request, SinkRequest)
+        else closed_pb2.ClosedTransformResponse
+    )
+    return kind(batch_id=request.batch_id, failures=given_back).SerializeToString()
+
+
+def parts_of(service: CalledService, request: Any) -> list[Part]:
+    """Cut a call into parts that may be handled side by side; one part: as it is.
+
+    Args:
+        service: That is called.
+        request: Of its kind.
+    """
+    lookup = isinstance(request, lookup_pb2.LookupRequest)
+    count, handlers = size_of(request), service.limits.concurrency
+    whole = [Part(range(count), request)]
+    if handlers == 1 or count < 2 or service.input.batched:
+        return whole
+    if not lookup and len(request.lineage) not in (0, LINEAGE_BYTES * count):
+        return whole  # the handler refuses it
+    size = -(-count // (PARTS_FOR_EACH * handlers))
+    if not lookup and request.turns:
+        shares = _by_turn(request.turns, size)
+    else:
+        shares = [range(start, min(start + size, count)) for start in range(0, count, size)]
+    return [part_of(request, places) for places in shares]
+
+
+def part_of(request: Any, places: Sequence[int]) -> Part:
+    """Return those records of a call that stand at `places`, which ascend."""
+    if isinstance(request, lookup_pb2.LookupRequest):
+        keys = [request.keys[place] for place in places]
+        return Part(places, lookup_pb2.LookupRequest(call=request.call, keys=keys))
+    return Part(places, request.select(places))
+
+
+def _by_turn(turns: Sequence[int], size: int) -> list[Sequence[int]]:
+    """Return shares of at least `size` places, each turn in one share."""
+    together: defaultdict[int, list[int]] = defaultdict(list)
+    for place, turn in enumerate(turns):
+        together[turn].append(place)
+    shares: list[list[int]] = [[]]
+    for places in together.values():
+        if len(shares[-1]) >= size:
+            shares.append([])
+        shares[-1] += places
+    return [sorted(share) for share in shares]
+
+
+def single_answers(request: Any, data: bytes) -> list[Any]:
+    """Return an answer for each record of a call as if it had been alone.
+
+    Args:
+        request: To a transform or a sink.
+        data: The answer to it.
+    """
+    transforms = isinstance(request, TransformRequest)
+    kind: Any = closed_pb2.ClosedTransformResponse if transforms else sink_pb2.SinkResponse
+    answer = kind.FromString(data)
+    singles = [kind() for _ in range(size_of(request))]
+    if transforms:
+        for number, (record, parent) in enumerate(zip(answer.records, answer.parents, strict=True)):
+            singles[parent].records.append(record)
+            singles[parent].parents.append(0)
+            if answer.routes:
+                singles[parent].routes.append(answer.routes[number])
+    for one in answer.failures:
+        place, one.index = one.index, 0
+        singles[place].failures.append(one)
+    return singles
+
+
+def joined(request: Any, parts: Sequence[Part], answers: Sequence[bytes]) -> bytes:
+    """Return the answer to a call from those to its parts."""
+    if isinstance(request, TransformRequest):
+        return _joined_outputs(request, parts, answers)
+    whole: Any
+    if isinstance(request, SinkRequest):
+        whole = sink_pb2.SinkResponse(batch_id=request.batch_id)
+    else:
+        whole = lookup_pb2.LookupResponse()
+    for part, data in zip(parts, answers, strict=True):
+        answer = type(whole).FromString(data)
+        if isinstance(answer, lookup_pb2.LookupResponse):
+            whole.found.extend(answer.found)
+            whole.missing.extend(answer.missing)
+        _add_failures(whole, part, answer)
+    return bytes(whole.SerializeToString())
+
+
+def _joined_outputs(
+    request: TransformRequest, parts: Sequence[Part], answers: Sequence[bytes]
+) -> bytes:
+    whole = closed_pb2.ClosedTransformResponse(batch_id=request.batch_id)
+    routed, size = False, 0
+    routes: list[str] = []
+    for part, data in zip(parts, answers, strict=True):
+        answer = closed_pb2.ClosedTransformResponse.FromString(data)
+        size += len(data)
+        if size > ANSWER_BYTES_MAX and whole.parents:
+            full = answer_full()
+            whole.failures.extend([failure(place, full, 0) for place in part.places])
+            continue
+        whole.records.extend(answer.records)
+        whole.parents.extend([part.places[parent] for parent in answer.parents])
+        routed = routed or bool(answer.routes)
+        routes += answer.routes or [""] * len(answer.parents)
+        if answer.HasField("given_out"):  # by all of them, since they share a database
+            whole.given_out.CopyFrom(answer.given_out)
+        _add_failures(whole, part, answer)
+    if routed:
+        whole.routes.extend(routes)
+    return whole.SerializeToString()
+
+
+def _add_failures(whole: Any, part: Part, answer: Any) -> None:
+    for one in answer.failures:
+        one.index = part.places[one.index]
+        whole.failures.append(one)

@@ -1,0 +1,1 @@
+"""Sinks and transforms whose handlers run inside a transaction, for exactly-once effects."""

@@ -1,0 +1,155 @@
+"""Sinks that write each record exactly once: `@sink(database=...)`.
+
+The handler has a second parameter, `db`: a connection within a transaction, which is committed
+after it together with the note of which records it has written (`databases`). What is written
+already does not reach the handler. So it may add numbers up, and needs no key of its own.
+
+A record that fails has written nothing, and neither has a batch that fails. A handler that raises
+`Partial` says which records of a batch it has not written; the others are committed.
+
+A failure of the database itself makes records wait (`server_trouble`). A batch that exceeds the
+statement timeout is written in halves, so that a slow record does not hold up the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from conveyor_sdk.destinations.database import Database, Transaction
+from conveyor_sdk.destinations.deduplication.written_records import WrittenRecords
+from conveyor_sdk.destinations.server_trouble import ServerTrouble
+from conveyor_sdk.errors import Busy, Partial, Reject
+from conveyor_sdk.handlers.calls.call_time import NO_LIMIT, CallTime, halved
+from conveyor_sdk.handlers.calls.called_service import (
+    Arguments,
+    Limits,
+    MalformedCall,
+    Values,
+    read_values,
+)
+from conveyor_sdk.handlers.calls.failures import handler_errors, meant
+from conveyor_sdk.handlers.calls.record_requests import SinkRequest
+from conveyor_sdk.handlers.definition import Options
+from conveyor_sdk.handlers.sinks import Sink, Write, answer_of
+from conveyor_sdk.handlers.transactional.database_service import DatabaseService, noted_stage
+
+
+class DatabaseSink(DatabaseService, Sink):
+    """A declared sink with a database."""
+
+    def __init__(
+        self, function: Callable[..., Any], options: Options, limits: Limits, database: Database
+    ) -> None:
+        super().__init__(function, options, limits, idempotent=True)
+        self.use(database)
+
+    async def answer(
+        self, request: SinkRequest, traceparent: str = "", time: CallTime = NO_LIMIT
+    ) -> bytes:
+        """Return the serialized answer to a request; see `CalledService`."""
+        time.start()
+        values = read_values(self.input, request)
+        if not request.lineage and values.values:
+            raise MalformedCall("a sink with a database needs the lineage of its records")
+        self.database.allow_calls_of(time.timeout_s)
+        try:
+            with self.database.transaction() as transaction:
+                self.database_name.check(transaction, request.call.database)
+                await self._write_once(transaction, values, request, traceparent, time)
+        except handler_errors() as error:  # whatever it was, nothing is written
+            values.errors.update(
+                {place: error for place in values.indexes if place not in values.errors}
+            )
+            if isinstance(error, ServerTrouble) and error.is_statement_timeout:  # at the commit
+                slow = [place for place in values.indexes if values.errors[place] is error]
+                values.errors.update(zip(slow, halved(len(slow), error, time), strict=True))
+        return answer_of(request, values)
+
+    async def handle(
+        self, values: Values, write: Write, turns: Sequence[int], time: CallTime
+    ) -> None:
+        """See `Sink`; records of a batch that exceed the statement timeout are tried in halves."""
+        await super().handle(values, write, turns, time)
+        if not (values.errors and self.input.batched and len(values.indexes) > 1):
+            return
+        errors, slow = values.errors, values.errors.get(values.indexes[0])
+        if not (isinstance(slow, ServerTrouble) and slow.is_statement_timeout) or any(
+            errors.get(place) is not slow for place in values.indexes
+        ):
+            return
+        is_late = time.over
+        if is_late:
+            errors.update(zip(values.indexes, halved(len(values.indexes), slow, time), strict=True))
+            return
+        middle = len(values.indexes) // 2
+        held: set[int] = set()
+        for half in (values.indexes[:middle], values.indexes[middle:]):
+            free = [place for place in half if not (held and turns[place] in held)]
+            if time.over:
+                errors.update(dict.fromkeys(half, time.given_back()))
+                continue
+            for place in free:
+                del errors[place]
+            await self.handle(_among(values, free, len(values.indexes)), write, turns, time)
+            failed = [place for place in half if place in errors] if turns else []
+            held = {
+                turns[place] for place in failed if not isinstance(meant(errors[place]), Reject)
+            }
+
+    async def _write_once(
+        self,
+        transaction: Transaction,
+        values: Values,
+        request: SinkRequest,
+        traceparent: str,
+        time: CallTime,
+    ) -> None:
+        """Have those records written that are not yet, and note it."""
+        call = request.call
+        stage = noted_stage(call)
+        records = WrittenRecords(
+            transaction, stage, request.lineage, request.ended, request.progress
+        )
+        left = _among(values, records.unwritten(), len(request.payloads))
+        given = {"db": transaction.connection}
+        arguments = Arguments(
+            self.input.wants_context, call, request.lineage, traceparent, given=given
+        )
+
+        async def write(value: object, places: Sequence[int]) -> None:
+            unwritten_ones: Partial | None = None
+            with transaction.part():
+                try:
+                    await self.write(value, arguments, places)
+                except Partial as some:
+                    unwritten_ones = _without_trouble(some, transaction)
+            if unwritten_ones is not None:
+                raise unwritten_ones
+
+        await self.handle(left, write, request.turns, time)
+        errors = values.errors
+        if errors:  # A record that occurs twice must not be acknowledged by its second copy.
+            repeated = records.repeated().items()
+            errors.update({place: errors[first] for place, first in repeated if first in errors})
+        records.note([one for one in left.indexes if one not in errors] if errors else left.indexes)
+
+
+def _without_trouble(partial: Partial, transaction: Transaction) -> Partial:
+    """Make the records wait whose failure may be the database's."""
+    return Partial(
+        {
+            place: error if isinstance(error, Busy) else transaction.trouble(error) or error
+            for place, error in partial.failures.items()
+        }
+    )
+
+
+def _among(values: Values, places: Sequence[int], count: int) -> Values:
+    """Return the values at some of the `count` places of a call; the errors are shared."""
+    if len(places) == count:
+        return values
+    asked = set(places)
+    pairs = zip(values.indexes, values.values, strict=True)
+    found = {place: value for place, value in pairs if place in asked}
+    return Values(list(found), list(found.values()), values.errors)

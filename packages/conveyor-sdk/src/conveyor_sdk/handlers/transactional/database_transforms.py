@@ -1,0 +1,432 @@
+"""Transforms with a state that each record changes exactly once: `@transform(database=...)`.
+
+The handler has a second parameter: `db`, a connection within a transaction, or `state`, which keeps
+values and windows for it (`state`); or both. What it does with them is committed after it, together
+with what it has made of the records (`databases`). When a record comes again, the
+stages after this one get the same outputs, and the handler is not asked. So it may count, join and
+remember, and need not give equal answers to equal records.
+
+A record that fails has changed nothing. Where one of several fails, all are taken back and handled
+one by one. A closed window that cannot be emitted does not fail its record (`state_calls`). A
+failure of the database itself makes all records wait (`server_trouble`), except that after a
+statement timeout they are tried one by one, so that a slow record does not hold up the others.
+
+When all sources have ended, the function of `at_end` gives out what is left (`end_handler`). A
+sidecar says so by a record of its own (`carrier.end_of_input`), which is noted like any other.
+Ticks of a `clock` come to the function of `at_tick`, if there is one, and not to the handler.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from conveyor_sdk.carrier import LINEAGE_BYTES
+from conveyor_sdk.carrier.end_of_input import END_OF_INPUT, without_end_of_input
+from conveyor_sdk.clock import TICK
+from conveyor_sdk.destinations.database import (
+    AnswerTransaction,
+    Database,
+    Transaction,
+)
+from conveyor_sdk.destinations.deduplication.written_records import HandledRecords
+from conveyor_sdk.destinations.server_trouble import IgnoredStatementError, ServerTrouble
+from conveyor_sdk.handlers.calls.call_parts import Part, joined
+from conveyor_sdk.handlers.calls.call_time import NO_LIMIT, CallTime, halved
+from conveyor_sdk.handlers.calls.called_service import Arguments, Limits, MalformedCall
+from conveyor_sdk.handlers.calls.failures import NotBegun, failures, handler_errors
+from conveyor_sdk.handlers.calls.record_requests import TransformRequest
+from conveyor_sdk.handlers.definition import Options
+from conveyor_sdk.handlers.transactional.database_service import DatabaseService, noted_stage
+from conveyor_sdk.handlers.transactional.default_database import default_database
+from conveyor_sdk.handlers.transactional.end_handler import EndHandler
+from conveyor_sdk.handlers.transactional.isolation import Attempt
+from conveyor_sdk.handlers.transactional.item_outputs import ItemOutputs
+from conveyor_sdk.handlers.transactional.shared_calls import committed
+from conveyor_sdk.handlers.transactional.state_calls import StageKnowledge, StateCalls
+from conveyor_sdk.handlers.transactional.state_functions import StateFunction
+from conveyor_sdk.handlers.transactional.unemitted import LETTER_TYPE
+from conveyor_sdk.handlers.transforms import F, Outputs, Transform
+from conveyor_sdk.state import State
+from conveyor_sdk.state.record_times import RecordTimes
+from conveyor_sdk.wire import closed_pb2, info_pb2, record_pb2
+
+_END = END_OF_INPUT.encode()
+
+
+class _Failed(Exception):  # noqa: N818 - internal signal
+    """A record has failed: what has been written for it is taken back."""
+
+
+class _Handled(NamedTuple):
+    """What the handler has made of some records.
+
+    Attributes:
+        answers: To each record as if it had been alone.
+        undone: The places of those that are not handled.
+        whole: The answer to all of them, if they were handled together.
+    """
+
+    answers: Sequence[bytes]
+    undone: Sequence[int]
+    whole: bytes = b""
+
+
+class DatabaseTransform(DatabaseService, Transform):
+    """A declared transform with a database.
+
+    Attributes:
+        names_database: Whether it was declared with one; else it has the `default_database`.
+    """
+
+    offered = ("db", "state")
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        options: Options,
+        limits: Limits,
+        database: Database | None,
+    ) -> None:
+        super().__init__(function, options, limits)
+        self.names_database = database is not None
+        if database is None:
+            database = default_database(self.name, os.environ)
+        if not database.keeps_answers:
+            raise self.refused(f"{type(database).__name__} is for sinks")
+        self.use(database)
+        self._at_end: EndHandler | None = None
+        self._at_tick: StateFunction | None = None
+        self._given_out: dict[str, dict[str, int]] = {}
+        """By stage and name, until when its windows are given out."""
+        self._knowledge: dict[str, StageKnowledge] = {}
+
+    @property
+    def writes_tables(self) -> bool:
+        """Whether any of its functions writes tables by itself."""
+        others = [one.given for one in (self._at_end, self._at_tick) if one is not None]
+        return any("db" in given for given in (self.given, *others))
+
+    def at_end(self, function: F) -> F:
+        """Declare what is given out when all sources have ended: what the last windows hold.
+
+            @per_hour.at_end
+            def totals(state: State) -> Iterator[dict]:
+                for hour in state.windows(tumbling("1h")).closed():
+                    yield {"product": hour.key, "total": hour.value}
+
+        The function has a parameter `state`, and perhaps `db`. All windows are closed in it. It is
+        called again while `closed` has more than it has returned. The function itself is returned,
+        so that the handler can use it, too.
+
+        Raises:
+            DefinitionError: The function cannot be called so.
+        """
+        if self._at_end is not None:
+            raise self.refused("it has a function with at_end already")
+        try:
+            self._at_end = EndHandler(function, self.offered)
+        except ValueError as error:
+            raise self.refused(str(error)) from error
+        return function
+
+    def at_tick(self, function: F) -> F:
+        """Declare what is given out when a `clock` ticks: windows that close while nothing comes.
+
+        The function is one as `at_end` takes; `closed` returns what the watermark has passed. Where
+        there is more than it asks for, the rest comes with the next tick. The function itself is
+        returned, so that it can be that of `at_end`, too.
+
+        Raises:
+            DefinitionError: The function cannot be called so.
+        """
+        if self._at_tick is not None:
+            raise self.refused("it has a function with at_tick already")
+        try:
+            self._at_tick = StateFunction(function, self.offered, "at_tick")
+        except ValueError as error:
+            raise self.refused(str(error)) from error
+        return function
+
+    def abandon(self) -> None:
+        """Know nothing of earlier calls; see `Database.abandon`."""
+        self._given_out.clear()
+        self._knowledge.clear()
+
+    async def describe(self) -> info_pb2.ServiceDescription:
+        """Return what `Describe` says of it."""
+        description = await super().describe()
+        description.hears_of_end = self._at_end is not None
+        return description
+
+    async def answer(
+        self, request: TransformRequest, traceparent: str = "", time: CallTime = NO_LIMIT
+    ) -> bytes:
+        """Return the serialized answer to a request; see `CalledService`."""
+        time.start()
+        count = len(request.payloads)
+        if len(request.lineage) != LINEAGE_BYTES * count:
+            raise MalformedCall("a transform with a database needs the lineage of its records")
+
+        async def work(transaction: Transaction, time: CallTime) -> tuple[bytes, list[State]]:
+            self.database_name.check(transaction, request.call.database)
+            known, at_end, at_tick = self._knowledge_of(request.call), self._at_end, self._at_tick
+            calls = StateCalls(
+                transaction, request.call, time, known, at_end=at_end, at_tick=at_tick
+            )
+            return await self._answer(calls, request, traceparent, time), calls.states
+
+        self.database.allow_calls_of(time.timeout_s)
+        try:
+            done = await committed(self.database, request.call, time, work)
+        except handler_errors() as error:  # whatever it was, nothing has changed
+            failed = failures(dict.fromkeys(range(count), error))
+            answer = closed_pb2.ClosedTransformResponse(batch_id=request.batch_id, failures=failed)
+            return answer.SerializeToString()
+        whole, states = done[-1][0], [state for _, some in done for state in some]
+        return whole + self._said_of(states, request.call)
+
+    def _said_of(self, states: Sequence[State], call: record_pb2.Call) -> bytes:
+        """Return the field of an answer that says until when all windows are given out.
+
+        Without `at_end` the sidecar learns from this field that the stage has windows; 0 says so
+        while the time is not known.
+        """
+        is_implicit, stage = self._at_end is None, noted_stage(call)
+        if is_implicit and not (stage in self._given_out or any(one.is_polled for one in states)):
+            return b""
+        until, before = None, self._given_out.setdefault(stage, {})
+        for state in states:
+            until = state.given_out(before, polled_only=is_implicit)
+        if until is None and is_implicit:
+            until = 0
+        if until is None:
+            return b""
+        said = closed_pb2.ClosedTransformResponse()
+        said.given_out.FromMicroseconds(until)
+        return said.SerializeToString()
+
+    async def _answer(
+        self,
+        calls: StateCalls,
+        request: TransformRequest,
+        traceparent: str,
+        time: CallTime,
+    ) -> bytes:
+        """Return the answer to all records, and note those that are new."""
+        transaction = calls.transaction
+        assert isinstance(transaction, AnswerTransaction)
+        stage = noted_stage(request.call)
+        records = HandledRecords(
+            transaction, stage, request.lineage, request.ended, request.progress
+        )
+        every = range(len(request.payloads))
+        answers = records.answers()
+        left = [place for place in every if place not in answers] if answers else every
+        ends = _ends(request, left)
+        ticks = [] if self._at_tick is None else _of_type(request, left, TICK)
+        letters = _of_type(request, left, LETTER_TYPE)
+        if special := {*ends, *ticks, *letters}:
+            left = [place for place in left if place not in special]
+        made: dict[int, bytes] = {}
+        if left:
+            part = request if len(left) == len(every) else request.select(left)
+            handled = await self._handled(calls, part, traceparent, time)
+            if handled.whole and part is request and not handled.undone:
+                return _amended(request, handled, records.note_all_answers(handled.answers))
+            made = dict(zip(left, handled.answers, strict=True))
+            answers.update(made)
+            for place in handled.undone:
+                del made[left[place]]
+            if handled.whole and part is request:
+                return _amended(request, handled, records.note_answers(made))
+        singles = {one: _response(await calls.redriven(request.select([one]))) for one in letters}
+        singles |= {one: _response(await calls.ticked(request.select([one]))) for one in ticks}
+        for place, inherited in ends.items():
+            singles[place] = (
+                closed_pb2.ClosedTransformResponse()  # another version has asked to hear of the end
+                if self._at_end is None
+                else _response(await calls.ended(request.select([place]), inherited))
+            )
+        for place, one in singles.items():
+            answers[place] = one.SerializeToString()
+            if not one.failures:
+                made[place] = answers[place]
+        answers |= records.note_answers(made)
+        answers.update({place: answers[first] for place, first in records.repeated().items()})
+        return _joined(request, [answers[place] for place in every])
+
+    def _knowledge_of(self, call: record_pb2.Call) -> StageKnowledge:
+        stage = noted_stage(call)
+        known = self._knowledge.get(stage)
+        if known is None or known.seeks != call.seeks:
+            known = self._knowledge[stage] = StageKnowledge.of(call)
+        return known
+
+    def _outputs(self, request: TransformRequest, given: Mapping[str, object]) -> Outputs:
+        """Have outputs that are made from a window get its event time and key."""
+        state = given.get("state")
+        if isinstance(state, State):
+            return ItemOutputs(request, state.emissions, has_record=True)
+        return Outputs(request)
+
+    def _arguments(
+        self, request: TransformRequest, traceparent: str, given: Mapping[str, object]
+    ) -> Arguments:
+        """Also let the state know the event time of what the handler has."""
+        arguments = super()._arguments(request, traceparent, given)
+        if isinstance(state := given.get("state"), State):
+            state.record_times = RecordTimes(request.others, lambda: arguments.place)
+            state.emissions.place = state.record_times.place
+        return arguments
+
+    async def _handled(
+        self,
+        calls: StateCalls,
+        request: TransformRequest,
+        traceparent: str,
+        time: CallTime,
+    ) -> _Handled:
+        """Have records handled together, or one by one if any fails."""
+        given = calls.given(self.given)
+        state, count = given.get("state"), len(request.payloads)
+        errors: dict[int, BaseException] = {}
+        try:
+            with calls.transaction.part():
+                outputs, errors = await self.made(request, traceparent, time, given)
+                if isinstance(state, State):
+                    state.check_kinds()
+                if not _has_failed(errors) and isinstance(state, State):
+                    _save(state, errors, count)
+                _raise_trouble(calls.transaction, errors)
+                if _has_failed(errors):
+                    raise _Failed
+        except (_Failed, IgnoredStatementError, ServerTrouble) as error:
+            failed = error  # Retries run outside this block, or it would be their errors' context.
+        else:
+            if isinstance(state, State):
+                calls.states.append(state)
+            answers = outputs.of_each(count)
+            for place, not_begun in errors.items():
+                answers[place] = _failure(not_begun)
+            return _Handled(answers, list(errors), outputs.encoded(errors))
+        if isinstance(failed, ServerTrouble):
+            is_slow = failed.is_statement_timeout
+            if is_slow and count > 1 and not time.over:
+                return await self._one_by_one(calls, request, traceparent, time, is_slow=True)
+            outcomes = halved(count, failed, time) if is_slow else [failed] * count
+            return _Handled([_failure(one) for one in outcomes], range(count))
+        if count > 1:
+            return await self._one_by_one(calls, request, traceparent, time)
+        if isinstance(state, State) and state.emissions.is_involved:
+            return await self._isolated(calls, request, traceparent)
+        return _Handled([_failure(errors.get(0, failed))], [0])
+
+    async def _one_by_one(
+        self,
+        calls: StateCalls,
+        request: TransformRequest,
+        traceparent: str,
+        time: CallTime,
+        *,
+        is_slow: bool = False,
+    ) -> _Handled:
+        """Handle each record alone. If they may be slow, stop when the call's time is over."""
+        answers: list[bytes] = []
+        undone: list[int] = []
+        for place in range(len(request.payloads)):
+            if is_slow and time.over:
+                one = _Handled([_failure(time.given_back())], [0])
+            else:
+                one = await self._handled(calls, request.select([place]), traceparent, time)
+            answers += one.answers
+            undone += [place] * len(one.undone)
+        return _Handled(answers, undone)
+
+    async def _isolated(
+        self, calls: StateCalls, request: TransformRequest, traceparent: str
+    ) -> _Handled:
+        """Handle a record again whose failure may be that of a window which it has closed."""
+
+        async def handle(given: Mapping[str, object]) -> Outputs:
+            outputs, errors = await self.made(request, traceparent, NO_LIMIT, given)
+            if errors:
+                raise errors[0]
+            return outputs
+
+        attempt = await calls.run(request, self.given, handle)
+        answer = _response(attempt).SerializeToString()
+        return _Handled([answer], [] if attempt.error is None else [0])
+
+
+def _joined(request: TransformRequest, answers: Sequence[bytes]) -> bytes:
+    """Return the response to a call from those to each of its records."""
+    return joined(request, [Part([place], None) for place in range(len(answers))], answers)
+
+
+def _amended(request: TransformRequest, handled: _Handled, amended: Mapping[int, bytes]) -> bytes:
+    """Return the response to a call that was handled whole, with any adopted outputs."""
+    if not amended:
+        return handled.whole
+    return _joined(request, [amended.get(*one) for one in enumerate(handled.answers)])
+
+
+def _ends(request: TransformRequest, places: Sequence[int]) -> Mapping[int, bytes]:
+    """Return which records say that all sources have ended, with what outputs inherit of them."""
+    if not request.others:
+        return {}
+    others = request.others
+    found = (
+        (place, without_end_of_input(others[place])) for place in places if _END in others[place]
+    )
+    return {place: inherited for place, inherited in found if inherited is not None}
+
+
+def _of_type(request: TransformRequest, places: Sequence[int], name: str) -> Sequence[int]:
+    """Return which records have a type."""
+    encoded = name.encode()
+    if encoded not in b"".join(request.others):
+        return ()
+    return [
+        place
+        for place in places
+        if encoded in request.others[place]
+        and record_pb2.Record.FromString(request.others[place]).type == name
+    ]
+
+
+def _response(attempt: Attempt) -> closed_pb2.ClosedTransformResponse:
+    """Return the result of an attempt as the answer to one record."""
+    if attempt.error is not None:
+        return closed_pb2.ClosedTransformResponse(failures=failures({0: attempt.error}))
+    assert attempt.outputs is not None
+    answer = closed_pb2.ClosedTransformResponse.FromString(attempt.outputs.encoded({}))
+    answer.ClearField("batch_id")
+    return answer
+
+
+def _failure(error: BaseException) -> bytes:
+    """Return the answer to a record that is not handled."""
+    failed = closed_pb2.ClosedTransformResponse(failures=failures({0: error}))
+    return failed.SerializeToString()
+
+
+def _has_failed(errors: Mapping[int, BaseException]) -> bool:
+    """Whether the handler was asked about a record, and has not handled it."""
+    return not all(isinstance(error, NotBegun) for error in errors.values())
+
+
+def _raise_trouble(transaction: Transaction, errors: Mapping[int, BaseException]) -> None:
+    """Raise the database's own failure, if it is behind that of any record."""
+    for error in errors.values():
+        if not isinstance(error, NotBegun) and (trouble := transaction.trouble(error)):
+            raise trouble
+
+
+def _save(state: State, errors: dict[int, BaseException], count: int) -> None:
+    """Write what the handler has remembered; if the database rejects it, all records fail."""
+    try:
+        state.leave()
+    except handler_errors() as error:
+        errors.update(dict.fromkeys(range(count), error))

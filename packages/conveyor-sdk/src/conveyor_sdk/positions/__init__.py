@@ -1,0 +1,1 @@
+"""Source positions: how they are validated, encoded and tied to the log they came from."""

@@ -1,0 +1,6 @@
+"""Resumable readers for use in sources: CSV files and Kafka topics."""
+
+import lazy_loader
+
+# `__init__.pyi` lists the names. Each module is imported when one of its names is first used.
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

@@ -1,0 +1,1 @@
+"""Reading CSV files from a resumable position."""

@@ -1,0 +1,1 @@
+"""How state is stored and cached in SQLite and PostgreSQL."""

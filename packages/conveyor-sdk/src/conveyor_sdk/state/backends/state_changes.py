@@ -1,0 +1,110 @@
+"""What has changed of a state: on its way into the table, the memory, and SQLite's log."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from conveyor_sdk.destinations.sqlite.connection import HandlerConnection
+from conveyor_sdk.state.backends.persistent_values import (
+    FOREVER,
+    GONE,
+    Values,
+    changes_from,
+    text_of,
+)
+from conveyor_sdk.state.backends.state_table import (
+    STATE,
+    Changes,
+    Entry,
+    Place,
+    Spot,
+    write_changes,
+)
+from conveyor_sdk.values import json_text
+
+_PUT_VALUES = (
+    f"INSERT INTO {STATE} SELECT ?, ?, key, 0, {FOREVER}, value FROM json_each(?) WHERE true"  # noqa: S608
+    " ON CONFLICT (stage, name, key, start) DO UPDATE SET value = excluded.value"
+)
+"""Puts all of them at once: a statement for each would let others have Python each time."""
+
+
+class EntryChanges(NamedTuple):
+    """Entries that have changed; see `write_changes`."""
+
+    place: Place
+    changes: Changes
+    ends: Mapping[Spot, int | None]
+
+    @property
+    def entries(self) -> int:
+        """How many have changed."""
+        return len(self.changes)
+
+    def write(self, connection: HandlerConnection) -> None:
+        """Write them into the table."""
+        write_changes(connection.executemany, self.place, self.changes, self.ends)
+
+    def columns(self) -> list[object]:
+        """Return how they are written down: keys and starts that are gone, and fields of others."""
+        there = [entry for entry in self.changes.values() if entry is not None]
+        gone = [spot for spot, entry in self.changes.items() if entry is None]
+        return [*self.place, gone, *zip(*there, strict=True)]
+
+
+class ValueChanges(NamedTuple):
+    """The same for values that last until they are deleted."""
+
+    place: Place
+    values: Values
+
+    @property
+    def entries(self) -> int:
+        """How many have changed."""
+        return len(self.values)
+
+    def write(self, connection: HandlerConnection) -> None:
+        """Write them into the table."""
+        gone = {key: value for key, value in self.values.items() if value == GONE}
+        if gone:
+            write_changes(connection.executemany, self.place, changes_from(gone), {})
+        there = dict([text_of(*one) for one in self.values.items() if one[1] != GONE])
+        connection.execute(_PUT_VALUES, (*self.place, json_text.dumps(there).decode()))
+
+    def columns(self) -> list[object]:
+        """Return how they are written down: keys and values."""
+        return [*self.place, list(self.values), list(self.values.values())]
+
+
+StateChanges = EntryChanges | ValueChanges
+
+
+def changes_of(stage: str, name: str, *columns: Any) -> StateChanges:
+    """Return what `columns` has written."""
+    if len(columns) == 2:
+        keys, values = (
+            [tuple(one) if type(one) is list else one for one in some] for some in columns
+        )
+        return ValueChanges((stage, name), dict(zip(keys, values, strict=True)))
+    gone, *fields = columns
+    entries = [Entry(*entry) for entry in zip(*fields, strict=True)]
+    changes = {**dict.fromkeys(map(tuple, gone)), **{entry[:2]: entry for entry in entries}}
+    return EntryChanges((stage, name), changes, {})
+
+
+def latest(changes: Sequence[StateChanges]) -> list[StateChanges]:
+    """Return what is left of changes, in order, if each entry is to be written once."""
+    found: dict[Place, StateChanges] = {}
+    for one in changes:
+        before = found.get(one.place, one)
+        if isinstance(before, ValueChanges) and isinstance(one, ValueChanges):
+            found[one.place] = ValueChanges(one.place, {**before.values, **one.values})
+        else:
+            entries = {**_entries(before), **_entries(one)}
+            found[one.place] = EntryChanges(one.place, entries, {})
+    return list(found.values())
+
+
+def _entries(changes: StateChanges) -> Changes:
+    return changes.changes if isinstance(changes, EntryChanges) else changes_from(changes.values)

@@ -1,0 +1,1 @@
+"""Reading and replacing a stage's state for a checkpoint."""

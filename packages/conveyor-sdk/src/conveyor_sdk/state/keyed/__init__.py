@@ -1,0 +1,1 @@
+"""Keyed state: values, lists and maps."""

@@ -1,0 +1,54 @@
+"""What lists and maps by key have in common: each key has several entries of the state's table."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Hashable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from conveyor_sdk.state.backends.persistent_values import FOREVER
+from conveyor_sdk.state.backends.state_text import key_of, key_text
+from conveyor_sdk.state.entries import Entries
+from conveyor_sdk.state.lifetime import EARLIEST, Lifetime
+from conveyor_sdk.state.value_types import UNTYPED, ValueType
+
+C = TypeVar("C", bound=Collection[Any])
+
+
+class KeyedCollections(Mapping[Any, C], ABC):
+    """Each key has a collection, at first an empty one; only keys with items are `in` it."""
+
+    def __init__(
+        self, entries: Entries, lifetime: Lifetime, value_type: ValueType = UNTYPED
+    ) -> None:
+        self._type = value_type
+        self._entries = entries
+        self._lifetime = lifetime
+
+    @abstractmethod
+    def __getitem__(self, key: Hashable) -> C:
+        """Return the collection of a key; what is done to it stays.
+
+        Raises:
+            TypeError: The key has no form in JSON.
+            ValueError: The same.
+        """
+
+    def __delitem__(self, key: Hashable) -> None:
+        """Forget all items of a key; it need not have any."""
+        drop_all(self._entries, key_text(key))
+
+    def __contains__(self, key: object) -> bool:
+        return bool(self[key])
+
+    def __iter__(self) -> Iterator[Any]:
+        return map(key_of, self._entries.keys(self._lifetime.now))
+
+    def __len__(self) -> int:
+        return len(self._entries.keys(self._lifetime.now))
+
+
+def drop_all(entries: Entries, key: str) -> None:
+    """Remove all entries of a key, given as it is stored."""
+    for entry in entries.of_key(key, EARLIEST, FOREVER, EARLIEST):
+        entries.drop(entry)

@@ -1,0 +1,217 @@
+"""Values to payloads and back.
+
+A handler's type hint says what it wants: `bytes` is the payload untouched, `str` its UTF-8 text, a
+dataclass or `dict` a JSON object, other JSON types and no hint at all the JSON value; what else a
+hint may name is in `typed_values.py`.
+
+The way back goes by the value: `bytes` and `str` as they are, everything else as compact JSON. What
+stands in it for dates, decimals and others is in `json_forms.py`. NaN and infinities, which are not
+JSON, are refused.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import types
+import typing
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from conveyor_sdk.errors import CodecError, text_of
+from conveyor_sdk.values import json_text
+from conveyor_sdk.values.json_forms import depicted, fault_in, kind_name, with_article
+from conveyor_sdk.values.type_hints import members_of, name_of, unwrapped
+from conveyor_sdk.values.typed_values import DigitsNeededError, Numbers, is_supported, maker_reading
+
+Codec = Callable[[bytes], object]
+"""Makes a value of a payload; raises `CodecError`."""
+
+_JSON_TYPES = (dict, list, int, float, bool, str)
+_BYTES_TYPES = (bytes, bytearray, memoryview)
+
+
+def encode(value: object) -> bytes:
+    """Return the payload of `value`.
+
+    Raises:
+        CodecError: It has none.
+    """
+    if type(value) is bytes:
+        return value
+    try:
+        if isinstance(value, str):
+            return value.encode()
+        if isinstance(value, _BYTES_TYPES):
+            return bytes(value)
+        if (payload := json_text.dumps(value)) != b"null":
+            return payload
+    except Exception as error:  # a value's own code may have a part in it
+        why = fault_in(value) or f"{type(value).__name__} cannot become JSON: {text_of(error)}"
+        raise CodecError(why) from error
+    raise CodecError(f"{depicted(value)} cannot be a record's value")
+
+
+def with_payload(value: object) -> object:
+    """Return the payload of a dictionary, and any other value as it is.
+
+    So it returns a dictionary that has none; `encode` says why.
+    """
+    if type(value) is dict:
+        try:
+            return json_text.dumps(value)
+        except Exception:  # a value's own code may have a part in it
+            return value
+    return value
+
+
+def decode_json(payload: bytes) -> object:
+    """Return the JSON value of `payload`.
+
+    Raises:
+        CodecError: It is not JSON.
+    """
+    try:
+        return json_text.loads(payload)
+    except (ValueError, RecursionError) as error:
+        raise CodecError(f"the payload is not JSON: {error}") from error
+
+
+def decode_bytes(payload: bytes) -> bytes:
+    """Return `payload`."""
+    return payload
+
+
+def decode_text(payload: bytes) -> str:
+    """Return the text of `payload`.
+
+    Raises:
+        CodecError: It is not UTF-8.
+    """
+    try:
+        return payload.decode()
+    except UnicodeDecodeError as error:
+        raise CodecError(f"the payload is not UTF-8 text: {error}") from error
+
+
+def decode_all(codec: Codec, payloads: Sequence[bytes]) -> list[object] | None:
+    """Return what a codec makes of each payload, if it can be had for all at once.
+
+    None: ask the codec for each. Some payload is refused, or code of the user has a part in it.
+    """
+    try:
+        if codec is decode_bytes:
+            return list(payloads)
+        if codec is decode_text:
+            return list(map(bytes.decode, payloads))
+        if codec is decode_json:
+            return json_text.loads_all(payloads)
+        if isinstance(codec, _JsonOf):
+            values = json_text.loads_all(payloads)
+            if codec.accepted.issuperset(map(type, values)):
+                return values
+            return list(map(codec, payloads))
+    except (ValueError, RecursionError):
+        pass
+    return None
+
+
+def codec_for(hint: object) -> Codec | None:
+    """Return the codec for a type hint, or None if there is none."""
+    hint = unwrapped(hint)
+    if hint in (inspect.Parameter.empty, typing.Any, object):
+        return decode_json
+    if hint is bytes:
+        return decode_bytes
+    if hint is str:
+        return decode_text
+    base = typing.get_origin(hint) or hint
+    if base is dict and typing.get_args(hint) in ((), (str, typing.Any), (str, object)):
+        return _JsonOf(dict)
+    if hint in (list, int, float, bool):
+        return _JsonOf(base, _Typed(hint).decode)
+    return _Typed(hint).decode if is_supported(hint) else None
+
+
+class _JsonOf:
+    """The codec of one JSON type; `convert` decodes a payload of another type."""
+
+    def __init__(self, kind: Any, convert: Codec | None = None) -> None:
+        self.accepted = frozenset({kind})
+        self._convert = convert
+        self._name = kind.__name__
+
+    def __call__(self, payload: bytes) -> object:
+        value = decode_json(payload)
+        if type(value) in self.accepted:
+            return value
+        if self._convert is None:
+            raise _other_kind(self._name, value)
+        return self._convert(payload)
+
+
+class _Typed:
+    """The codec of a hint that converts JSON values.
+
+    It parses with the fastest parser until a payload has a number whose digits matter, such as a
+    price for a `Decimal` field. From then on it parses with exact digits.
+    """
+
+    def __init__(self, hint: object) -> None:
+        self._hint = hint
+        self._base = base = typing.get_origin(hint) or hint
+        is_class = isinstance(base, type) and base is not types.UnionType
+        self._name = name_of(base if is_class else hint)
+        self._rejects_null = base in _JSON_TYPES or dataclasses.is_dataclass(base)
+        self._may_be_text = any(map(_is_text, members_of(hint)))
+        self._is_text = all(_is_text(one) or one is types.NoneType for one in members_of(hint))
+        self._steps = json_text.loads, maker_reading(hint, Numbers.ROUNDED)
+
+    def decode(self, payload: bytes) -> object:
+        """See `Codec`."""
+        loads, make = self._steps
+        try:
+            value = loads(payload)
+        except (ValueError, RecursionError) as error:
+            if self._may_be_text:
+                return self._of_text(payload)
+            raise CodecError(f"the payload is not JSON: {error}") from error
+        if value is None and self._rejects_null:
+            raise _other_kind(self._name, value)
+        if self._is_text and not isinstance(value, str | None):
+            return self._of_text(payload)
+        try:
+            return make(value)
+        except DigitsNeededError:
+            self._steps = json_text.loads_exact, maker_reading(self._hint, Numbers.EXACT)
+            return self.decode(payload)
+        except RecursionError as error:
+            raise CodecError("the payload is nested too deeply") from error
+        except (TypeError, ValueError) as error:
+            if self._may_be_text and type(value) not in (str, dict, list):
+                return self._of_text(payload)
+            raise self._rejection(json_text.with_floats(value), error) from error
+
+    def _of_text(self, payload: bytes) -> object:
+        """Decode a string that was sent as a whole value, and therefore without JSON's quotes."""
+        text = decode_text(payload)
+        try:
+            return self._steps[1](text)
+        except (TypeError, ValueError) as error:
+            raise self._rejection(text, error) from error
+
+    def _rejection(self, value: object, error: Exception) -> CodecError:
+        wanted = dict if dataclasses.is_dataclass(self._base) else self._base
+        if wanted in _JSON_TYPES and type(value) not in (wanted, str):
+            return _other_kind(self._name, value)
+        return CodecError(f"the payload is not {with_article(self._name)}: {error}")
+
+
+def _is_text(hint: object) -> bool:
+    if typing.get_origin(hint) is typing.Literal:
+        return any(isinstance(choice, str) for choice in typing.get_args(hint))
+    return isinstance(hint, type) and issubclass(hint, str)
+
+
+def _other_kind(name: str, value: object) -> CodecError:
+    return CodecError(f"the handler asks for {name}, the payload is {kind_name(value)}")
