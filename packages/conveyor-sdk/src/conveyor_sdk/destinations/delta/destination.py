@@ -19,6 +19,7 @@ from conveyor_sdk.destinations.database import Database, Transaction
 from conveyor_sdk.destinations.deduplication.written_runs import Changes, Run, runs_within
 from conveyor_sdk.destinations.delta.dedup import Notes, NotesStore
 from conveyor_sdk.destinations.delta.rows import Rows
+from conveyor_sdk.destinations.error_messages import storage_error_text
 from conveyor_sdk.errors import Busy, DefinitionError
 
 if TYPE_CHECKING:
@@ -42,7 +43,6 @@ _STORE_FAULT = re.compile(
 """deltalake reports many storage failures as a plain `DeltaError`, like a violated constraint."""
 _RECORD_FAULT = re.compile(r"Invalid data found|name too long|KeyTooLong|InvalidObjectName")
 _WARNINGS_MAX = 100
-_COLORS = re.compile(r"\x1b\[[0-9;]*m")
 
 
 class DeltaDestination(Database):
@@ -169,7 +169,9 @@ class DeltaDestination(Database):
             if self._table.snapshot is not None:
                 self._table.snapshot.optimize.compact(target_size=COMPACT_BYTES)
         except Exception as error:  # deltalake also raises the base class
-            _log.warning("%s: compaction is postponed: %s", self._location, _text(error))
+            _log.warning(
+                "%s: compaction is postponed: %s", self._location, storage_error_text(error)
+            )
         self._table.snapshot = None  # a fresh snapshot is faster than one with many updates
 
     @contextmanager
@@ -179,7 +181,7 @@ class DeltaDestination(Database):
         try:
             yield
         except (errors.DeltaError, *self.notes.faults) as error:
-            text = _text(error)
+            text = storage_error_text(error)
             if not more and _RECORD_FAULT.search(text):
                 raise
             self._table.snapshot = None
@@ -253,9 +255,3 @@ class DeltaTransaction(Transaction):
 def _identifier(stage: str) -> str:
     """Return by which name the table's log knows a stage."""
     return f"conveyor {stage}"
-
-
-def _text(error: Exception) -> str:
-    """Return the message of deltalake or obstore as one line."""
-    text = _COLORS.sub("", str(error)).partition("Debug source:")[0]
-    return " ".join(text.replace("↳", "-").split())

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import obstore
 from obstore import exceptions
 
+from conveyor_sdk.destinations.error_messages import storage_error_text
 from conveyor_sdk.destinations.s3_access import open_bucket
 
 if TYPE_CHECKING:
@@ -40,7 +41,7 @@ class ObjectBucket:
                 url, {}, {"max_retries": RETRIES, "retry_timeout": timedelta(seconds=10)}
             )
         except exceptions.BaseError as error:
-            raise ValueError(_text(error)) from error
+            raise ValueError(f"{storage_error_text(error):.500}") from error
         self._knows_conditions = False
 
     def read(self, key: str) -> tuple[bytes, str] | None:
@@ -113,8 +114,4 @@ def _faults() -> Iterator[None]:
             raise OSError("there is no such bucket; create it") from error
         raise
     except exceptions.BaseError as error:
-        raise OSError(_text(error)) from error
-
-
-def _text(error: Exception) -> str:
-    return f"{str(error).partition('Debug source:')[0].strip():.500}"
+        raise OSError(f"{storage_error_text(error):.500}") from error

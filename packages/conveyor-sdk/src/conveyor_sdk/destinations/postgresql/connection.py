@@ -17,6 +17,7 @@ from psycopg.conninfo import conninfo_to_dict
 from psycopg.pq import ConnStatus, ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
 
+from conveyor_sdk.destinations.error_messages import transaction_control_message
 from conveyor_sdk.destinations.postgresql.transaction_statements import (
     ending_statement,
     may_end_transaction,
@@ -67,10 +68,7 @@ _IDLE, _OPEN = TransactionStatus.IDLE, TransactionStatus.INTRANS
 
 
 def _rejected(what: str) -> psycopg.ProgrammingError:
-    return psycopg.ProgrammingError(
-        f"A handler must not use {what}. Conveyor commits when the handler returns and rolls back"
-        " when it raises. For a savepoint, use `with db.transaction():`."
-    )
+    return psycopg.ProgrammingError(transaction_control_message(what, "with db.transaction():"))
 
 
 @cache

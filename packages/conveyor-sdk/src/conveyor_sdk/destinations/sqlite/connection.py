@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from types import TracebackType
 from typing import Literal
 
+from conveyor_sdk.destinations.error_messages import transaction_control_message
 from conveyor_sdk.errors import Busy
 from conveyor_sdk.state.backends.state_table import STATE
 
@@ -82,10 +83,7 @@ class HandlerConnection(sqlite3.Connection):
 
 def rejected(what: str) -> sqlite3.ProgrammingError:
     """Return the error for a handler that tries to end its transaction."""
-    return sqlite3.ProgrammingError(
-        f"A handler must not use {what}. Conveyor commits when the handler returns and rolls back"
-        " when it raises. For a savepoint, use `with db:`."
-    )
+    return sqlite3.ProgrammingError(transaction_control_message(what, "with db:"))
 
 
 def end_transaction(connection: HandlerConnection, statement: str) -> None:
