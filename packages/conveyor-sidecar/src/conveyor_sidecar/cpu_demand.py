@@ -1,8 +1,8 @@
-"""How much of the processor a thread wants, whether it gets it or not.
+"""Measures a thread's CPU demand: the time it runs plus the time it waits for a core.
 
-A thread that works half of the time on a processor of its own wants a half; one that works a third
-of the time and waits for its turn in another third wants two thirds. Linux counts both. Elsewhere
-only what the thread got is known, so that a busy machine looks like an idle thread.
+A thread that runs a third of the time and is runnable but waiting for another third has a demand of
+two thirds. Linux reports both times. On other systems only the run time is known, so a thread on an
+overloaded machine can look idle.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ _WEIGHT = 0.5
 
 
 class CpuDemand:
-    """The demand of the thread that asks for it, which is always the same one.
+    """The CPU demand of the calling thread. Always use it from the same thread.
 
     Attributes:
-        share: Of the time, between 0 and 1, lately.
+        share: The recent demand, as a fraction of one core between 0 and 1.
     """
 
     def __init__(self) -> None:
@@ -32,14 +32,14 @@ class CpuDemand:
 
     @property
     def high(self) -> bool:
-        """The thread wants most of a processor, so that everybody may have to wait for it."""
+        """Whether the thread needs most of a core, and so is probably the bottleneck."""
         return self.share >= _HIGH
 
     def look(self, now_ms: int) -> bool:
-        """Return whether it is `high`, counted anew if that is due.
+        """Update the measurement if it is due, and return `high`.
 
         Args:
-            now_ms: Of a clock that never goes back.
+            now_ms: The time on a monotonic clock.
         """
         if now_ms >= self._next_ms:
             self._next_ms = now_ms + _INTERVAL_MS
@@ -50,13 +50,13 @@ class CpuDemand:
         now_s, wanted_s = time.monotonic(), self._wanted()
         passed_s = now_s - self._before_s
         latest = min(1.0, (wanted_s - self._wanted_s) / passed_s) if self._before_s else 0.0
-        # After a long rest what came before says nothing.
+        # After a long idle period the earlier samples are irrelevant.
         weight = 1.0 if passed_s * 1000 > 4 * _INTERVAL_MS else _WEIGHT
         self.share += weight * (latest - self.share)
         self._before_s, self._wanted_s = now_s, wanted_s
 
     def _wanted(self) -> float:
-        """Return for how many seconds the thread has run, or waited for its turn."""
+        """Return the seconds that the thread has spent running or waiting to run."""
         if not self._counted:
             return time.thread_time()
         counts = os.open(_COUNTS, os.O_RDONLY)

@@ -1,8 +1,8 @@
-"""The further processes of a sidecar, as the first one sees them: started, asked, and ended.
+"""Starts, queries and stops the additional workers of a sidecar, from the first worker.
 
-Rules kept: a process that ends by itself is started again; what it held comes again from those who
-sent it, as after the death of any sidecar. All get the wish to stop at once, and end what they have
-begun. They do not outlive the first one: each ends as soon as its connection to it does.
+A worker that exits is restarted, and senders redeliver its records as after any sidecar crash. On
+shutdown all workers are signalled together and drain. No worker outlives the first: each exits as
+soon as its connection to the first worker closes.
 """
 
 from __future__ import annotations
@@ -22,33 +22,33 @@ from conveyor_sidecar.identity import DataDirectory, configured_id
 from conveyor_sidecar.worker import Worker, worker_id
 
 JOIN_VARIABLE = "CONVEYOR_JOIN"
-"""Its token is among the settings, which no other process sees."""
+"""Removed from the workers' environment, because only the first worker needs the join token."""
 RESTART_PAUSE_S = 1.0
 ANSWER_TIMEOUT_S = 2.0
 METRICS, LEAVE, SETTINGS = b"metrics\n", b"leave\n", b"settings "
-"""What the first process says: what are your metrics? All that anybody has read has ended. Go by
-these settings, which follow as JSON.
+"""Commands of the first worker: send metrics; all workers' reads are acknowledged, so continue the
+shutdown; apply the settings that follow as JSON.
 
-Answers begin with their length in 4 bytes. An empty one says that what the process has read itself
-has ended.
+Responses have a 4-byte length prefix. An empty response means that all records read by that worker
+are acknowledged.
 """
 
 logger = logging.getLogger(__name__)
 
 
 class _Link:
-    """The connection to one further process."""
+    """The connection to one additional worker."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.writer = writer
         self.ended = asyncio.Event()
-        """All that it has read has ended, or itself."""
+        """Set when all records that the worker read are acknowledged, or it has exited."""
         self._reader = reader
         self._answers: asyncio.Queue[bytes] = asyncio.Queue(maxsize=1)
         self._asked: asyncio.Task[bytes] | None = None
 
     async def read(self) -> None:
-        """Take what it says until it ends."""
+        """Read the worker's responses until it exits."""
         try:
             while True:
                 size = int.from_bytes(await self._reader.readexactly(4))
@@ -60,8 +60,8 @@ class _Link:
             self.ended.set()
 
     async def metrics(self) -> bytes | None:
-        """Return its metrics; None if it is too busy to answer, or gone."""
-        if self._asked is None:  # Who has not answered yet is not asked again.
+        """Return the worker's metrics, or None if it does not respond in time."""
+        if self._asked is None:  # Keep at most one request outstanding.
             self.writer.write(METRICS)
             self._asked = asyncio.create_task(self._answers.get())
         asked = self._asked
@@ -73,7 +73,7 @@ class _Link:
 
 
 class WorkerSupervisor:
-    """All but the first process of one sidecar; ``run`` is their whole life."""
+    """Supervises all workers of a sidecar except the first, in which it runs."""
 
     def __init__(self, live: LiveSettings[SidecarSettings], directory: DataDirectory) -> None:
         self._live = live
@@ -85,13 +85,13 @@ class WorkerSupervisor:
 
     @property
     def first(self) -> Worker:
-        """What this process is among them."""
+        """The identity of this process among the workers."""
         return Worker(1, self._settings.workers, self._sidecar_id)
 
     async def run(self, stopping: asyncio.Event, proved: asyncio.Event) -> None:
-        """Have them run until `stopping` is set, and return when all have ended.
+        """Run the workers until `stopping` is set, and return when all have exited.
 
-        They begin when this sidecar has `proved` who it is, and they have their certificates.
+        They start once `proved` is set, which means that their certificates are in place.
         """
         waiting = [asyncio.create_task(event.wait()) for event in (stopping, proved)]
         try:
@@ -104,7 +104,7 @@ class WorkerSupervisor:
                 group.create_task(self._keep(number, stopping))
 
     async def metrics(self) -> Mapping[int, bytes]:
-        """Return the metrics of those that answer, by their numbers."""
+        """Return the metrics of the workers that respond, by worker number."""
         links = dict(self._links)
         answers = await asyncio.gather(*(link.metrics() for link in links.values()))
         return {
@@ -114,14 +114,14 @@ class WorkerSupervisor:
         }
 
     async def sources_ended(self) -> None:
-        """What this process has read has ended: wait for the others, then let them leave, too."""
+        """Wait until all workers' reads are acknowledged, then let them shut down."""
         links = list(self._links.values())
         await asyncio.gather(*(link.ended.wait() for link in links))
         for link in links:
             link.writer.write(LEAVE)
 
     def _tell_settings(self, links: Collection[_Link]) -> None:
-        """Have others go by what this process goes by."""
+        """Send this process's current settings to the given workers."""
         if links:
             values = {one.key: one.value for one in self._live.listed()}
             line = SETTINGS + json.dumps(values).encode() + b"\n"
@@ -129,12 +129,12 @@ class WorkerSupervisor:
                 link.writer.write(line)
 
     async def _keep(self, number: int, stopping: asyncio.Event) -> None:
-        """Start a process again whenever it ends, until all shall stop."""
+        """Run one worker, restarting it whenever it exits, until shutdown."""
         asked = asyncio.create_task(stopping.wait())
         while not stopping.is_set():
             process, connection = await self._start(number)
             link = self._links[number] = _Link(*await asyncio.open_connection(sock=connection))
-            self._tell_settings([link])  # they may have changed since it was started
+            self._tell_settings([link])  # They may have changed during startup.
             reading = asyncio.create_task(link.read())
             ended = asyncio.create_task(process.wait())
             try:
@@ -150,7 +150,7 @@ class WorkerSupervisor:
                 link.ended.set()
                 link.writer.close()
             logger.warning(
-                "worker %d ended with code %s and is started again", number, process.returncode
+                "worker %d exited with code %s; restarting it", number, process.returncode
             )
             await asyncio.wait((asked,), timeout=RESTART_PAUSE_S)
 
@@ -164,7 +164,7 @@ class WorkerSupervisor:
                 "grpc_port": 0,
                 "metrics_port": None,
                 "health_port": None,
-                "join": None,  # the first process has got its certificate
+                "join": None,  # The first worker has obtained the certificate.
                 "security": self._settings.security.model_copy(update=mine),
             }
         )

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from conveyor_sidecar.http2 import connection as machine
 from conveyor_sidecar.http2 import frames
-from conveyor_sidecar.http2 import stream_status as endings
+from conveyor_sidecar.http2 import stream_status
 from conveyor_sidecar.http2.connection import Connection, MessageReceived, StreamEnded
 from conveyor_sidecar.http2.frames import ErrorCode, Flag, Kind, Setting
 
@@ -117,7 +117,7 @@ def test_messages_come_whole_however_they_are_cut(messages, frame_bytes, padding
         if isinstance(event, MessageReceived):
             got[event.stream].append(event.data)
         else:
-            assert event.ending.code == endings.OK
+            assert event.ending.code == stream_status.OK
     assert got == expected
     assert sum(isinstance(event, StreamEnded) for event in events) == 3
     assert not connection.failure
@@ -247,7 +247,7 @@ def test_more_than_the_window_breaks_the_connection() -> None:
     for _ in range(machine.WINDOW_BYTES // 200_000 + 1):
         events += feed(connection, frames.frame(Kind.DATA, 0, 1, prefixed(bytes(200_000))))
     assert isinstance(events[-1], StreamEnded)
-    assert events[-1].ending.code == endings.UNAVAILABLE
+    assert events[-1].ending.code == stream_status.UNAVAILABLE
     assert "window" in connection.failure
 
 
@@ -265,7 +265,7 @@ def test_goaway_ends_only_what_the_server_has_not_begun() -> None:
     last = struct.pack(">II", 1, 0) + b"bye"
     (event,) = feed(connection, frames.frame(Kind.GOAWAY, 0, 0, last))
     assert event.stream == 3
-    assert event.ending.code == endings.UNAVAILABLE
+    assert event.ending.code == stream_status.UNAVAILABLE
     assert "bye" in event.ending.details
     assert not connection.takes_stream
     message, end = feed(
@@ -273,26 +273,30 @@ def test_goaway_ends_only_what_the_server_has_not_begun() -> None:
         server.begin(1) + frames.frame(Kind.DATA, 0, 1, prefixed(b"still")) + server.end(1),
     )
     assert message == MessageReceived(1, b"still")
-    assert end.ending.code == endings.OK
+    assert end.ending.code == stream_status.OK
 
 
 @pytest.mark.parametrize(
     ("said", "code", "text"),
     [
         (lambda server: server.end(1, 5, "na%C3%AFve %25"), 5, "naïve %"),
-        (lambda server: server.end(1, 99), endings.UNKNOWN, ""),
-        (lambda server: server.headers(1, (":status", "503")), endings.UNAVAILABLE, "503"),
+        (lambda server: server.end(1, 99), stream_status.UNKNOWN, ""),
+        (lambda server: server.headers(1, (":status", "503")), stream_status.UNAVAILABLE, "503"),
         (
             lambda server: server.headers(1, (":status", "404"), flags=Flag.END_STREAM),
-            endings.UNIMPLEMENTED,
+            stream_status.UNIMPLEMENTED,
             "404",
         ),
-        (lambda server: frames.reset(1, ErrorCode.REFUSED_STREAM), endings.UNAVAILABLE, "RST"),
-        (lambda server: frames.reset(1, ErrorCode.CANCEL), endings.CANCELLED, "RST"),
-        (lambda server: frames.reset(1, 77), endings.UNKNOWN, "77"),
+        (
+            lambda server: frames.reset(1, ErrorCode.REFUSED_STREAM),
+            stream_status.UNAVAILABLE,
+            "RST",
+        ),
+        (lambda server: frames.reset(1, ErrorCode.CANCEL), stream_status.CANCELLED, "RST"),
+        (lambda server: frames.reset(1, 77), stream_status.UNKNOWN, "77"),
         (
             lambda server: server.begin(1) + frames.frame(Kind.DATA, Flag.END_STREAM, 1),
-            endings.UNKNOWN,
+            stream_status.UNKNOWN,
             "without a status",
         ),
         (
@@ -301,7 +305,7 @@ def test_goaway_ends_only_what_the_server_has_not_begun() -> None:
                 + frames.frame(Kind.DATA, 0, 1, prefixed(b"half")[:-1])
                 + server.end(1)
             ),
-            endings.INTERNAL,
+            stream_status.INTERNAL,
             "middle of a message",
         ),
         (
@@ -309,14 +313,14 @@ def test_goaway_ends_only_what_the_server_has_not_begun() -> None:
                 server.begin(1)
                 + frames.frame(Kind.DATA, 0, 1, struct.pack(">BI", 0, MESSAGE_BYTES_MAX + 1))
             ),
-            endings.RESOURCE_EXHAUSTED,
+            stream_status.RESOURCE_EXHAUSTED,
             "message larger than max",
         ),
         (
             lambda server: (
                 server.begin(1) + frames.frame(Kind.DATA, 0, 1, struct.pack(">BI", 1, 1) + b"x")
             ),
-            endings.INTERNAL,
+            stream_status.INTERNAL,
             "compressed",
         ),
     ],
@@ -350,6 +354,6 @@ def test_every_end_has_its_status(said, code, text) -> None:
 def test_a_server_that_goes_beyond_a_bound_is_left(said) -> None:
     connection, server = opened()
     (event,) = feed(connection, said)
-    assert event.ending.code == endings.UNAVAILABLE
+    assert event.ending.code == stream_status.UNAVAILABLE
     assert connection.odd
     assert server.hear(connection)[-1][0] == Kind.GOAWAY

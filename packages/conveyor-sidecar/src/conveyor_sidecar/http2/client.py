@@ -17,7 +17,7 @@ from itertools import islice
 import grpc
 import grpc.aio
 
-from conveyor_sidecar.http2 import stream_status as endings
+from conveyor_sidecar.http2 import stream_status
 from conveyor_sidecar.http2.connection import Buffer, Connection, Event, MessageReceived
 from conveyor_sidecar.http2.stream_status import StreamStatus
 
@@ -425,7 +425,7 @@ class Http2Call:
             raise asyncio.InvalidStateError("done_writing was called")
 
     def _raise_failure(self, ending: StreamStatus) -> None:
-        if ending.code != endings.OK:
+        if ending.code != stream_status.OK:
             trailers = grpc.aio.Metadata(*ending.trailers)
             code = _CODES[ending.code]
             raise grpc.aio.AioRpcError(code, grpc.aio.Metadata(), trailers, ending.details)

@@ -1,4 +1,4 @@
-"""Where records go: the routing table, the way to local services and the way to other sidecars."""
+"""Routing: the routing table, and the connections to local services and other sidecars."""
 
 from conveyor_sidecar.routing.client_pool import ClientPool
 from conveyor_sidecar.routing.local_router import LocalRouter

@@ -1,12 +1,11 @@
-"""Channels to services and peers, one per endpoint, kept as long as somebody uses them.
+"""A pool of gRPC channels to services and peers, one per endpoint.
 
-A channel is a connection that mends itself; opening one per call costs a handshake and loses the
-flow-control state, so both routers take theirs from here. An endpoint's channel is opened at its
-first use, shared, and closed when the routing table no longer names the endpoint (``retain``) or
-the pool closes.
+Opening a channel per call would cost a handshake and lose the flow-control state, so the local and
+the remote router share pooled channels, which reconnect automatically. A channel is opened on first
+use. It is closed when the routing table no longer names its endpoint (`retain`) or the pool closes.
 
-An endpoint may be pinned: then it is only a name here, and somebody else says at which addresses
-it is reached, and how (`services/static_endpoints.py`).
+An endpoint can be pinned. It is then only a name, and `services/static_endpoints.py` supplies its
+addresses and credentials.
 """
 
 from __future__ import annotations
@@ -27,41 +26,41 @@ from conveyor_sidecar.owned_tasks import OwnedTasks
 from conveyor_sidecar.routing.stream_clients import StreamCall, StreamClients, grpc_call
 from conveyor_sidecar.routing.token_channel import no_token, with_token
 
-if TYPE_CHECKING:  # who speaks in the clear needs no cryptography
+if TYPE_CHECKING:  # A plaintext sidecar does not need to import cryptography.
     from conveyor_grpc.identity.call_security import CallSecurity, Presented
 
 MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 WINDOW_BYTES = 8 * 1024 * 1024
-"""Wider than any credit, so that credit decides and HTTP/2 does not."""
+"""Larger than any credit window, so that credit limits the flow and HTTP/2 does not."""
 _BREAK_KNOWN_S = 0.25
-"""A channel knows so soon that its connection has broken."""
+"""A channel notices a broken connection within this time."""
 _BOTH_BREAK_S = 0.05
-"""When a process dies, its connections end within this time of each other."""
+"""When a process dies, its connections close within this time of each other."""
 
 _REPLACED_S = 30.0
-"""Calls on a channel that another one has replaced have so long to end."""
+"""How long calls on a replaced channel have to finish."""
 
 _LOCAL_HANDSHAKE_MS = 20_000
-"""A local service may take this long to connect: it is throttled, or its port would refuse."""
+"""The handshake timeout for local services. A slow one is throttled; a dead one would refuse."""
 
 _NEVER_MS = 2**31 - 1
 _UNDECIDED = (grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.CONNECTING)
 
 
 class NotPinnedError(RuntimeError):
-    """An endpoint must not be connected to at present."""
+    """The endpoint has no approved addresses at the moment, so it cannot be dialled."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pinned:
-    """How an endpoint is reached, without asking a name server.
+    """The resolved addresses and the credentials of an endpoint.
 
     Attributes:
-        hosts: Its addresses, in the order in which they are tried.
-        port: The same at all of them.
-        server_name: What its server is called; with TLS it has to prove that.
-        tls: Authorities, key and chain as PEM, each if there is one; None: in the clear.
-        token: Returns what calls present; empty: nothing.
+        hosts: Its IP addresses, in the order in which they are tried.
+        port: The port, which is the same for all addresses.
+        server_name: The server's name, which TLS verifies.
+        tls: The CA bundle, key and certificate chain as PEM, each optional. None means plaintext.
+        token: Returns the token for calls, or an empty string for none.
     """
 
     hosts: tuple[str, ...]
@@ -72,14 +71,14 @@ class Pinned:
 
     @property
     def target(self) -> str:
-        """The addresses as gRPC takes them: in one family."""
+        """The addresses as a gRPC target, which requires a single address family."""
         if not any(":" in host for host in self.hosts):
             return "ipv4:" + ",".join(f"{host}:{self.port}" for host in self.hosts)
         hosts = (host if ":" in host else f"::ffff:{host}" for host in self.hosts)
         return "ipv6:" + ",".join(f"[{host}]:{self.port}" for host in hosts)
 
     def open(self, options: Mapping[str, int | str]) -> grpc.aio.Channel:
-        """Return a channel with these options besides."""
+        """Open a channel with these additional options."""
         name = f"[{self.server_name}]" if ":" in self.server_name else self.server_name
         options = {**options, "grpc.default_authority": f"{name}:{self.port}"}
         if self.tls is None:
@@ -90,16 +89,17 @@ class Pinned:
 
 
 class ClientPool:
-    """One channel per endpoint. Not thread-safe; belongs to the event loop that made it.
+    """One channel per endpoint. Use it only from the event loop that created it.
 
     Args:
-        message_bytes_max: The longest message that is accepted.
-        keepalive_ms: How often an endpoint is asked whether it is there; None: never.
-        security: Says how calls to an endpoint are secured; None: they are in the clear.
-        channels_max: Endpoints that may be in use at once.
-        http2_client: Streams to this host take a connection of their own, without the gRPC library.
-        token: Returns what every call to an endpoint presents; empty: nothing.
-        pinned_only: What is not on this host is connected to only while it is pinned.
+        message_bytes_max: The maximum size of a received message.
+        keepalive_ms: The keepalive interval, or None to disable keepalive.
+        security: Returns the TLS configuration for an endpoint, or None for plaintext.
+        channels_max: The maximum number of open channels.
+        http2_client: Whether streams to this host use the built-in HTTP/2 client, on a separate
+            connection, instead of the gRPC library.
+        token: Returns the token for calls to an endpoint, or an empty string for none.
+        pinned_only: Whether endpoints on other hosts may be dialled only while they are pinned.
     """
 
     def __init__(
@@ -118,7 +118,8 @@ class ClientPool:
             "grpc.http2.lookahead_bytes": WINDOW_BYTES,
             "grpc.max_receive_message_length": message_bytes_max,
             "grpc.keepalive_time_ms": keepalive_ms or _NEVER_MS,
-            # A channel says whether its process lives, also while its streams go elsewhere.
+            # Never go idle: the channel's state shows whether the process is alive, even while its
+            # streams use another connection.
             "grpc.client_idle_timeout_ms": _NEVER_MS,
         }
         self._security = security
@@ -129,16 +130,16 @@ class ClientPool:
         self._channels_max = channels_max
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._presented: dict[str, tuple[CallSecurity, Presented]] = {}
-        """By endpoint: what a secured channel was made with."""
+        """The credentials with which each TLS channel was opened, by endpoint."""
         keepalive_s = keepalive_ms / 1000 if keepalive_ms else None
         self._streams = StreamClients(message_bytes_max, keepalive_s) if http2_client else None
 
     def channel(self, endpoint: str) -> grpc.aio.Channel:
-        """The endpoint's channel, opened now if it is the first time, or with a new certificate.
+        """Return the endpoint's channel, opening it on first use or after a renewal.
 
         Raises:
-            NotPinnedError: It must not be connected to at present.
-            RuntimeError: the pool is at its bound; the table names more endpoints than is sane.
+            NotPinnedError: The endpoint cannot be dialled at the moment.
+            RuntimeError: The pool already has `channels_max` channels.
         """
         channel = self._channels.get(endpoint)
         if channel is None or (self._presented and self._is_outdated(endpoint)):
@@ -151,7 +152,7 @@ class ClientPool:
         return channel
 
     def pin(self, endpoint: str, pinned: Pinned | None) -> None:
-        """Say how an endpoint is reached from now on; None: not at all."""
+        """Set an endpoint's addresses and credentials. None forbids connections to it."""
         if endpoint not in self._pinned or self._pinned[endpoint] != pinned:
             former = self._channels.pop(endpoint, None)
             if former is not None:
@@ -159,16 +160,16 @@ class ClientPool:
         self._pinned[endpoint] = pinned
 
     def token(self, endpoint: str) -> str:
-        """Return what calls to an endpoint present; empty: nothing."""
+        """Return the token for calls to an endpoint, or an empty string for none."""
         if endpoint not in self._pinned:
             return self._token(endpoint)
         pinned = self._pinned[endpoint]
         return "" if pinned is None else pinned.token()
 
     def plain_hosts(self, endpoint: str) -> Sequence[str] | None:
-        """Return the addresses at which an endpoint may be spoken to in the clear.
+        """Return the addresses at which an endpoint may be dialled in plaintext.
 
-        None if it is not pinned, and says so itself.
+        None means that the endpoint is not pinned, so its own address applies.
         """
         if endpoint not in self._pinned:
             return () if self._pinned_only and not is_beside(endpoint) else None
@@ -179,7 +180,10 @@ class ClientPool:
         if endpoint in self._pinned or (self._pinned_only and not is_beside(endpoint)):
             pinned = self._pinned.get(endpoint)
             if pinned is None:
-                raise NotPinnedError(f"there is no way to {endpoint} at present")
+                raise NotPinnedError(
+                    f"cannot connect to {endpoint}: the endpoint is not ready; `conveyor why` "
+                    "shows the cause"
+                )
             return pinned.open(self._options)
         security = self._security(endpoint)
         if security is None:
@@ -192,15 +196,15 @@ class ClientPool:
         return open_channel(endpoint, options, credentials=credentials)
 
     def _is_outdated(self, endpoint: str) -> bool:
-        """Whether there is a newer certificate than the channel's.
+        """Return whether the certificate was renewed since the channel was opened.
 
-        Such a channel is left to the calls on it, and closes when nobody has it any more.
+        An outdated channel keeps serving its open calls and closes when it is garbage collected.
         """
         known = self._presented.get(endpoint)
         return known is not None and known[0].newest() != known[1]
 
     def stream(self, endpoint: str, path: str) -> StreamCall:
-        """Begin a call of a method that takes and gives streams of messages.
+        """Start a bidirectional streaming call.
 
         Raises:
             RuntimeError: As for `channel`.
@@ -211,15 +215,16 @@ class ClientPool:
         return self._streams.call(endpoint, channel, path, bearer(self.token(endpoint)))
 
     def connected(self, endpoint: str) -> bool:
-        """Whether the endpoint's channel is in use and its connection stands."""
+        """Return whether the endpoint has a channel that is connected."""
         channel = self._channels.get(endpoint)
         return channel is not None and channel.get_state() is grpc.ChannelConnectivity.READY
 
     async def survived(self, endpoint: str, *, doubtful: bool) -> bool:
-        """Whether the endpoint's connection still stands after a call on it has failed.
+        """Return whether the endpoint is still connected after a call to it failed.
 
-        The calls on a connection hear of its end before the channel does. So if the error is
-        `doubtful`, one that may have been the connection's end, this waits for a moment.
+        Calls learn of a broken connection before the channel does. If `doubtful` is set, meaning
+        that the error could come from a broken connection, this waits briefly for the channel's
+        state to change.
         """
         if not self.connected(endpoint):
             return False
@@ -233,10 +238,10 @@ class ClientPool:
         return False
 
     async def was_unused(self, endpoint: str) -> bool:
-        """Whether a channel's connection ended only because its streams take another one.
+        """Return whether a channel was closed only for being idle, and has reconnected.
 
-        Some servers close a connection without calls. If the streams to this one go on, its channel
-        is connected once more, and nothing has happened.
+        Some servers close a connection without calls, which a channel is while its streams use the
+        built-in HTTP/2 client. If those streams are still open, the disconnect is harmless.
         """
         streams = self._streams
         if streams is None or not streams.in_use(endpoint):
@@ -244,7 +249,7 @@ class ClientPool:
         return await self.reconnects(endpoint) and streams.in_use(endpoint)
 
     async def reconnects(self, endpoint: str) -> bool:
-        """Whether a process whose connection has just ended takes another one at once."""
+        """Return whether a process that just disconnected accepts a new connection."""
         await asyncio.sleep(_BOTH_BREAK_S)
         with suppress(TimeoutError):
             async with asyncio.timeout(_BREAK_KNOWN_S):
@@ -256,7 +261,7 @@ class ClientPool:
         return self.connected(endpoint)
 
     async def interrupted(self, endpoint: str) -> None:
-        """Return when the endpoint is no longer `connected`, or its server wants streams to end."""
+        """Wait until the endpoint disconnects or its server sends GOAWAY."""
         waits = {asyncio.create_task(self._disconnected(endpoint))}
         if self._streams is not None:
             waits.add(asyncio.create_task(self._streams.goaway(endpoint)))
@@ -271,14 +276,14 @@ class ClientPool:
             await self._channels[endpoint].wait_for_state_change(grpc.ChannelConnectivity.READY)
 
     async def retain(self, endpoints: Iterable[str]) -> None:
-        """Close every channel whose endpoint is not among these."""
+        """Close the channels of all other endpoints."""
         wanted = set(endpoints)
         self._pinned = {name: one for name, one in self._pinned.items() if name in wanted}
         for endpoint in [name for name in self._channels if name not in wanted]:
             await self.discard(endpoint)
 
     async def discard(self, endpoint: str) -> None:
-        """Close the endpoint's channel, if it is open; calls on it end as cancelled."""
+        """Close the endpoint's channel if it is open, cancelling its calls."""
         channel = self._channels.pop(endpoint, None)
         self._presented.pop(endpoint, None)
         if self._streams is not None:
@@ -287,7 +292,7 @@ class ClientPool:
             await channel.close()
 
     async def close(self) -> None:
-        """Close all of them."""
+        """Close all channels."""
         await self.retain(())
         await self._replaced.close()
 

@@ -1,9 +1,9 @@
-"""The way to the services beside this sidecar: who is up, unary calls, source streams.
+"""The sidecar's interface to its local services: liveness, calls and source streams.
 
-One face over three parts, because they share what a service is: ``ServiceWatch`` (is it there),
-``ServiceCalls`` (transforms, sinks, lookups) and ``SourceStreams``. Here it is also decided what
-happens to a service that its process turns out not to have: it is withdrawn, which means down for
-the engine, and unhealthy in the next registration, until the process is replaced or may have been.
+It is a facade over `ServiceWatch` (liveness), `ServiceCalls` (transforms, sinks and lookups) and
+`SourceStreams`. It also withdraws a service that its process turns out not to implement. A
+withdrawn service is down for the engine and is registered as unhealthy until its process is, or may
+have been, replaced.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class LocalRouter:
         self.pushed = PushedSources(table, post, self.calls.key_hashes)
 
     def update(self, services: Mapping[str, LocalService]) -> None:
-        """Take over the services of a new table, which is in force already."""
+        """Adopt the services of a routing table that has just been applied."""
         self.secrets.watch(self._table.routes.table, self._sidecar_id)
         self._statics.update(one.static for one in services.values() if one.static is not None)
         self.calls.update()
@@ -95,13 +95,13 @@ class LocalRouter:
         self._watch.update({name: one for name, one in services.items() if name not in pushed})
 
     async def look_again(self) -> None:
-        """Read all secrets again."""
+        """Reload all secrets."""
         await self.secrets.look_again()
         await self._statics.look_again()
 
     @property
     def problems(self) -> dict[tuple[str, str], str]:
-        """By pipeline and stage: which secret it waits for, or why its endpoint is not reached."""
+        """The missing secret or the connection error that blocks each (pipeline, stage)."""
         routes = self._table.routes
         return {
             (pipeline.name, instance.stage): problem
@@ -113,20 +113,20 @@ class LocalRouter:
         } | self.secrets.problems
 
     def found(self, processes: Iterable[FoundProcess]) -> None:
-        """These processes answered the latest scan."""
+        """Note the processes that responded to the latest scan."""
         self._replaced.look(processes)
 
     def restore(self, service_id: str) -> None:
-        """The process behind a withdrawn service was replaced."""
+        """Restore a withdrawn service because its process was replaced."""
         self._watch.restore(service_id)
 
     def open_source(self, effect: effects.OpenSource) -> None:
-        """Open a stream to a source, or to those who push to it."""
+        """Open a stream to a source, whether it is read or pushed."""
         service = self._table.routes.services.get(effect.service_id)
         (self.pushed if service is not None and service.push else self.sources).open(effect)
 
     def close_source(self, effect: effects.CloseSource) -> None:
-        """Close such a stream."""
+        """Close a source stream."""
         if not self.pushed.close_source(effect.source, effect.stream):
             self.sources.close_source(effect.source, effect.stream)
 
@@ -146,19 +146,19 @@ class LocalRouter:
         self._send(effect.source, effect.stream, source_pb2.ReadRequest(revoke=revoke))
 
     def grant_credit(self, effect: effects.GrantSourceCredit) -> None:
-        """Let the source send up to these totals."""
+        """Allow the source to send up to these cumulative limits."""
         request = source_pb2.ReadRequest()
         request.credit.records_limit = effect.records_limit
         request.credit.bytes_limit = effect.bytes_limit
         self._send(effect.source, effect.stream, request)
 
     def ended_up_to(self, effect: effects.EndedUpTo) -> None:
-        """Let the source forget what is committed."""
+        """Tell the source which position is committed, so that it can discard older data."""
         ended = source_pb2.Ended(partition=effect.partition, position=effect.position)
         self._send(effect.source, effect.stream, source_pb2.ReadRequest(ended=ended))
 
     async def close(self) -> None:
-        """End everything, without events."""
+        """Close all streams and calls without posting events."""
         await self._replaced.close()
         await self._watch.close()
         await self.sources.close()
@@ -166,7 +166,7 @@ class LocalRouter:
         await self._lines.close()
 
     def statistics(self) -> dict[str, float]:
-        """What there is of services, under the names of its metrics."""
+        """Return the service metrics by name."""
         return {
             "services_up": len(self._watch.up),
             "source_streams": self.sources.open_streams,
@@ -189,7 +189,7 @@ class LocalRouter:
         self.calls.finish_streams(endpoint)
 
     async def _process_gone(self, endpoint: str) -> None:
-        """End all connections to a process; the calls on them have died with it."""
+        """Close all connections to a dead process, which fails the calls on them."""
         self._lines.end(endpoint)
         await self._pool.discard(endpoint)
 

@@ -1,13 +1,13 @@
-"""Links to other sidecars: one lane stream per peer, opened by the side that produces.
+"""Outgoing links to other sidecars: one lane stream per peer, opened by the producer.
 
-The engine decides which links exist and when a broken one is tried again; here a link is one
-attempt: connect, say ``LinkUp``, carry bundles both ways, and say ``LinkDown`` once when it is
-over. ``gone`` tells the engine that the peer's process is surely not there (its port refuses), so
-that it need not wait for the stream to be resumed.
+The engine decides which links exist and when to retry a broken one. Here a link is a single
+attempt: connect, post `LinkUp`, carry bundles in both directions, and post `LinkDown` once at the
+end. `LinkDown.gone` means that the peer's port refuses connections, so the engine need not wait for
+the stream to resume.
 
-A peer is always reached over gRPC first, and asked there whether it takes the stream carrier; the
-engine does not know which of the two carries a link. Where gRPC had to take over, the stream is
-tried again after a while; when it works, the link ends, and its next life is on the stream.
+A peer is first contacted over gRPC and asked whether it supports the stream transport. The engine
+does not know which transport carries a link. After a fallback to gRPC the stream transport is
+retried periodically; when it works, the link is closed and reopened on it.
 """
 
 from __future__ import annotations
@@ -44,12 +44,12 @@ _FINISH_S = 1.0
 
 
 class RemoteRouter:
-    """Opens the links that the engine asks for, and sends on them.
+    """Opens the links that the engine requests and sends on them.
 
     Args:
-        pool: Channels to peers.
-        post: Where events go.
-        streams: Bounds of a stream, where a peer takes one; None: all links are over gRPC.
+        pool: The channels to peers.
+        post: Receives events.
+        streams: The limits of the stream transport, or None to use only gRPC.
         secure: See `StreamDialer`.
         avoided_s: See `stream_dialer.AVOIDED_S`.
     """
@@ -78,32 +78,32 @@ class RemoteRouter:
         self._ending: set[asyncio.Task[None]] = set()
 
     def open(self, effect: OpenLink) -> None:
-        """Begin to connect; ``LinkUp`` or ``LinkDown`` follows."""
+        """Start connecting; `LinkUp` or `LinkDown` follows."""
         stream = GrpcLink(effect.link)
         task = asyncio.create_task(self._run(effect, stream), name=f"link {effect.link}")
         self._links[effect.link] = (stream, task)
 
     def send(self, link: str, message: LaneMessage) -> bool:
-        """Queue a bundle; False if this is not one of our links."""
+        """Queue a bundle. Return False if the link is not one of this router's."""
         entry = self._links.get(link)
         if entry is not None:
             entry[0].send(message)
         return entry is not None
 
     def close_link(self, link: str) -> bool:
-        """Let a link go without an event; False if it is not one of ours."""
+        """Close a link without an event. Return False if it is not one of this router's."""
         entry = self._links.pop(link, None)
         if entry is None:
             return False
         stream, task = entry
-        stream.finish()  # what is queued may still leave; then, or soon, it ends
+        stream.finish()  # Queued bundles get a moment to be sent.
         self._ending.add(task)
         task.add_done_callback(self._ending.discard)
         asyncio.get_running_loop().call_later(_FINISH_S, task.cancel)
         return True
 
     async def close(self) -> None:
-        """End all links without events."""
+        """Close all links without posting events."""
         tasks = {task for _, task in self._links.values()} | self._ending
         self._links.clear()
         for task in tasks:
@@ -117,7 +117,7 @@ class RemoteRouter:
         return len(self._links)
 
     def statistics(self) -> dict[str, float]:
-        """Links to peers, under the names of their metrics."""
+        """Return the metrics of outgoing links by name."""
         return {
             "links_out": self.links,
             "links_out_streamed": sum(
@@ -133,12 +133,12 @@ class RemoteRouter:
         except Exception as error:
             logger.exception("link %s to %s failed", effect.link, effect.endpoint)
             gone, reason = False, f"{type(error).__name__}: {error}"
-        # A link that the engine has closed is gone from the table and says nothing.
+        # A link that the engine closed is no longer in `_links` and gets no event.
         if self._links.pop(effect.link, None) is not None:
             self._post(LinkDown(effect.link, gone, reason))
 
     async def _attempt(self, effect: OpenLink, stream: GrpcLink) -> tuple[bool, str]:
-        """One life of the link; returns whether the peer is gone, and why the link is over."""
+        """Run a link until it ends. Return whether the peer is gone, and the reason."""
         channel = self._pool.channel(effect.endpoint)
         refusal = await self._connect(channel, effect.endpoint)
         if refusal is not None:
@@ -161,7 +161,7 @@ class RemoteRouter:
         except asyncio.CancelledError:
             if cancellations():
                 raise
-            return False, "the connection was closed"  # before the call had begun
+            return False, "the connection was closed"  # The call had not started yet.
         except ProtocolError as error:
             logger.warning("link %s to %s: %s", effect.link, effect.endpoint, error)
             return False, str(error)
@@ -171,7 +171,7 @@ class RemoteRouter:
                 logger.warning("link %s to %s: %s", effect.link, effect.endpoint, reason)
             return await _is_refused(effect.endpoint), reason
         except (asyncio.InvalidStateError, grpc.aio.UsageError) as error:
-            # What grpc.aio raises when a write meets a stream that has just ended.
+            # grpc.aio raises these for a write to a stream that has just ended.
             return await _is_refused(effect.endpoint), f"the stream has ended: {error}"
         finally:
             call.cancel()
@@ -179,7 +179,7 @@ class RemoteRouter:
             await asyncio.wait((returning,))
 
     async def _return(self, endpoint: str, channel: grpc.aio.Channel, stream: GrpcLink) -> None:
-        """End a link that is on gRPC for want of a stream as soon as there is one."""
+        """End a link that fell back to gRPC as soon as the stream transport works again."""
         while rest_s := self.streams.rest_s(endpoint):
             await asyncio.sleep(rest_s)
             probe = StreamLink(stream.link, lambda _: None)
@@ -187,15 +187,17 @@ class RemoteRouter:
             if found is not None:
                 found.finish()
                 self._returns_total += 1
-                logger.warning("the stream carrier to %s works again, gRPC is left", endpoint)
-                stream.give_up("the link goes back to the stream carrier")
+                logger.warning(
+                    "the stream transport to %s works again; switching back from gRPC", endpoint
+                )
+                stream.give_up("switching back to the stream transport")
 
     async def _ride(
         self, effect: OpenLink, lanes: StreamLink, stream: MessageStream
     ) -> tuple[bool, str]:
-        """One life of a link over the stream carrier."""
+        """Run a link over the stream transport until it ends."""
         entry = self._links.get(effect.link)
-        if entry is None:  # closed by the engine meanwhile
+        if entry is None:  # The engine closed it in the meantime.
             stream.finish()
         else:
             self._links[effect.link] = (lanes, entry[1])
@@ -210,23 +212,23 @@ class RemoteRouter:
         return gone, reason
 
     async def _connect(self, channel: grpc.aio.Channel, endpoint: str) -> tuple[bool, str] | None:
-        """Bring the channel to READY; else say whether the peer is gone and why."""
+        """Wait until the channel is ready, or return whether the peer is gone and why."""
         try:
             async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                 state = channel.get_state(try_to_connect=True)
                 while state is not grpc.ChannelConnectivity.READY:
                     failed = state is grpc.ChannelConnectivity.TRANSIENT_FAILURE
                     if failed and await _is_refused(endpoint):
-                        return True, f"nobody listens at {endpoint}"
+                        return True, f"cannot connect to {endpoint}: connection refused"
                     await channel.wait_for_state_change(state)
                     state = channel.get_state(try_to_connect=True)
         except TimeoutError:
-            return False, f"no connection to {endpoint} within {_CONNECT_TIMEOUT_S} s"
+            return False, f"cannot connect to {endpoint}: timed out after {_CONNECT_TIMEOUT_S} s"
         return None
 
 
 async def _greet(channel: grpc.aio.Channel) -> Iterable[str]:
-    """Ask a peer for the carriers that it takes."""
+    """Ask a peer which transports it supports."""
     method: grpc.aio.UnaryUnaryMultiCallable[frame_pb2.Hello, frame_pb2.HelloAck] = (
         channel.unary_unary(
             GREET_METHOD,
@@ -241,7 +243,7 @@ async def _greet(channel: grpc.aio.Channel) -> Iterable[str]:
 
 
 async def _is_refused(endpoint: str) -> bool:
-    """Whether the endpoint's port refuses connections: surely no process is there."""
+    """Return whether the port refuses connections, which proves the process is gone."""
     host, _, port = endpoint.rpartition(":")
     try:
         async with asyncio.timeout(_PROBE_TIMEOUT_S):

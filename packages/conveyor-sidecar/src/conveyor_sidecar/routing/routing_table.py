@@ -1,13 +1,13 @@
-"""The routing table: what this sidecar takes part in, translated once and swapped in one step.
+"""Translates the routers' table into this sidecar's routes and swaps them atomically.
 
-The routers hand out a whole table (``conveyor.control.v1.SidecarTable``). ``translate`` turns it
-into one frozen ``Routes``: the engine's own table (stages, edges with compiled conditions,
-instances, partitions) and what the shell needs beside it to perform effects (where local services
-are, which stages have keyed edges, how many dead letters a pipeline may keep). ``RoutingTable``
-holds the one in force; swapping is one assignment, so nobody ever sees half of a table.
+The routers send a complete `conveyor.control.v1.SidecarTable`. `translate` converts it to an
+immutable `Routes`, which holds the engine's table (stages, edges with compiled conditions,
+instances and partitions) and the data needed to perform effects (service addresses, which stages
+have keyed edges, and dead-letter limits). `RoutingTable` holds the current routes. A swap is a
+single assignment, so a partial table is never visible.
 
-A pipeline whose documents cannot be read (written by a newer release, say) is left out with its
-reason, and the others run.
+A pipeline whose manifests cannot be parsed, for example because a newer release wrote them, is
+skipped with a warning. The other pipelines still run.
 """
 
 from __future__ import annotations
@@ -41,9 +41,10 @@ _KINDS = {
 
 @dataclass(frozen=True, slots=True)
 class LocalService:
-    """A service beside this sidecar that the table assigns work to.
+    """A service to which the routing table assigns work through this sidecar.
 
-    One that only a document names is `static`, and its `endpoint` is the name of that.
+    For a service that is only declared in a manifest, `static` is set and `endpoint` is the name of
+    that static endpoint.
     """
 
     service_id: str
@@ -60,7 +61,7 @@ class LocalService:
 
 @dataclass(frozen=True, slots=True)
 class StageFacts:
-    """What performing a stage's calls needs beyond what the engine knows."""
+    """The properties of a stage that its calls need and the engine does not."""
 
     kind: model.ServiceKind
     service: str
@@ -69,22 +70,22 @@ class StageFacts:
     cache_ms: int = 0
     miss: model.Miss = model.Miss.PASS
     incarnation: int = 0
-    """Of the pipeline."""
+    """The pipeline's incarnation."""
     database: str = ""
-    """In which its service has to handle records; empty: any."""
+    """The database that the service must use, or an empty string for any."""
     seeks: int = 0
-    """Rises with each seek of a source that leads to it."""
+    """Increases with each seek of an upstream source."""
     storage_id: str = ""
-    """The name that its calls carry; empty: its ID."""
+    """The stage name sent in calls, or an empty string for the stage ID."""
     identity: str = ""
-    """The name that its dead letters are stored under; empty: its ID."""
+    """The name under which its dead letters are stored, or an empty string for the stage ID."""
     renamed: Mapping[str, str] = field(default_factory=dict)
-    """Current IDs by previous ones, for the routes in outputs retained from before a rename."""
+    """Maps previous stage IDs to current ones, for routes in outputs stored before a rename."""
 
 
 @dataclass(frozen=True, slots=True)
 class Routes:
-    """One table, translated."""
+    """A translated routing table."""
 
     table: routes.Table = field(default_factory=routes.Table)
     services: Mapping[str, LocalService] = field(default_factory=dict)
@@ -92,7 +93,7 @@ class Routes:
     dead_letters: Mapping[str, DeadLetterLimits] = field(default_factory=dict)
     records: RecordInspector = field(default_factory=RecordInspector)
     parts: Mapping[str, Part] = field(default_factory=dict, repr=False)
-    """What each running pipeline gave to this, for the next table."""
+    """The translation of each running pipeline, for reuse with the next table."""
 
     def call_names(self, pipeline: str, stage: str) -> tuple[str, str]:
         """Return `stage` and `manifest_stage` for the calls of a stage."""
@@ -101,7 +102,7 @@ class Routes:
 
     @property
     def peer_endpoints(self) -> frozenset[str]:
-        """The addresses of sidecars that may be connected to under this table."""
+        """The sidecar addresses that this table allows connections to."""
         return frozenset(
             instance.endpoint
             for pipeline in self.table.pipelines.values()
@@ -110,23 +111,23 @@ class Routes:
 
     @property
     def service_endpoints(self) -> frozenset[str]:
-        """The addresses of local services that may be connected to under this table."""
+        """The service addresses that this table allows connections to."""
         return frozenset(service.endpoint for service in self.services.values())
 
 
 class RoutingTable:
-    """Maps pipeline stages to endpoints: the routes in force."""
+    """Holds the current routes, which map pipeline stages to endpoints."""
 
     def __init__(self) -> None:
         self.routes = Routes()
 
     def endpoints(self, pipeline: str, stage: str) -> tuple[str, ...]:
-        """Where a stage's instances take records, by instance; empty if it is not known here."""
+        """Return the endpoints of a stage's instances; empty if the stage is unknown."""
         found = self.routes.table.pipelines.get(pipeline)
         return tuple(item.endpoint for item in found.instances_of(stage)) if found else ()
 
     def swap(self, new: Routes) -> Routes:
-        """Put a new table in force; returns the old one."""
+        """Replace the routes and return the previous ones."""
         old, self.routes = self.routes, new
         return old
 
@@ -136,7 +137,7 @@ class Part:
     """One pipeline's share of a table."""
 
     entry: bytes
-    """What the routers said of it."""
+    """The serialized table entry, used to detect changes."""
     pipeline: routes.Pipeline
     services: Mapping[str, LocalService]
     stages: Mapping[tuple[str, str], StageFacts]
@@ -144,10 +145,7 @@ class Part:
 
 
 def translate(table: table_pb2.SidecarTable, before: Routes | None = None) -> Routes:
-    """The routes of a table from the routers.
-
-    A pipeline that is in `before` as it is now is taken from there.
-    """
+    """Translate a table from the routers, reusing unchanged pipelines from `before`."""
     before = before or Routes()
     records = before.records
     parts: list[Part] = []
@@ -263,7 +261,7 @@ def _local_services(
 
 
 def _renamed(entry: table_pb2.TablePipeline, pipeline: model.Pipeline) -> dict[str, str]:
-    """Current stage IDs by first and previous ones that no stage uses now."""
+    """Map original and previous stage IDs that are no longer in use to current IDs."""
     ids = {stage.id for stage in pipeline.stages}
     first = {identity(entry.storage_ids, stage): stage for stage in ids}
     previous = {stage.renamed_from: stage.id for stage in pipeline.stages if stage.renamed_from}
@@ -273,7 +271,7 @@ def _renamed(entry: table_pb2.TablePipeline, pipeline: model.Pipeline) -> dict[s
 def _seeks(
     entry: table_pb2.TablePipeline, pipeline: model.Pipeline, graph: model.Graph
 ) -> Counter[str]:
-    """For each stage, the sum of what the table says of the sources that lead to it."""
+    """Return, for each stage, the sum of the seek counters of its upstream sources."""
     seeks: Counter[str] = Counter()
     for stage in pipeline.stages:
         if stage.kind is model.ServiceKind.SOURCE and stage.id in entry.seeks:
@@ -282,12 +280,12 @@ def _seeks(
 
 
 def _identity(entry: table_pb2.TablePipeline, stage: str) -> str:
-    """The name of a stage in record IDs; empty if it was never renamed or reset."""
+    """Return a stage's name in record IDs; empty if it was never renamed or reset."""
     return identity(entry.storage_ids, stage) if stage in entry.storage_ids else ""
 
 
 def _quarantine(entry: table_pb2.TablePipeline, stage_id: str) -> Quarantine:
-    """The records that must not reach the service of a stage."""
+    """Return the records that must not reach a stage's service."""
     return Quarantine.of(
         (record.fingerprint, record.size) for record in entry.quarantine if record.stage == stage_id
     )
@@ -348,7 +346,7 @@ def _edge(edge: model.Edge, records: RecordInspector) -> routes.Edge:
 
 
 def _service_id(item: table_pb2.StageInstance) -> str:
-    """The service's id; one that only a document names, by its endpoint, has none of its own."""
+    """Return the service's ID, or derive one for a service with a static endpoint."""
     return item.service_id or f"{item.service_endpoint}/{item.capabilities.name or item.stage}"
 
 
@@ -369,7 +367,7 @@ def _instance(item: table_pb2.StageInstance) -> routes.Instance:
 def _partitions(
     entry: table_pb2.TablePipeline, sidecar_id: str
 ) -> tuple[routes.SourcePartition, ...]:
-    """The sidecar's own source partitions of a pipeline, pushed ones included."""
+    """Return this sidecar's source partitions of a pipeline, including pushed ones."""
     pushed = [
         routes.pushed_partition(_instance(item), entry.phase == "Draining")
         for item in entry.instances
@@ -401,10 +399,10 @@ def _static(
     document: model.ServiceDocument | None,
     before: LocalService | None,
 ) -> StaticEndpoint | None:
-    """The way to a service that no sidecar has registered.
+    """Return the static endpoint of a service that no sidecar has registered.
 
-    Address and secrets come from one document, so that no token goes to the address of another. An
-    instance that outlives its document goes on as it was.
+    The address and the secrets come from the same manifest, so a token is never sent to another
+    manifest's address. An instance that outlives its manifest keeps its previous endpoint.
     """
     if item.service_id:
         return None

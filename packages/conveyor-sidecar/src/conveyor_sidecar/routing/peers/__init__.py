@@ -1,1 +1,1 @@
-"""Links to other sidecars, over both carriers."""
+"""Links to other sidecars, over gRPC or the stream transport."""

@@ -1,10 +1,10 @@
-"""One lane stream between two sidecars over gRPC, the part that both of its ends have in common.
+"""A lane stream between two sidecars over gRPC; the code shared by both ends.
 
-A stream is a reader and a writer that do not wait for each other. ``carry`` runs both until the
-first of them ends and says why the stream is over. The writer takes from a bounded queue; the
-reader hands every bundle to the pump. To a peer on this host a bundle needs neither queue nor
-writer, as long as the peer takes what it is sent. Where batches are traced, the arrival of a frame
-is a span of its own, and what is done with the frame here hangs below it.
+A stream has an independent reader and writer. `carry` runs both until either ends and returns the
+reason. The writer takes bundles from a bounded queue, and the reader posts each bundle to the pump.
+Bundles for a peer on this host bypass the queue and the writer as long as the peer keeps up. With
+tracing enabled, the arrival of a frame gets its own span, which is the parent of the frame's local
+processing.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ GREET_METHOD = f"/{LANES_SERVICE}/Greet"
 
 Post = Callable[[Event], None]
 ReadAll = Callable[[Callable[[bytes], None]], Coroutine[None, None, None]]
-"""Hands every message of a stream on until it has ended."""
+"""Passes each message of a stream to a callback until the stream ends."""
 Write = Callable[[bytes], Awaitable[None]]
 DoneWriting = Callable[[], Awaitable[None]]
 
 
 class GrpcLink:
-    """The sending side of a link, whoever opened it."""
+    """The sending side of a link, whichever sidecar opened it."""
 
     def __init__(self, link: str) -> None:
         self.link = link
@@ -47,39 +47,39 @@ class GrpcLink:
         self._reason = ""
 
     def send(self, message: LaneMessage) -> None:
-        """Queue a bundle; a peer that no longer reads costs the link."""
+        """Queue a bundle. Abort the link if the queue is full."""
         data = lane_codec.encode(message)
         direct = self.direct
         if direct is not None and direct.writable and direct.drained and self.queue.idle:
             direct.send(data)
             return
         if not self.queue.put(data, alone=lane_codec.stands_alone(message)):
-            self.give_up("the peer no longer reads")
+            self.give_up("the peer has stopped reading")
 
     def finish(self) -> None:
-        """No more bundles: what is queued may still leave, then the stream ends.
+        """Send the queued bundles and then end the stream.
 
-        What the peer still says is not heard any more.
+        Further messages from the peer are ignored.
         """
         self._finishing = True
         self.queue.close()
 
     def give_up(self, reason: str) -> None:
-        """End the stream now, whatever is queued."""
+        """Abort the stream immediately, discarding queued bundles."""
         self._reason = self._reason or reason
         self._over.set()
 
     async def carry(
         self, read_all: ReadAll, write: Write, post: Post, done_writing: DoneWriting | None = None
     ) -> str:
-        """Carry bundles both ways until one side ends; returns why.
+        """Carry bundles in both directions until one side ends, and return the reason.
 
-        With `done_writing`, which tells the peer that nothing follows, a finished stream waits
-        for the peer to end it too: cancelling it at once would take back what is on its way.
+        With `done_writing`, which half-closes the stream, a finished stream waits for the peer to
+        end it too. Cancelling it immediately would discard data in transit.
 
         Raises:
-            ProtocolError: the peer sent what is not a bundle.
-            grpc.aio.AioRpcError: the stream broke.
+            ProtocolError: The peer sent a malformed bundle.
+            grpc.aio.AioRpcError: The stream failed.
         """
         tasks = (
             asyncio.create_task(read_all(lambda data: self._receive(data, post))),
@@ -89,7 +89,7 @@ class GrpcLink:
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
-                if task.cancelled():  # what a read says whose channel was closed under it
+                if task.cancelled():  # A read is cancelled when its channel is closed.
                     return "the connection was closed"
                 task.result()
             return self._reason or ("closed by this side" if tasks[1] in done else "closed by peer")
@@ -99,7 +99,7 @@ class GrpcLink:
             await asyncio.wait(tasks)
             for task in tasks:
                 if not task.cancelled():
-                    task.exception()  # a second failure of the same broken stream says nothing
+                    task.exception()  # Discard further errors from the same broken stream.
 
     def _receive(self, data: bytes, post: Post) -> None:
         event = arrived(self.link, data)
@@ -115,10 +115,10 @@ class GrpcLink:
 
 
 def arrived(link: str, data: Received) -> LaneMessageReceived:
-    """The event that a bundle is for the engine.
+    """Decode a bundle into the engine's event.
 
     Raises:
-        ProtocolError: The bytes are none.
+        ProtocolError: The data is not a valid bundle.
     """
     message = lane_codec.decode(data)
     if message.data and message.data[0].traceparent:
@@ -127,7 +127,7 @@ def arrived(link: str, data: Received) -> LaneMessageReceived:
 
 
 def received(frame: Frame) -> Frame:
-    """The frame, its trace context moved on to the span of its arrival here."""
+    """Record a span for a frame's arrival, and return the frame with that context."""
     origin = frame.origins[0] if frame.origins else None
     facts = {"conveyor.lane": frame.lane, "conveyor.records": frame.count}
     named = {"conveyor.pipeline": origin.pipeline} if origin else {}

@@ -1,12 +1,13 @@
-"""What waits to be written on one lane stream: bounded, and joined while it waits.
+"""The bounded write queue of a lane stream, which merges messages while they wait.
 
-Serialized protobuf messages of one type, joined, are their merge. So whatever queued up while the
-last write was under way leaves as one message, and an idle stream writes each part at once: no
-timer, no delay, and the fixed price of a gRPC message is paid once per bundle. A message that opens
-lanes stands alone, because its parts must not be mixed with those of the lanes' earlier life.
+Concatenating serialized protobuf messages of one type merges them. Everything queued during the
+previous write is therefore sent as one message, while an idle stream sends each message
+immediately. This needs no timer and pays gRPC's per-message cost once per bundle. A message that
+opens lanes is never merged, because its fields must not mix with those of the lanes' previous
+incarnation.
 
-The bound is bytes. Credit keeps data far below it; reaching it means that the peer no longer reads,
-and the stream is given up (the frames stay with their sender, who holds them until they are done).
+The limit is in bytes. Credit keeps the queue far below it, so reaching it means that the peer has
+stopped reading. The stream is then aborted; the sender still retains the unacknowledged frames.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class LinkQueue:
         self._closed = False
 
     def put(self, message: bytes, *, alone: bool = False) -> bool:
-        """Queue a message; False when the bound is reached or the queue is closed."""
+        """Queue a message. Return False if the queue is full or closed."""
         if self._closed or self._bytes + len(message) > self._bytes_max:
             return False
         self._parts.append((message, alone))
@@ -38,7 +39,7 @@ class LinkQueue:
         return True
 
     async def take(self) -> bytes | None:
-        """The next bundle, waiting for one; None once closed and empty."""
+        """Wait for the next bundle. Return None once the queue is closed and empty."""
         while not self._parts:
             if self._closed:
                 return None
@@ -54,16 +55,16 @@ class LinkQueue:
         return bundle[0] if len(bundle) == 1 else b"".join(bundle)
 
     def close(self) -> None:
-        """No more puts; ``take`` hands out what is left, then None."""
+        """Reject further messages; `take` still returns those already queued."""
         self._closed = True
         self._wake.set()
 
     @property
     def idle(self) -> bool:
-        """Whether it is open and nothing waits."""
+        """Whether the queue is open and empty."""
         return not (self._parts or self._closed)
 
     @property
     def bytes_waiting(self) -> int:
-        """Bytes that are queued now."""
+        """The number of queued bytes."""
         return self._bytes

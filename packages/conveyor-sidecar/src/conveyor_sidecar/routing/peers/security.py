@@ -1,9 +1,9 @@
-"""How a sidecar and its peers prove to each other who they are, over both carriers.
+"""Mutual TLS between sidecars, over gRPC and the stream transport.
 
-Rules kept: between machines everything is TLS, and a peer must be a sidecar of the same namespace.
-On loopback everything is in the clear, as it is with the services there. The certificate is renewed
-after a third of its life, by any router; while none answers it is good for the rest. Connections
-that stand go on for as long as the certificate is good that opened them; new ones use the new one.
+All traffic between machines uses TLS, and a peer must be a sidecar of the same namespace. Traffic
+on loopback is plaintext, as it is with local services. Any router renews the certificate after a
+third of its lifetime; the remainder covers outages. An established connection stays open while the
+certificate that opened it is valid, and new connections use the newest certificate.
 """
 
 from __future__ import annotations
@@ -25,40 +25,41 @@ from conveyor_sidecar.errors import SidecarError
 
 LOOK_S = 60.0
 _EXPIRED_S = 1.0
-"""After that moment a certificate has surely expired, by whatever clock."""
+"""The margin after a certificate's expiry at which it is checked, to allow for clock error."""
 
 _log = logging.getLogger(__name__)
 
 
 class PeerSecurity:
-    """The certificate of a sidecar, as its connections need it.
+    """Provides a sidecar's certificate in the forms that its connections need.
 
     Args:
-        credentials: Of the sidecar.
-        renewed: The routers renew it; else whoever writes its files does.
+        credentials: The sidecar's credentials.
+        renewed: Whether the routers renew the certificate. Otherwise its external issuer replaces
+            the files.
     """
 
     def __init__(self, credentials: Credentials, *, renewed: bool = True) -> None:
         self.credentials = credentials
         self._renewed = renewed
         self.routers = CallSecurity.to_routers(credentials)
-        """What calls to routers need."""
+        """The TLS configuration for calls to routers."""
         self._peers = CallSecurity.to_sidecars(credentials, credentials.principal.namespace)
         self._used = credentials.newest()
         self._accepting = credentials.socket_context(ssl.Purpose.CLIENT_AUTH)
         self._connecting = credentials.socket_context(ssl.Purpose.SERVER_AUTH)
         self.listening = credentials.socket_context(ssl.Purpose.CLIENT_AUTH)
-        """What a listener for streams presents and demands; it follows every renewal."""
+        """The TLS context of the stream listener; it picks up renewed certificates."""
         self.listening.sni_callback = self._accept
         self.on_network = False
-        """Whether peers come from other machines: then an address on loopback is none of a peer."""
+        """Whether the sidecar listens on a network, in which case peers on loopback use TLS too."""
 
     def calls(self, endpoint: str) -> CallSecurity | None:
-        """Return what calls to a peer need; None: they are in the clear."""
+        """Return the TLS configuration for calls to a peer, or None for plaintext."""
         return None if self._is_beside(endpoint) else self._peers
 
     def streams(self, endpoint: str) -> tuple[ssl.SSLContext, str] | None:
-        """Return what a stream to a peer needs, and the name that it must prove; None: nothing."""
+        """Return the TLS context and server name for a peer's stream; None for plaintext."""
         if self._is_beside(endpoint):
             return None
         self._use_newest()
@@ -68,11 +69,12 @@ class PeerSecurity:
         return is_loopback(endpoint) and not self.on_network
 
     def admit(self, stream: MessageStream) -> None:
-        """Let a peer's stream in; it ends when his certificate expires, is revoked, or is one of an
-        authority that is not believed any more.
+        """Authorize a peer's stream, and close it once the peer is no longer trusted.
+
+        Trust ends when the peer's certificate expires or is revoked, or its authority is removed.
 
         Raises:
-            StreamRefused: He is no sidecar of this namespace, or not any more.
+            StreamRefused: The peer is not, or is no longer, a sidecar of this namespace.
         """
         credentials = self.credentials
         try:
@@ -81,7 +83,7 @@ class PeerSecurity:
             raise StreamRefused(str(error)) from None
         own, other = credentials.principal, peer.principal
         if (other.role, other.namespace) != (own.role, own.namespace):
-            raise StreamRefused(f"{other} is no peer of {own}")
+            raise StreamRefused(f"{other} is not a peer of {own}")
 
         def look() -> None:
             if reason := credentials.distrusted(peer):
@@ -96,12 +98,12 @@ class PeerSecurity:
     async def keep_new(
         self, channel: LeaderChannel, anew: Callable[[], Awaitable[object]] | None = None
     ) -> None:
-        """Renew the certificate in time, for as long as the sidecar lives.
+        """Renew the certificate before it expires, until cancelled.
 
         Args:
-            channel: To the routers.
-            anew: Gets a certificate as at the start, when this one has expired, or raises
-                `SidecarError` with the remedy. None: another process does that for this one.
+            channel: A channel to the routers.
+            anew: Obtains a new certificate as at startup once this one has expired, or raises
+                `SidecarError` with the remedy. None if the first worker does this instead.
         """
         client, said = IdentityClient(channel), ""
         while True:
@@ -119,17 +121,18 @@ class PeerSecurity:
             except (ControlError, OSError, ValueError) as error:
                 if said != str(error):
                     said = str(error)
-                    _log.warning("the certificate is not renewed yet, and is tried again: %s", said)
+                    _log.warning("cannot renew the certificate yet; retrying: %s", said)
 
     def _accept(self, connection: ssl.SSLObject, _: str | None, __: ssl.SSLContext) -> None:
-        """Secure a peer's connection as the files want it now: a listener keeps its first context,
-        and a context forgets no authority.
+        """Switch an incoming connection to a context with the current certificate files.
+
+        A listener keeps its initial context, and authorities cannot be removed from a context.
         """
         self._use_newest()
         connection.context = self._accepting
 
     def _use_newest(self) -> None:
-        """Have new streams use the certificate that the files have, whoever has renewed it."""
+        """Rebuild the contexts for new streams if the certificate files have changed."""
         newest = self.credentials.newest()
         if newest is not self._used:
             self._accepting = self.credentials.socket_context(ssl.Purpose.CLIENT_AUTH)

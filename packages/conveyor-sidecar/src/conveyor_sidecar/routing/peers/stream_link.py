@@ -1,7 +1,7 @@
-"""A link over the stream carrier: bundles go out as they are made and come in as they arrive.
+"""A link over the stream transport, which sends and receives bundles immediately.
 
-It has the face of a `GrpcLink`, which is the same over gRPC, without queue and tasks: the
-connection itself bounds what waits for the peer.
+It has the interface of `GrpcLink` but no queue or tasks, because the connection itself limits the
+data buffered for the peer.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ LANES_PURPOSE = f"lanes/{lane_codec.PROTOCOL}"
 
 
 class StreamLink:
-    """One link, whoever opened it.
+    """One link, whichever sidecar opened it.
 
     Args:
-        link: The engine's name for it.
-        post: Where its messages go.
-        stream: The connection, as soon as it stands.
+        link: The engine's name for the link.
+        post: Receives incoming messages as events.
+        stream: The connection, once it is established.
     """
 
     def __init__(self, link: str, post: Post, stream: MessageStream | None = None) -> None:
@@ -31,10 +31,10 @@ class StreamLink:
         self._post = post
 
     def receive(self, data: Received) -> None:
-        """Hand a bundle to the engine.
+        """Pass a bundle to the engine.
 
         Raises:
-            MalformedStream: It is none.
+            MalformedStream: The data is not a valid bundle.
         """
         try:
             self._post(arrived(self.link, data))
@@ -44,11 +44,11 @@ class StreamLink:
             self.stream.give_back(data)
 
     def send(self, message: LaneMessage) -> None:
-        """Send a bundle; a peer that no longer reads costs the link."""
+        """Send a bundle. The link is aborted if the peer has stopped reading."""
         if self.stream is not None:
             self.stream.send(*lane_codec.encode_parts(message))
 
     def finish(self) -> None:
-        """No more bundles: what was sent may still arrive, then the link ends."""
+        """Close the link after the bundles already sent."""
         if self.stream is not None:
             self.stream.finish()

@@ -1,1 +1,1 @@
-"""Services beside this sidecar: calls, streams, lookups, pushes, and whether they answer."""
+"""Local services: calls, source streams, lookups, pushes and liveness."""

@@ -1,7 +1,7 @@
-"""For how long the service of a stage has refused everything because it is busy.
+"""Tracks how long a stage's service has rejected every record as busy.
 
-To be busy costs no record an attempt, so nothing else would ever end it, and a service that says
-it for the wrong reason would hold its records for ever without a word.
+A busy response does not count as an attempt, so retries never run out. Without this report, a
+service that wrongly claims to be busy would block its records silently and forever.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from conveyor_sidecar.core.events import CallFailed, CallFailureKind, CallFinish
 logger = logging.getLogger(__name__)
 
 LONG_S = 60.0
-"""After so much time it is named, and again each time that as much has passed."""
+"""A busy period is reported after this time, and logged again at this interval."""
 
 
 @dataclass(slots=True)
@@ -26,10 +26,10 @@ class _BusyPeriod:
 
 
 class BusyPeriods:
-    """The spells of all stages.
+    """The current busy period of each stage.
 
     Args:
-        clock: Seconds that only grow.
+        clock: A monotonic clock in seconds.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -37,9 +37,9 @@ class BusyPeriods:
         self._spells: dict[tuple[str, str], _BusyPeriod] = {}
 
     def note(self, pipeline: str, stage: str, event: CallFinished | CallFailed) -> str:
-        """Take note of how a call ended; return what is to be said before its reason, or nothing.
+        """Record a call's result and return a prefix for its failure reason, if any.
 
-        A call of which some records were taken, and any other failure, ends the spell.
+        A call that accepts any record, or that fails in another way, ends the busy period.
         """
         place = pipeline, stage
         if not _refused(event):
@@ -50,7 +50,7 @@ class BusyPeriods:
         lasted = now - spell.since
         if lasted < LONG_S:
             return ""
-        text = f"it has said for {lasted:.0f} s that it is busy, and has taken nothing"
+        text = f"it has been busy for {lasted:.0f} s and has accepted no records"
         if now - spell.said >= LONG_S:
             spell.said = now
             logger.warning("the service of stage %s of %s: %s", stage, pipeline, text)
@@ -58,7 +58,7 @@ class BusyPeriods:
 
 
 def _refused(event: CallFinished | CallFailed) -> bool:
-    """Whether the service was busy for every record of the call."""
+    """Return whether the service rejected every record of the call as busy."""
     if isinstance(event, CallFailed):
         return event.kind is CallFailureKind.BUSY
     if event.outputs is not None and event.outputs.lengths:

@@ -1,19 +1,18 @@
-"""What the status of a failed call says: of its records, of the service, or of the connection.
+"""Classifies a failed call's status: is it about the records, service or connection?
 
-A status code alone does not say who made it. The gRPC library of either side writes the same codes
-as a handler does, and a handler often passes on what a call of its own ended with. So the text
-counts as well, and whether the connection still stands. What the libraries write is listed here,
-for C and what is built on it (Python, C++, Ruby, PHP), Go, Java, JavaScript, .NET and Rust.
+A status code alone does not show its origin. The gRPC libraries on both sides use the same codes as
+handlers, and a handler often passes on the status of a call of its own. The classification
+therefore also uses the status text and whether the connection is still up. The patterns here cover
+the gRPC libraries for C (and so Python, C++, Ruby and PHP), Go, Java, JavaScript, .NET and Rust.
 
-==================== ==========================================================================
-UNAVAILABLE          busy, if the service says so in words of its own or asks for a pause; never
-                     sent, if nobody could be reached; lost, if the connection is gone
-RESOURCE_EXHAUSTED   busy likewise; too large, if a library refused a message for its size
-DEADLINE_EXCEEDED    no answer in time; an error, if it came before the time was over
-UNIMPLEMENTED        an error, unless the method turns out to be missing (`missing_method.py`)
-UNAUTHENTICATED      an error, unless the server turns out to refuse every call (`refused_token.py`)
-anything else        an error of the call, CANCELLED included
-==================== ==========================================================================
+- `UNAVAILABLE`: busy if the service wrote the text or asks for a delay; unreachable if no
+  connection could be made; lost if the connection broke.
+- `RESOURCE_EXHAUSTED`: busy under the same conditions; too large if a library rejected the message
+  for its size.
+- `DEADLINE_EXCEEDED`: a timeout, or an error if it arrived before the call's deadline.
+- `UNIMPLEMENTED`: an error, unless the method is missing (`missing_method.py`).
+- `UNAUTHENTICATED`: an error, unless the server rejects every call (`token_rejections.py`).
+- Any other code, including `CANCELLED`: an error.
 """
 
 from __future__ import annotations
@@ -57,12 +56,12 @@ _MISSING = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """How a call ended.
+    """The final status of a call.
 
     Attributes:
-        code: Of gRPC.
-        details: Its text.
-        retry_after_ms: The pause that the service asked for; None if it did not ask.
+        code: The gRPC status code.
+        details: The status text.
+        retry_after_ms: The retry delay that the service requested, or None.
     """
 
     code: grpc.StatusCode
@@ -71,7 +70,7 @@ class Status:
 
     @classmethod
     def of(cls, error: grpc.aio.AioRpcError) -> Status:
-        """From what gRPC raised."""
+        """Extract the status from a gRPC error."""
         return cls(error.code(), error.details() or "", _pause_ms(error.trailing_metadata() or ()))
 
     def __str__(self) -> str:
@@ -82,13 +81,14 @@ class Status:
 def kind_of(
     status: Status, *, connected: bool, in_time: bool, began_connected: bool = True
 ) -> CallFailureKind:
-    """Return what a call that ended with a status means.
+    """Classify a failed call.
 
     Args:
-        status: Not OK.
-        connected: The connection that it was made on still stands.
-        in_time: The call's time was not over.
-        began_connected: The connection stood when the call began, so the service was reached.
+        status: A status other than OK.
+        connected: Whether the call's connection is still up.
+        in_time: Whether the call failed before its deadline.
+        began_connected: Whether the connection was up when the call started, so that the service
+            was reached.
     """
     code, text = status.code, status.details
     kind = CallFailureKind.ERROR
@@ -115,21 +115,21 @@ def kind_of(
 
 
 def may_be_lost(status: Status) -> bool:
-    """Whether the sidecar's own gRPC could have made this status when its connection broke."""
+    """Return whether the local gRPC library could report a broken connection this way."""
     return status.code is grpc.StatusCode.UNAVAILABLE and bool(_OF_A_LIBRARY.search(status.details))
 
 
 def may_lack_method(status: Status) -> bool:
-    """Whether a server that has no such method could have said this."""
+    """Return whether a server without the method could have returned this status."""
     return status.code is grpc.StatusCode.UNIMPLEMENTED and bool(_MISSING.search(status.details))
 
 
 def _pause_ms(trailers: Iterable[tuple[str, str | bytes]]) -> int | None:
-    """The pause that a server asks for in its trailers, bounded to an hour; None without one."""
+    """Return the retry delay requested in the trailers, capped at an hour, or None."""
     for name, value in trailers:
         if name == _PUSHBACK:
             text = value if isinstance(value, str) else value.decode("ascii", "replace")
-            # A negative number, or none at all, means: do not try again.
+            # In gRPC, a negative or unparsable value means "do not retry".
             return min(int(text), RETRY_AFTER_MS_MAX) if text.isdecimal() else None
         if name == _DETAILS and isinstance(value, bytes):
             return _retry_info_ms(value)
@@ -137,7 +137,7 @@ def _pause_ms(trailers: Iterable[tuple[str, str | bytes]]) -> int | None:
 
 
 def _retry_info_ms(status: bytes) -> int | None:
-    """The delay of a `google.rpc.RetryInfo` among the details of a `google.rpc.Status`."""
+    """Return the delay of a `google.rpc.RetryInfo` in a serialized `google.rpc.Status`."""
     try:
         for detail in fields_of(status):
             if detail.number != 3 or not isinstance(detail.value, bytes):
@@ -150,5 +150,5 @@ def _retry_info_ms(status: bytes) -> int | None:
             pause = Duration.FromString(delay if isinstance(delay, bytes) else b"")
             return max(0, min(pause.ToMilliseconds(), RETRY_AFTER_MS_MAX))
     except (DecodeError, ValueError):
-        return None  # whatever it is, it is no wish
+        return None  # Malformed details request no delay.
     return None

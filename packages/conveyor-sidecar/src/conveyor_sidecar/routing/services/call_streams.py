@@ -1,18 +1,18 @@
-"""Calls that share a stream: ``ProcessStream`` and ``WriteStream``, where a service has them.
+"""Multiplexes calls over `ProcessStream` and `WriteStream`, if a service has them.
 
-A call on an open stream is a message and not a call of its own, which is cheaper on both sides. The
-answers come in any order, and ``batch_id`` says whose they are; one that nobody waits for any more,
-or that came before, is dropped.
+A call on an open stream is a single message, which is cheaper for both sides than a unary call.
+Responses arrive in any order and are matched by `batch_id`. Duplicate responses and responses to
+cancelled calls are dropped.
 
-What a stream cannot do is to say whose fault its end is. So only first deliveries travel on it, and
-if the service itself ends it, whatever it says, its calls are made again one by one: each gets the
-answer that it deserves. Only if the connection is gone there is nobody to ask again.
+When a stream fails, its status does not show which call caused it. Streams therefore carry only
+first deliveries, and if the service ends a stream with any status, its calls are repeated as unary
+calls so that each gets its own result. They are not repeated here if the connection is gone.
 
-On a stream that stands, to a service on this host, a call is begun and answered without a task, in
-the turn of the loop in which there is reason for it (`CallStream.begin`); all others wait in
-`CallStreams.call`. A call that is given up retires its stream: the others on it still end, and then
-it is cancelled, so that a service hears of it. When a service takes nothing new, its stream is
-closed behind the last answer: a server that finishes its calls before it ends waits for that.
+On an established stream to a service on this host, a call starts and completes without a task
+(`CallStream.begin`). All other calls wait in `CallStreams.call`. Cancelling a call retires its
+stream: the other calls finish, and then the stream is cancelled so that the service notices. When a
+service stops accepting work, its stream is closed after the last response, because a server that
+shuts down gracefully waits for that.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ logger = logging.getLogger(__name__)
 
 Key = tuple[str, str]
 Ended = Callable[[bytes | Exception], None]
-"""Takes the answer to a call, or why its stream has ended without one."""
+"""Receives a call's response, or the error that ended its stream."""
 
 
 class CallStreams:
@@ -55,17 +55,17 @@ class CallStreams:
         self._without: set[Key] = set()
 
     def standing(self, endpoint: str, method: str) -> CallStream | None:
-        """Return the stream on which a call can begin at once, if there is one."""
+        """Return the stream on which a call can start immediately, if there is one."""
         stream = self._streams.get((endpoint, method))
         return stream if stream is not None and stream.stands else None
 
     async def call(
         self, endpoint: str, method: str, batch_id: int, request: bytes, timeout_s: float
     ) -> bytes | None:
-        """Return the answer to a request; None if it has to be asked for by a call of its own.
+        """Return the response to a request, or None if it must be sent as a unary call.
 
         Raises:
-            grpc.aio.AioRpcError: The service is gone, or did not answer in time.
+            grpc.aio.AioRpcError: The service is gone, or the call timed out.
         """
         key = (endpoint, method)
         if key in self._without:
@@ -81,7 +81,9 @@ class CallStreams:
             async with asyncio.timeout(timeout_s):
                 return await stream.ask(batch_id, request)
         except TimeoutError:
-            raise _error(grpc.StatusCode.DEADLINE_EXCEEDED, "no answer in time") from None
+            raise _error(
+                grpc.StatusCode.DEADLINE_EXCEEDED, "timed out waiting for a response"
+            ) from None
         except (grpc.aio.AioRpcError, ProtocolError) as error:
             await self.note_end(endpoint, method, error, answered=stream.answered)
         return None
@@ -89,13 +91,13 @@ class CallStreams:
     async def note_end(
         self, endpoint: str, method: str, error: Exception, *, answered: bool = True
     ) -> None:
-        """Find out what the end of a stream means for a call on it; without an error: ask anew.
+        """Interpret the end of a stream. If this returns, repeat the call as a unary call.
 
         Args:
-            endpoint: Where the service is.
-            method: What was called.
-            error: The end.
-            answered: The stream had brought answers.
+            endpoint: The service's address.
+            method: The method that was called.
+            error: The error that ended the stream.
+            answered: Whether the stream had delivered any response.
 
         Raises:
             grpc.aio.AioRpcError: `error`, if the service is gone.
@@ -108,11 +110,11 @@ class CallStreams:
             if error.code() is grpc.StatusCode.UNIMPLEMENTED and not answered:
                 self._without.add(key)
         else:
-            logger.info("%s at %s is not used: %s", STREAM_OF[method], endpoint, error)
+            logger.info("not using %s at %s: %s", STREAM_OF[method], endpoint, error)
             self._without.add(key)
 
     def finish(self, endpoint: str) -> None:
-        """Close the streams to a process once their calls are answered."""
+        """Close the streams to a process once their calls have completed."""
         for (at, _), stream in self._streams.items():
             if at == endpoint:
                 stream.finish()
@@ -137,34 +139,34 @@ class CallStream:
         self.answered = False
         self._given_up = False
         self._closing: asyncio.Task[None] | None = None
-        self.reading = asyncio.create_task(self._read_all(), name=f"answers of {path}")
+        self.reading = asyncio.create_task(self._read_all(), name=f"responses of {path}")
 
     @property
     def stands(self) -> bool:
-        """Whether a call can `begin`."""
+        """Whether `begin` can be used."""
         call = self._call
         return isinstance(call, Http2Call) and call.writable and not self.retired
 
     def begin(self, batch_id: int, request: Sequence[bytes], ended: Ended) -> None:
-        """Send a request at once, on a stream that stands, and have `ended` called in the end.
+        """Send a request immediately. Requires `stands`.
 
         Args:
-            batch_id: Of the call.
-            request: In parts.
-            ended: Gets the answer, or why there is none.
+            batch_id: The call's ID.
+            request: The serialized request, in parts.
+            ended: Called with the response or the error.
         """
         assert isinstance(self._call, Http2Call)
         self._waiting[batch_id] = ended
         self._call.send(*request)
 
     def give_up(self, batch_id: int) -> None:
-        """Nobody waits for a call any more that was begun so."""
+        """Cancel a call that was started with `begin`."""
         del self._waiting[batch_id]
         self.retired = self._given_up = True
         self._end_if_unused()
 
     async def ask(self, batch_id: int, request: bytes) -> bytes:
-        """Return the answer to a request."""
+        """Send a request and return its response."""
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
         def ended(result: bytes | Exception) -> None:
@@ -188,7 +190,7 @@ class CallStream:
             self._end_if_unused()
 
     def finish(self) -> None:
-        """Take no further calls, and close the stream behind the last answer."""
+        """Accept no further calls, and close the stream after the last response."""
         self.retired = True
         self._end_if_unused()
 
@@ -205,7 +207,7 @@ class CallStream:
             await self._call.done_writing()
 
     async def _write(self, request: bytes) -> None:
-        with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):  # its reader says why
+        with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):  # The reader reports it.
             await self._call.write(request)
 
     async def _read_all(self) -> None:
@@ -228,7 +230,7 @@ class CallStream:
         except MalformedMessage as error:
             raise ProtocolError(str(error)) from error
         if not batch_id:
-            raise ProtocolError("an answer on a stream has no batch_id")
+            raise ProtocolError("a response on the stream has no batch_id")
         self.answered = True
         ended = self._waiting.pop(batch_id, None)
         if ended is not None:

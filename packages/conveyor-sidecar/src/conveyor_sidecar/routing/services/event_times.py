@@ -1,11 +1,11 @@
-"""The event time of a source's batch, for the watermark of its partition.
+"""Extracts the event time of a source batch, for its partition's watermark.
 
-Only the last record of a batch is opened: that costs 3 µs for a batch of 500 records, and opening
-all of them 400. It is enough, because records are in order but for what the source's
-``maxOutOfOrderness`` allows: the watermark is never ahead by it, and behind by that much at most.
+Only the last record is decoded, which takes 3 µs for a batch of 500 records instead of 400 µs for
+all of them. That is sufficient because records are ordered to within the source's
+`maxOutOfOrderness`: the watermark is never too far ahead, and lags by at most that amount.
 
-A record from the future counts as one of now, so that one wrong clock does not carry the watermark
-away from all other records.
+Event times in the future are clamped to the present, so that one wrong clock cannot move the
+watermark past all other records.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from conveyor_sdk.wire import closed_pb2
 
 _RECORD_TAG, _EVENT_TIME_TAG = 0x12, 0x2A
 _SECONDS_MIN = -62_000_000_000
-"""In the year 5. What is before it has no date."""
+"""A time in the year 5. Earlier values are not treated as dates."""
 
 
 def event_time_us(body: bytes, lengths: bytes) -> int | None:
-    """Unix time of the last record of a body; None if there is none, or none that has a date."""
+    """Return the last record's event time in Unix microseconds, or None if unusable."""
     if not lengths:
         return None
     size = int.from_bytes(lengths[-4:], "little")
     if native.COMPILED:
         start, end = native.loops.field(body, len(body) - size, _RECORD_TAG)
         if end and native.loops.place_of(body, start, _EVENT_TIME_TAG) == len(body):
-            return time.time_ns() // 1_000  # without a look at what else it says
+            return time.time_ns() // 1_000  # The record has no event time; skip decoding it.
     try:
         (record,) = closed_pb2.RecordRun.FromString(body[-size:]).records
     except (DecodeError, ValueError):

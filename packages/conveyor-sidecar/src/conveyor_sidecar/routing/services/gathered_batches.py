@@ -1,9 +1,9 @@
-"""Batches that a source sends one right after the other, joined before the engine sees them.
+"""Merges consecutive source batches before they reach the engine.
 
-What a batch costs the engine does not depend on its size, and what waits for a service or a lane is
-joined there anyway. So where the processor is what everybody waits for, batches of the same
-partition are held back for a moment, until there are enough of them. Each was checked by itself.
-One that comes alone and is short goes on at once: there is nothing that it could be joined with.
+The engine's cost per batch does not depend on the batch size, and it merges queued records anyway.
+When the sidecar is CPU-bound, batches of one partition are therefore held briefly until enough have
+arrived. Each batch has already been validated. An isolated short batch is delivered immediately,
+because there is nothing to merge it with.
 """
 
 from __future__ import annotations
@@ -16,28 +16,28 @@ from conveyor_sidecar.core.events import Oversize
 
 RECORDS_ENOUGH = 2_000
 BYTES_ENOUGH = 512 * 1024
-"""So that no joined batch has more than a frame."""
+"""Keeps a merged batch within the size of one frame."""
 _HOLD_S = 0.02
 _CLOSE_S = 0.005
-"""A batch that comes so soon after another one may have more behind it."""
+"""A batch that follows the previous one within this time suggests that more are coming."""
 _ROW = 8
-"""If so many have come so in a row: a few come together after any delay."""
+"""That many batches must follow closely in a row, because any delay bunches up a few."""
 _LONG = 100
-"""So has one with as many records, from a source that does not send them one by one."""
+"""A batch with this many records also suggests that more are coming."""
 
 
 @dataclass(slots=True)
 class CheckedBatch:
-    """Records that were read from a partition, in their order.
+    """Validated records from one partition, in order.
 
     Attributes:
-        partition: Its name.
-        body: The records, a run of `records` fields.
-        lengths: u32 column: bytes of each in `body`.
-        position: Where reading resumes after them.
-        offsets: u64 column with the source's own numbers; empty where it has none.
-        oversize: Records that the source only named.
-        oversize_offsets: Their own numbers, where the source has some.
+        partition: The partition's name.
+        body: The records, as a run of `records` fields.
+        lengths: A u32 column with the size of each record in `body`.
+        position: The position at which reading resumes after these records.
+        offsets: A u64 column with the source's offsets; empty if it has none.
+        oversize: Records that the source reported but could not send.
+        oversize_offsets: The offsets of those records, if the source has offsets.
     """
 
     partition: str
@@ -50,10 +50,10 @@ class CheckedBatch:
 
 
 class GatheredBatches:
-    """What one stream has read and not delivered yet: batches of one partition.
+    """The undelivered batches of one source stream, all from the same partition.
 
     Args:
-        deliver: Takes them, joined.
+        deliver: Receives the merged batches.
     """
 
     def __init__(self, deliver: Callable[[CheckedBatch], None]) -> None:
@@ -65,14 +65,14 @@ class GatheredBatches:
         self._timer: asyncio.TimerHandle | None = None
         self._last_s = 0.0
         self._row = 0
-        """How many have come soon after the one before, without one that did not."""
+        """The number of consecutive batches that closely followed their predecessor."""
 
     def add(self, batch: CheckedBatch, hold: bool) -> None:
-        """Take a batch.
+        """Add a batch.
 
         Args:
-            batch: With at least one record, sent or named.
-            hold: It may wait for others, for 20 ms at most, if there seem to be some.
+            batch: A batch with at least one record, which may be oversize.
+            hold: Whether it may wait up to 20 ms if more batches seem to be coming.
         """
         now_s = self._loop.time()
         self._row = self._row + 1 if now_s - self._last_s < _CLOSE_S else 0
@@ -99,7 +99,7 @@ class GatheredBatches:
             self._timer = self._loop.call_later(_HOLD_S, self.flush)
 
     def flush(self) -> None:
-        """Deliver what is held."""
+        """Deliver the held batches."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

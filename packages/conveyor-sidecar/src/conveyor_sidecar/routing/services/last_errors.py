@@ -1,7 +1,7 @@
-"""The latest failure of each stage, told with heartbeats while it is news.
+"""The latest failure of each stage, reported in heartbeats while it is recent.
 
-An error that was overcome long ago misleads whoever looks for the trouble of today. The log and the
-dead letters remember it.
+An old, resolved error would mislead an operator who is investigating a current problem. The log and
+the dead letters keep the history.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ import time
 from collections.abc import Callable
 
 NEWS_S = 600.0
-"""For so long a failure is told."""
+"""How long a failure is reported."""
 
 
 class LastErrors:
-    """The reason of the latest failure by pipeline and stage.
+    """The reason for the latest failure, by pipeline and stage.
 
     Args:
-        clock: Seconds that only grow.
+        clock: A monotonic clock in seconds.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -25,7 +25,7 @@ class LastErrors:
         self._noted: dict[tuple[str, str], tuple[str, float]] = {}
 
     def note(self, pipeline: str, stage: str, reason: str) -> None:
-        """A stage's call has failed now."""
+        """Record that a call of the stage has just failed."""
         self._noted[pipeline, stage] = reason, self._clock()
 
     def has(self, pipeline: str, stage: str) -> bool:
@@ -33,7 +33,7 @@ class LastErrors:
         return (pipeline, stage) in self._noted
 
     def told(self) -> dict[tuple[str, str], str]:
-        """Return what is still news, and forget the rest."""
+        """Return the recent failures and discard older ones."""
         since = self._clock() - NEWS_S
         self._noted = {place: one for place, one in self._noted.items() if one[1] > since}
         return {place: reason for place, (reason, _) in self._noted.items()}

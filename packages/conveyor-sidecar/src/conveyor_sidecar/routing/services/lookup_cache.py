@@ -1,7 +1,7 @@
-"""What lookups have found, for as long as their stages say.
+"""Caches lookup results for the duration that each stage configures.
 
-One bound of bytes holds for the whole sidecar, however many stages look things up and however large
-their headers are. What was found longest ago makes room.
+A single byte limit covers the whole sidecar, regardless of the number of lookup stages and the size
+of their results. The oldest entry is evicted first.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from conveyor_sidecar.core.table import InstanceKey
 
 CACHED_BYTES_MAX = 64 * 1024 * 1024
 _ENTRY_BYTES = 400
-"""What an entry takes in memory beside its key and headers."""
+"""The memory overhead of an entry, excluding its key and headers."""
 
 Found = Mapping[str, str] | None
-"""The headers of a key's value; None where there is none."""
+"""The headers found for a key, or None if the key has no value."""
 
 
 class _Entry(NamedTuple):
@@ -28,10 +28,10 @@ class _Entry(NamedTuple):
 
 
 class LookupCache:
-    """Values by stage instance and key. Times are seconds of one clock that runs evenly.
+    """Lookup results by stage instance and key. Times are monotonic seconds.
 
     Attributes:
-        bytes: Memory that the entries take, by estimate; never above `bytes_max`.
+        bytes: The estimated memory use of the entries, at most `bytes_max`.
     """
 
     def __init__(self, bytes_max: int = CACHED_BYTES_MAX) -> None:
@@ -40,7 +40,7 @@ class LookupCache:
         self.bytes = 0
 
     def get(self, instance: InstanceKey, keys: Iterable[bytes], now_s: float) -> dict[bytes, Found]:
-        """The values of those keys that are known, absence among them."""
+        """Return the cached results for these keys, including cached misses."""
         known: dict[bytes, Found] = {}
         for key in keys:
             entry = self._entries.get((instance, key))
@@ -55,7 +55,7 @@ class LookupCache:
     def put(
         self, instance: InstanceKey, values: Mapping[bytes, Found], now_s: float, expires_s: float
     ) -> None:
-        """Remember values until a time; the oldest, and what has expired among them, go for it."""
+        """Cache results until `expires_s`, evicting from the oldest end as needed."""
         for key, found in values.items():
             place = instance, key
             if place in self._entries:
@@ -70,7 +70,7 @@ class LookupCache:
             self._drop(oldest)
 
     def keep_only(self, instances: Collection[InstanceKey]) -> None:
-        """Forget what was found for all other instances."""
+        """Drop the entries of all other instances."""
         for place in [place for place in self._entries if place[0] not in instances]:
             self._drop(place)
 

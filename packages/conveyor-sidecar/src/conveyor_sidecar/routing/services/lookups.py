@@ -1,10 +1,9 @@
-"""Lookup stages: values by key, put into the headers of the records that asked.
+"""Lookup stages, which add the value found for a record's key to its headers.
 
-To the engine a lookup is a transform with one output per input. The sidecar opens the frame's
-records, asks the service once for each distinct key that is not in the stage's cache, and adds the
-headers of what was found; payloads are not touched. Keys without a value are handled as the stage
-says: pass the record as it is, try again later, or make it a dead letter. Absence is cached like
-presence, for the same time, unless it is to be tried again.
+To the engine a lookup is a transform with one output per input. The sidecar decodes the frame's
+records, requests each distinct key that is not cached, and adds the returned headers. Payloads are
+not modified. For a key without a value, the stage's policy passes the record unchanged, retries it,
+or dead-letters it. Misses are cached as long as hits, unless the policy is to retry.
 """
 
 from __future__ import annotations
@@ -32,10 +31,10 @@ Ask = Callable[[bytes], Awaitable[bytes]]
 
 
 class Lookups:
-    """Finds values and remembers them per stage instance.
+    """Performs lookups and caches the results per stage instance.
 
     Attributes:
-        cache: What it remembers.
+        cache: The cached results.
     """
 
     def __init__(self) -> None:
@@ -49,11 +48,11 @@ class Lookups:
         facts: StageFacts,
         call: record_pb2.Call,
     ) -> CallFinished:
-        """Enrich the frame's records; `ask` carries a request to the service.
+        """Enrich the frame's records. `ask` sends a request to the service.
 
         Raises:
-            ProtocolError: the answer breaks the contract.
-            grpc.aio.AioRpcError: the call failed.
+            ProtocolError: The response violates the contract.
+            grpc.aio.AioRpcError: The call failed.
         """
         records = closed_pb2.RecordRun.FromString(effect.frame.body).records
         asked = dict.fromkeys(record.key for record in records)
@@ -66,21 +65,21 @@ class Lookups:
             values, failures = _values(await ask(request.SerializeToString()), keys)
             found.update(values)
             if facts.cache_ms:
-                lasting = facts.miss is not Miss.RETRY  # who asks again for a value wants to get it
+                lasting = facts.miss is not Miss.RETRY  # A retry must not hit a cached miss.
                 kept = {k: v for k, v in values.items() if lasting or v is not None}
                 self.cache.put(effect.instance, kept, now_s, now_s + facts.cache_ms / 1000)
         return _answer(effect, records, found, failures, facts.miss)
 
 
 def _values(data: bytes, keys: Sequence[bytes]) -> tuple[dict[bytes, Found], dict[bytes, Failure]]:
-    """What the service knows of the keys, and those that it could not look up."""
+    """Parse a response into the results and the failures, each by key."""
     try:
         answer = lookup_pb2.LookupResponse.FromString(data)
     except DecodeError as error:
-        raise ProtocolError("the answer cannot be parsed as a LookupResponse") from error
+        raise ProtocolError("the response is not a valid LookupResponse") from error
     missing = answer.missing
     if len(answer.found) != len(keys) or (missing and len(missing) != len(keys)):
-        raise ProtocolError(f"{len(keys)} keys were answered with {len(answer.found)} values")
+        raise ProtocolError(f"the response has {len(answer.found)} values for {len(keys)} keys")
     failures = {keys[one.index]: one for one in record_failures(answer.failures, len(keys))}
     values: dict[bytes, Found] = {
         key: None if missing and missing[place] else dict(answer.found[place].headers)

@@ -1,9 +1,9 @@
-"""Whether a server lacks a method, or has it and its handler said UNIMPLEMENTED.
+"""Distinguishes a missing method from a handler that returned `UNIMPLEMENTED`.
 
-A handler says it of a record: it passes on what a call of its own ended with, or meets a case that
-nobody has written. That concerns the record. A server says it of itself, and then no record can be
-handled. To tell the two apart the method is called once more without any record: only a server
-that lacks it says UNIMPLEMENTED to that as well, in words that a gRPC library writes.
+A handler may return that status for one record, by passing on the status of its own call or
+reaching an unimplemented case. If the server lacks the method, no record can be processed. To tell
+these apart, the method is called again without records. Only a server that lacks it returns
+`UNIMPLEMENTED` again, with a gRPC library's wording.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ ASK_TIMEOUT_S = 5.0
 async def lacks_method(
     channel: grpc.aio.Channel, path: str, request: bytes, status: Status, *, stream: bool = False
 ) -> bool:
-    """Return whether the server behind a channel lacks the method that a call ended with `status`.
+    """Return whether a call failed because the server does not have the method.
 
     Args:
-        channel: Connected to it.
-        path: Of the method.
-        request: A request without records; it says which service is meant.
-        status: How the call ended.
-        stream: The method takes and gives streams.
+        channel: A connected channel to the server.
+        path: The method's path.
+        request: A request without records that names the service.
+        status: The status of the failed call.
+        stream: Whether the method is bidirectional streaming.
 
     Raises:
         grpc.aio.AioRpcError: The server is gone.

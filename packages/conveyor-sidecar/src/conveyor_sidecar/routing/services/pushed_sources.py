@@ -1,16 +1,16 @@
-"""Sources that are pushed: from the applications beside this sidecar into the engine.
+"""Feeds the records that local applications push into the engine.
 
-To the engine a pushed source is like any other: it opens a stream to it, opens a partition, grants
-credit, and takes batches. Here the other end of that stream is a queue of what applications have
-handed over. The engine answers every batch once: it has ended, or it is returned because the
-instance is gone, and then it waits for the next one.
+The engine treats a pushed source like any other: it opens a stream and a partition, grants credit,
+and receives batches. The other end of that stream is a queue of pushed batches. The engine resolves
+each batch once: it is either acknowledged, or returned because the instance is gone. A returned
+batch waits for the next instance.
 
-A source belongs to whoever reads it, so a batch goes to every pipeline that reads its source here,
-and has ended when it has ended in all of them. A pipeline that has not run here for a while is left
-out, if there is another: one that was deleted must not hold up the rest for ever.
+A batch goes to every pipeline that reads its source on this sidecar, and is acknowledged once all
+of them have acknowledged it. A pipeline that has not run here for a while is skipped if another
+pipeline takes the batch, so that a deleted pipeline cannot block the others forever.
 
-A pushed source needs no document and no port: that an application pushes is how it is discovered.
-`processes` is what the registration says of them.
+A pushed source needs no manifest and no port: it is discovered when an application pushes to it.
+`processes` describes these sources for the registration.
 """
 
 from __future__ import annotations
@@ -43,49 +43,49 @@ from conveyor_sidecar.tracing import batch_span, traceparent_of
 logger = logging.getLogger(__name__)
 
 ABSENT_MAX_S = 30.0
-"""After this time a pipeline that does not run here is left out of batches that others take."""
+"""After this time, a pipeline that no longer runs here is skipped for batches that others take."""
 WANTED_S = 600.0
-"""A source stays registered for so long after its last application has gone."""
+"""How long a source stays registered after its last application has disconnected."""
 SOURCES_MAX = 64
 
 Stage = tuple[str, str]
-"""A pipeline and the id of its source stage."""
+"""A pipeline and the ID of its source stage."""
 
 
-class TooManySources(Exception):  # noqa: N818 - it says what there is
-    """One more source cannot be registered."""
+class TooManySources(Exception):  # noqa: N818
+    """The limit on pushed sources is reached."""
 
 
 class Pusher(Protocol):
-    """Whoever handed a batch over."""
+    """The client that pushed a batch."""
 
     def taken(self, batch: PushedBatch) -> None:
-        """The batch is on its way everywhere: there is room for another."""
+        """Note that all stages have taken the batch, so there is room for another."""
         ...
 
     def returned(self, batch: PushedBatch) -> None:
-        """The batch is not under way any more, and waits."""
+        """Note that the batch is no longer in flight and is queued again."""
         ...
 
     def ended(self, batch: PushedBatch) -> None:
-        """Everything made of the batch has ended."""
+        """Note that all records derived from the batch are acknowledged."""
         ...
 
 
 class PushedBatch:
-    """Records that an application has handed over.
+    """A batch of records that an application has pushed.
 
     Attributes:
-        pusher: Who is told.
-        sequence: The pusher's number for it.
-        body: Run of `records` fields.
-        lengths: u32 column: bytes of each record in the body.
-        due: Stages in which it has not ended.
-        queued: Of these, the ones that it still waits for.
-        ended_in: How many stages have ended it.
-        failures: Records of the request that were refused, for the answer.
-        dead_lettered: Indexes in the body of the records that any pipeline has dead-lettered.
-        outcome_unknown: A pipeline could not tell whether it has written the others.
+        pusher: The client to notify.
+        sequence: The client's sequence number for the batch.
+        body: The records, as a run of `records` fields.
+        lengths: A u32 column with the size of each record in `body`.
+        due: The stages that have not acknowledged the batch.
+        queued: The subset of `due` for which it is still queued.
+        ended_in: How many stages have acknowledged it.
+        failures: The request's rejected records, for the response.
+        dead_lettered: The indexes in `body` of records that any pipeline has dead-lettered.
+        outcome_unknown: Whether a pipeline could not tell if it wrote the other records.
     """
 
     __slots__ = (
@@ -146,9 +146,10 @@ class PushedSources:
     """The pushed sources of this sidecar.
 
     Args:
-        table: Which stages there are.
-        post: The way to the engine.
-        key_hashes: The key column of a stage's records, where an out-edge is keyed.
+        table: The routing table.
+        post: Posts events to the engine.
+        key_hashes: Returns the key hash column for a stage's records, if it has a keyed outgoing
+            edge.
     """
 
     def __init__(
@@ -170,14 +171,14 @@ class PushedSources:
         self._wanted: dict[str, float] = {}
         self._absent: dict[Stage, asyncio.TimerHandle] = {}
 
-    # What applications see
+    # The interface for applications.
 
     def stages(self, source: str, pipeline: str = "") -> set[Stage]:
-        """The stages that get what is pushed to a source.
+        """Return the stages that receive the records pushed to a source.
 
         Args:
-            source: Its name in manifests.
-            pipeline: Its ID, its name alone or `NAMESPACE/*`; empty: of any pipeline.
+            source: The source's name in manifests.
+            pipeline: A pipeline ID, a bare name or `NAMESPACE/*`; empty for all pipelines.
         """
         return {
             stage
@@ -186,31 +187,31 @@ class PushedSources:
         }
 
     def is_running(self, source: str, pipeline: str = "") -> bool:
-        """Whether one of these stages takes records now."""
+        """Return whether any matching stage currently accepts records."""
         stages = self.stages(source, pipeline)
         return any(way.partition and way.stage in stages for way in self._ways.values())
 
     async def until_running(self, source: str, pipeline: str, running: bool = True) -> None:
-        """Wait until somebody takes what is pushed to a source, or nobody does."""
+        """Wait until `is_running` equals `running`."""
         while self.is_running(source, pipeline) is not running:
             await self._changed.wait()
 
     def add(self, batch: PushedBatch, stages: set[Stage]) -> None:
-        """Take a batch for these stages, which must be some."""
+        """Queue a batch for these stages, of which there must be at least one."""
         batch.due, batch.queued = set(stages), set(stages)
         for stage in stages:
             self._queues.setdefault(stage, deque()).append(batch)
             self._flow(stage)
 
     def repeat(self, batch: PushedBatch, stages: set[Stage]) -> None:
-        """An open batch was pushed again: if its only stage is gone for good, others take it."""
+        """Handle a repeated push: if all its stages are gone, queue the batch for these."""
         if batch.due.isdisjoint(self._sources):
             for stage in batch.queued:
                 self._queues[stage].remove(batch)
             self.add(batch, stages)
 
     def take_back(self, batch: PushedBatch) -> bool:
-        """Forget a batch that no stage has yet; False if one has."""
+        """Withdraw a batch. Return False if a stage has already taken it."""
         if batch.ended_in or batch.due != batch.queued:
             return False
         for stage in batch.queued:
@@ -218,19 +219,21 @@ class PushedSources:
         return True
 
     def want(self, source: str) -> bool:
-        """An application pushes to a source; True if it has to be registered.
+        """Note a push to a source. Return True if the source has to be registered.
 
         Raises:
-            TooManySources: It cannot be.
+            TooManySources: The limit on pushed sources is reached.
         """
         new = source not in self._wanted
         if new and len(self._wanted) >= SOURCES_MAX:
-            raise TooManySources(f"{SOURCES_MAX} sources are pushed to here, which is the limit")
+            raise TooManySources(
+                f"this sidecar already has the maximum of {SOURCES_MAX} pushed sources"
+            )
         self._wanted[source] = asyncio.get_running_loop().time()
         return new
 
     def forget_unwanted(self, present: set[str]) -> bool:
-        """Forget sources without an application; True if there was one to be forgotten."""
+        """Drop sources that have been unused for `WANTED_S`. Return whether there were any."""
         now = asyncio.get_running_loop().time()
         self._wanted.update(dict.fromkeys(present & set(self._wanted), now))
         gone = [name for name, since in self._wanted.items() if now - since > WANTED_S]
@@ -239,18 +242,18 @@ class PushedSources:
         return bool(gone)
 
     def processes(self, endpoint: str) -> tuple[FoundProcess, ...]:
-        """The pushed sources as a process beside this sidecar: itself, at `endpoint`."""
+        """Describe the pushed sources as one local process: this sidecar, at `endpoint`."""
         services = [
             DescribedService(name, "source", push=True, concurrency_max=0) for name in self._wanted
         ]
         return (FoundProcess(endpoint, (), tuple(services), described=True),) if services else ()
 
-    # What the engine sees
+    # The interface for the engine.
 
     def update(self, services: dict[str, LocalService]) -> None:
-        """Have the pushed services of a new table: they are up for as long as it names them."""
+        """Adopt a new table's pushed services, which are up while the table names them."""
         for service_id in [known for known in self._services if known not in services]:
-            self._post(ServiceDown(service_id, "the table no longer names it"))
+            self._post(ServiceDown(service_id, "it was removed from the routing table"))
         for service_id in services:
             if service_id not in self._services:
                 self._post(ServiceUp(service_id))
@@ -258,20 +261,20 @@ class PushedSources:
         self._changed_now()
 
     def open(self, effect: OpenSource) -> None:
-        """Open the way into a source instance."""
+        """Open a stream for a source instance."""
         name = self._table.routes.stages[effect.source.pipeline, effect.source.stage].service
         self._ways[effect.source, effect.stream] = _SourceStream(effect, name)
         self._post(SourceOpened(effect.source, effect.stream))
 
     def send(self, source: InstanceKey, stream: int, request: source_pb2.ReadRequest) -> bool:
-        """Follow what the engine says on a stream; False if it is none of these."""
+        """Handle the engine's request. Return False if the stream is not a pushed source's."""
         way = self._ways.get((source, stream))
         if way is None:
             return False
         match request.WhichOneof("message"):
             case "open":
                 way.partition = request.open.partition
-                self._sources[way.stage] = way.name  # it may have been left out meanwhile
+                self._sources[way.stage] = way.name  # It may have been skipped in the meantime.
             case "credit":
                 way.records_limit = request.credit.records_limit
                 way.bytes_limit = request.credit.bytes_limit
@@ -285,7 +288,7 @@ class PushedSources:
         return True
 
     def close_source(self, source: InstanceKey, stream: int) -> bool:
-        """Close a way; False if it is none of these."""
+        """Close a stream. Return False if it is not a pushed source's."""
         way = self._ways.pop((source, stream), None)
         if way is None:
             return False
@@ -297,7 +300,7 @@ class PushedSources:
         return True
 
     def push_ended(self, effect: PushEnded) -> None:
-        """A batch has ended in one stage."""
+        """Note that one stage has acknowledged a batch."""
         batch, stage = self._given.pop(effect.push)
         batch.ended_in += 1
         batch.dead_lettered.update(effect.dead_lettered)
@@ -305,7 +308,7 @@ class PushedSources:
         self._done(batch, stage)
 
     def push_returned(self, effect: PushReturned) -> None:
-        """A batch is not with the engine any more: it goes first when the stage is back."""
+        """Requeue a batch that the engine returned, ahead of the stage's other batches."""
         batch, stage = self._given.pop(effect.push)
         batch.queued.add(stage)
         self._queues.setdefault(stage, deque()).appendleft(batch)
@@ -318,7 +321,7 @@ class PushedSources:
             batch.pusher.ended(batch)
 
     def _flow(self, stage: Stage) -> None:
-        """Give the engine what it has credit for."""
+        """Pass queued batches to the engine as far as its credit allows."""
         queue = self._queues.get(stage)
         ways = [way for way in self._ways.values() if way.stage == stage] if queue else ()
         for way in ways:
@@ -360,7 +363,7 @@ class PushedSources:
         return any(partition.draining for partition in mine)
 
     def _leave_out(self, stage: Stage) -> None:
-        """A stage takes no more: it holds up no batch that another one takes."""
+        """Skip a stopped stage, so that it does not block batches that other stages take."""
         self._forget_absence(stage)
         if any(way.partition and way.stage == stage for way in self._ways.values()):
             return
@@ -370,7 +373,9 @@ class PushedSources:
         if alone:
             self._queues[stage] = alone
         for batch in [batch for batch in queue if batch not in alone]:
-            logger.warning("a pushed batch goes without %s, which no longer runs here", stage[0])
+            logger.warning(
+                "a pushed batch skips pipeline %s, which no longer runs on this sidecar", stage[0]
+            )
             batch.queued.discard(stage)
             self._done(batch, stage)
 

@@ -1,8 +1,8 @@
-"""Opening records where an edge asks for it: conditions and keys.
+"""Decodes records for the edges that need their metadata: conditions and keys.
 
-Records travel closed. Only an edge with a ``when`` or with ``order: key`` needs a look at key,
-type, headers or event time, and then a frame's records are opened once, however many edges ask: the
-last body that was opened is remembered.
+Records normally travel undecoded. Only an edge with `when` or `order: key` needs the key, type,
+headers or event time. The last decoded body is cached, so a frame is decoded once however many
+edges inspect it.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from conveyor_sdk.wire import closed_pb2, record_pb2
 
 
 class RecordInspector:
-    """Opens bodies; one for all routing tables that follow each other, as the conditions are."""
+    """Decodes frame bodies. It is shared across routing tables, as compiled conditions are."""
 
     def __init__(self) -> None:
         self._body = b""
         self._records: Sequence[record_pb2.Record] = ()
 
     def of(self, body: bytes) -> Sequence[record_pb2.Record]:
-        """The records of a body that was checked when it came in."""
+        """Return the records of a body that was validated on arrival."""
         if body is not self._body:
             try:
                 self._records = closed_pb2.RecordRun.FromString(body).records
@@ -36,7 +36,7 @@ class RecordInspector:
         return self._records
 
     def condition(self, predicate: Predicate) -> Callable[[Frame], Sequence[int]]:
-        """For a frame the places of the records for which the predicate holds."""
+        """Return a function that gives the indexes of a frame's matching records."""
         matches = predicate.matches
 
         def places(frame: Frame) -> Sequence[int]:
@@ -49,7 +49,7 @@ class RecordInspector:
         return places
 
     def key_hashes(self, body: bytes) -> bytes:
-        """The u64 column of the records' key hashes."""
+        """Return the u64 column of the records' key hashes."""
         hashes: dict[bytes, int] = {}
         column = array("Q")
         for record in self.of(body):
@@ -62,7 +62,7 @@ class RecordInspector:
 
 
 def event_time_ms(record: record_pb2.Record) -> int:
-    """Event time in Unix milliseconds; 0 where the record has none."""
+    """Return the event time in Unix milliseconds, or 0 if the record has none."""
     if not record.HasField("event_time"):
         return 0
     return record.event_time.seconds * 1000 + record.event_time.nanos // 1_000_000

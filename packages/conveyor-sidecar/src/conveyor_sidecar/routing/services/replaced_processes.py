@@ -1,13 +1,13 @@
-"""Whether a connection still leads to the process that is behind its address.
+"""Detects connections that outlive the process they were opened to.
 
-A process that dies closes its connections, unless somebody else has them open as well: a worker
-that it had forked, or a proxy. Such a connection stands, and nobody will ever answer on it.
-Meanwhile the next process takes the address, so that whoever connects anew is answered.
+A process's connections close when it dies, unless a forked worker or a proxy also holds them. Such
+a connection stays open but never responds, while a new process takes over the address and serves
+new connections.
 
-That is what shows it. After each scan every process that was found is asked on the connection that
-is in use. If it says nothing there, and then answers on a new connection, another process does. One
-that is merely busy answers neither, or the older question first; a process that names itself
-(`DescribeResponse.boot`) is not taken for another one.
+After each scan, every discovered process is probed on the connection in use. If that probe gets no
+response but a probe on a new connection does, the process was replaced. A process that is merely
+busy responds to neither, or to the older probe first. A process that reports an unchanged
+`DescribeResponse.boot` is never considered replaced.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ from conveyor_sidecar.routing.client_pool import ClientPool
 logger = logging.getLogger(__name__)
 
 ANSWER_S = 1.0
-"""A living process answers so soon, or as soon as it has answered a younger question."""
+"""A live process responds within this time, at the latest after responding to a newer probe."""
 _TIMEOUT_S = 10.0
 _HEALTH_METHOD = "/grpc.health.v1.Health/Check"
 
 
 class ReplacedProcesses:
-    """Finds connections to processes that are gone.
+    """Finds connections to processes that have exited.
 
     Args:
         pool: The connections in use.
-        gone: Called with the endpoint of a process that another one has replaced unnoticed.
+        gone: Called with the endpoint of a process that was replaced unnoticed.
     """
 
     def __init__(self, pool: ClientPool, gone: Callable[[str], Awaitable[None]]) -> None:
@@ -48,7 +48,7 @@ class ReplacedProcesses:
         self._tasks = OwnedTasks()
 
     def look(self, processes: Iterable[FoundProcess]) -> None:
-        """Begin to ask these processes, which have just answered on new connections."""
+        """Start probing these processes, which have just responded on new connections."""
         found = {process.endpoint: process.boot for process in processes}
         self._boots = {one: boot for one, boot in self._boots.items() if one in found}
         for endpoint, boot in found.items():
@@ -57,7 +57,7 @@ class ReplacedProcesses:
                 self._tasks.start(self._look(endpoint, boot), f"is {endpoint} replaced?")
 
     async def close(self) -> None:
-        """Stop asking."""
+        """Stop probing."""
         await self._tasks.close()
 
     async def _look(self, endpoint: str, boot: str) -> None:
@@ -67,8 +67,8 @@ class ReplacedProcesses:
                 self._boots[endpoint] = boot
             elif await self._is_another(endpoint, question):
                 logger.warning(
-                    "the process at %s was replaced, and its connections were left open: "
-                    "do its forked workers hold them? They are opened anew",
+                    "the process at %s was replaced but its connections stayed open; "
+                    "reconnecting. Check whether its forked workers hold them",
                     endpoint,
                 )
                 await self._gone(endpoint)
@@ -77,13 +77,13 @@ class ReplacedProcesses:
             self._asked.discard(endpoint)
 
     async def _is_another(self, endpoint: str, question: asyncio.Task[None]) -> bool:
-        """Whether a new connection is answered, and by another process than the one in use."""
+        """Return whether a different process responds on a new connection."""
         try:
             now = await identify(
                 endpoint, int(1_000 * _TIMEOUT_S), token=self._pool.token(endpoint)
             )
         except ProbeError:
-            return False  # nobody answers at all
+            return False  # No process responds at all.
         if now.boot and now.boot == self._boots.get(endpoint):
             return False
         # A different boot ID proves nothing yet: the known one may come from an outdated scan.
@@ -94,12 +94,12 @@ class ReplacedProcesses:
 
 
 async def _answers(channel: grpc.aio.Channel) -> None:
-    """Return when the other side has said anything, or the connection has broken."""
+    """Wait for any response, or for the connection to break."""
     method: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(_HEALTH_METHOD)
     try:
         await method(b"")
     except grpc.aio.AioRpcError:
-        return  # also that it has no such method
+        return  # An error status is a response, too.
 
 
 async def _within(question: asyncio.Task[None], seconds: float) -> bool:

@@ -1,4 +1,4 @@
-"""Secrets as files below one folder, as Kubernetes mounts them, and people write them."""
+"""Reads secrets from files in one directory, such as a Kubernetes secret volume."""
 
 from __future__ import annotations
 
@@ -10,38 +10,38 @@ FILE_BYTES_MAX = 64 << 10
 
 
 class NoSecretError(Exception):
-    """A secret has no value; the text says why, to whoever runs the sidecar."""
+    """A secret has no value; the message gives the operator the reason."""
 
 
 def read_secret(folder: Path, name: str) -> str:
-    """Return the text of a file, without the line end behind it.
+    """Return the text of a secret file, without a trailing line ending.
 
-    Symlinks are followed as long as they stay in the folder: Kubernetes renews mounted secrets by
-    turning one around.
+    Symlinks are followed as long as they stay inside the directory, because Kubernetes updates
+    mounted secrets by swapping one.
 
     Args:
-        folder: The one for secrets.
-        name: A path below it.
+        folder: The secrets directory.
+        name: A path relative to it.
 
     Raises:
-        NoSecretError: there is no such text.
+        NoSecretError: The file is missing, unreadable or invalid.
     """
     try:
         top = folder.resolve(strict=True)
         path = (top / name).resolve(strict=True)
         if not path.is_relative_to(top):
-            raise NoSecretError(f"it leads out of {folder}")
+            raise NoSecretError(f"the path resolves to a location outside {folder}")
         with open(path, "rb", opener=_open_at_once) as file:
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                raise NoSecretError(f"it is no file in {folder}")
+                raise NoSecretError(f"the path in {folder} is not a regular file")
             data = file.read(FILE_BYTES_MAX + 1)
-    except (OSError, ValueError, RuntimeError) as error:  # a loop of symlinks is the last
+    except (OSError, ValueError, RuntimeError) as error:  # RuntimeError means a symlink loop.
         reason = error.strerror if isinstance(error, OSError) else None
-        raise NoSecretError(f"{reason or 'it cannot be read'} in {folder}") from None
+        raise NoSecretError(f"{reason or 'cannot read the file'} in {folder}") from None
     if not data:
         raise NoSecretError(f"the file in {folder} is empty")
     if len(data) > FILE_BYTES_MAX:
-        raise NoSecretError(f"the file in {folder} has more than {FILE_BYTES_MAX >> 10} KiB")
+        raise NoSecretError(f"the file in {folder} is larger than {FILE_BYTES_MAX >> 10} KiB")
     try:
         return data.decode().removesuffix("\n").removesuffix("\r")
     except UnicodeDecodeError:
@@ -49,5 +49,5 @@ def read_secret(folder: Path, name: str) -> str:
 
 
 def _open_at_once(path: str, flags: int) -> int:
-    """Open what is there itself; a pipe without a writer does not hold us."""
+    """Open a path without following a symlink or blocking on a FIFO."""
     return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK)

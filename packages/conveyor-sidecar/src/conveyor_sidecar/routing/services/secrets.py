@@ -1,12 +1,12 @@
-"""The values of references to secrets in the `config` of stages that run here.
+"""Resolves the secret references in the `config` of local stages.
 
-Everybody but the service sees the reference: the engine, the log, the routers. `text_config` makes
-a :class:`SecretConfig` of a `config` with references; it looks like what is written, and only
-`service_config` tells its values. :class:`Secrets` finds them: when a table comes, and again every
-few seconds, so that renewed files are taken up while everything runs.
+Only the service sees a secret's value; the engine, the log and the routers see the reference.
+`text_config` wraps a `config` that has references in a `SecretConfig`, which reads like the
+manifest's text. Only `service_config` reveals the values. `Secrets` loads them when a table arrives
+and again every few seconds, so rotated files take effect without a restart.
 
-A service that fails may repeat what it was given: `without_secrets` puts the references back into
-what it says.
+A failing service may echo its configuration, so `without_secrets` replaces values in its messages
+with their references.
 """
 
 from __future__ import annotations
@@ -27,24 +27,24 @@ from conveyor_sidecar.routing.services.secret_files import NoSecretError, read_s
 logger = logging.getLogger(__name__)
 
 Place = tuple[str, str]
-"""Pipeline and stage."""
+"""A pipeline and a stage."""
 _Found = tuple[str | None, str]
-"""The value of a secret; or None, and why it has none."""
+"""A secret's value, or None and the reason why it has none."""
 
 HIDDEN_LENGTH_MIN = 4
-"""Shorter values are left in texts: they would be found in every other word."""
+"""Shorter values are not redacted, because they would match ordinary words."""
 CUT_LENGTH_MIN = 1_024
-"""Shorter texts of services have not been cut off."""
+"""Service messages shorter than this were not truncated."""
 FORMER_MAX = 64
-"""So many former values of a stage are known again, beside all that it has."""
+"""How many of a stage's previous values are redacted in addition to its current ones."""
 
 
-class SecretMissing(Exception):  # noqa: N818 - what happened, not what kind of thing it is
-    """A service cannot be called, because a secret has no value; the text names the reference."""
+class SecretMissing(Exception):  # noqa: N818
+    """A service cannot be called because a secret, named in the message, has no value."""
 
 
 class SecretConfig(Mapping[str, str]):
-    """The `config` of a stage, as it is written, and what the service is given instead."""
+    """A stage's `config` as written, together with the values of its secrets."""
 
     __slots__ = ("_hidden", "_parts", "_values", "_written", "missing")
 
@@ -56,29 +56,29 @@ class SecretConfig(Mapping[str, str]):
         self.missing: tuple[Reference, ...] = tuple(self.references)
 
     def __getitem__(self, key: str) -> str:
-        """The text as it is written."""
+        """Return the entry as written, with its references unresolved."""
         return self._written[key]
 
     def __iter__(self) -> Iterator[str]:
-        """The keys."""
+        """Iterate over the keys."""
         return iter(self._written)
 
     def __len__(self) -> int:
-        """How many texts there are."""
+        """Return the number of entries."""
         return len(self._written)
 
     def __repr__(self) -> str:
-        """What is written."""
+        """Show the entries as written, without secret values."""
         return repr(self._written)
 
     @property
     def references(self) -> dict[Reference, None]:
-        """All references, each once."""
+        """The distinct references, in order."""
         parts = (part for parts in self._parts.values() for part in parts)
         return {part: None for part in parts if isinstance(part, Reference)}
 
     def fill(self, known: Mapping[Reference, str | None]) -> bool:
-        """Take over values; return whether anything has changed."""
+        """Set the secrets' values, and return whether any changed."""
         values = {one: value for one in self.references if (value := known.get(one)) is not None}
         if values == self._values:
             return False
@@ -90,17 +90,17 @@ class SecretConfig(Mapping[str, str]):
         return True
 
     def follow(self, earlier: SecretConfig) -> None:
-        """Take the place of an earlier `config`, whose values the service may still work with.
+        """Inherit the values to redact from an earlier `config` that may still be in use.
 
-        To be called before the first `fill`.
+        Call this before the first `fill`.
         """
         self._hidden = dict(earlier._hidden)
 
     def told(self) -> dict[str, str]:
-        """Return what the service is given.
+        """Return the `config` with its references resolved.
 
         Raises:
-            SecretMissing: not all values are known.
+            SecretMissing: A secret has no value.
         """
         if self.missing:
             raise SecretMissing(waits_for(self.missing))
@@ -110,9 +110,9 @@ class SecretConfig(Mapping[str, str]):
         }
 
     def hide(self, text: str) -> str:
-        """Return a text with references in the place of their values.
+        """Replace secret values in a text with their references.
 
-        Former values count, too: a service that works with one may still fail.
+        Previous values are replaced too, because a service may still be using one.
         """
         cut = len(text) >= CUT_LENGTH_MIN
         for value, reference in sorted(self._hidden.items(), key=lambda one: -len(one[0])):
@@ -122,38 +122,38 @@ class SecretConfig(Mapping[str, str]):
 
 
 def waits_for(missing: tuple[Reference, ...]) -> str:
-    """What is told of a stage whose secrets are not known; `conveyor why` knows how it begins."""
+    """Describe a stage's missing secrets. `conveyor why` matches the prefix."""
     return f"waits for {', '.join(map(str, missing))}"
 
 
 def text_config(written: dict[str, str]) -> Mapping[str, str]:
-    """Return the `config` of a stage for the engine; without references it is what is written."""
+    """Return a stage's `config` for the engine, wrapped only if it has references."""
     return SecretConfig(written) if any(map(may_refer, written.values())) else written
 
 
 def service_config(config: Mapping[str, str]) -> Mapping[str, str]:
-    """Return the `config` that a service is given.
+    """Return the `config` to send to a service.
 
     Raises:
-        SecretMissing: a secret in it has no value.
+        SecretMissing: A secret in it has no value.
     """
     return config.told() if isinstance(config, SecretConfig) else config
 
 
 def without_secrets(text: str, config: Mapping[str, str]) -> str:
-    """Return what a service said, without the secrets that it was given."""
+    """Redact the secrets in `config` from a service's message."""
     return config.hide(text) if isinstance(config, SecretConfig) else text
 
 
 def _as_repeated(value: str) -> set[str]:
-    """A secret as errors repeat it: as it is, with escapes, and as a part of an address."""
+    """Return the forms in which errors may echo a secret: plain, escaped, URL-encoded."""
     escaped = repr(value)[1:-1], json.dumps(value)[1:-1]
     texts = {value, *escaped, quote(value, safe=""), unquote(value)}
     return {text for text in texts if len(text) >= HIDDEN_LENGTH_MIN}
 
 
 def _without_beginning(text: str, value: str) -> str:
-    """Return a text that was cut off within a value without what is left of that."""
+    """Remove the start of a value from the end of a truncated text."""
     place = max(0, len(text) - len(value))
     while (place := text.find(value[:HIDDEN_LENGTH_MIN], place)) >= 0:
         if value.startswith(text[place:]):
@@ -163,11 +163,11 @@ def _without_beginning(text: str, value: str) -> str:
 
 
 class Secrets:
-    """Knows the secrets of the stages that run here.
+    """Loads the secrets of the local stages.
 
     Args:
-        folder: The one for secrets, if there is one.
-        changed: Told the stages whose secrets are others now.
+        folder: The secrets directory, if one is configured.
+        changed: Called with the stages whose secrets have changed.
     """
 
     def __init__(self, folder: Path | None, changed: Callable[[set[Place]], None]) -> None:
@@ -178,7 +178,7 @@ class Secrets:
         self._reasons: dict[Reference, str] = {}
 
     def watch(self, table: Table, sidecar_id: str) -> None:
-        """Take over the stages of a new table. Only secrets that are new here are read."""
+        """Adopt the stages of a new table, reading only secrets that are not yet known."""
         earlier, self._configs = (
             self._configs,
             {
@@ -199,21 +199,21 @@ class Secrets:
             config.fill(self._known)
 
     async def look_again(self) -> None:
-        """Read all secrets again."""
+        """Reload all secrets."""
         wanted = self._wanted()
         if not wanted:
             return
         found = await asyncio.to_thread(self._read, wanted)
-        # Another table may have come meanwhile.
+        # A new table may have arrived in the meantime.
         self._learn({one: value for one, value in found.items() if one in self._known})
         changed = {place for place, config in self._configs.items() if config.fill(self._known)}
         if changed:
-            logger.info("secrets are others now: %s", ", ".join(map("/".join, sorted(changed))))
+            logger.info("secrets changed for %s", ", ".join(map("/".join, sorted(changed))))
             self._changed(changed)
 
     @property
     def problems(self) -> dict[Place, str]:
-        """The stages that wait for a secret, and for which."""
+        """The stages that are waiting for secrets, with a description of each."""
         return {
             place: waits_for(config.missing)
             for place, config in self._configs.items()
@@ -224,14 +224,14 @@ class Secrets:
         return list({one: None for config in self._configs.values() for one in config.references})
 
     def _learn(self, found: Mapping[Reference, _Found]) -> None:
-        """Remember secrets; the log is told once why one has no value."""
+        """Store the results, and log each new reason for a missing value once."""
         for reference, (value, reason) in found.items():
             if reason and self._reasons.get(reference) != reason:
                 logger.warning("%s has no value: %s", reference, reason)
             self._known[reference], self._reasons[reference] = value, reason
 
     def _read(self, references: Iterable[Reference]) -> dict[Reference, _Found]:
-        """Look for secrets. Nothing is changed here, so it may run in any thread."""
+        """Read secrets. This changes no state, so it can run in any thread."""
         found: dict[Reference, _Found] = {}
         for reference in references:
             try:
@@ -241,10 +241,10 @@ class Secrets:
         return found
 
     def value(self, reference: Reference) -> str:
-        """Read a secret now, in any thread.
+        """Read one secret. Thread-safe.
 
         Raises:
-            NoSecretError: It has no value.
+            NoSecretError: The secret has no value.
         """
         if reference.kind == "file":
             if self._folder is None:
@@ -252,7 +252,7 @@ class Secrets:
             return read_secret(self._folder, reference.name)
         value = os.environ.get(reference.name)
         if value is None:
-            raise NoSecretError("the sidecar has no such variable")
+            raise NoSecretError("the variable is not set in the sidecar's environment")
         try:
             value.encode()
         except UnicodeEncodeError:

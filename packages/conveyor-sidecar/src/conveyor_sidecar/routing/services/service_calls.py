@@ -1,14 +1,16 @@
-"""Calls to local services: ``Process`` and ``Write``, with the records left closed.
+"""Calls `Process` and `Write` on local services without decoding the records.
 
-A request is spliced (the call's header, the frame's body as it is, lineage) and an answer is split
-into spans; no record is opened on the way out, and on the way in only to see that it is one. The
-engine bounds how many calls are under way and says when one is given up; here every call ends in
-exactly one event. Over a line (`service_connections.py`) a call is a message and its answer,
-without a task, and the answer brings its index. So it is on a gRPC stream that stands
-(`call_streams.py`), without the index. Every other call over gRPC is a task with a deadline of its
-own.
+A request is spliced together from the call's header, the unchanged frame body and the record IDs. A
+response is split into spans, and its records are only checked for validity. The engine limits the
+calls in flight and decides when to cancel one; here every call that is not cancelled produces
+exactly one event.
 
-What the status of a failed call means is decided in `call_failures.py`.
+Over the stream transport (a "line", `service_connections.py`) a call is a message and its response.
+It needs no task, and the response includes its index. An established gRPC stream
+(`call_streams.py`) works the same way, without the index. Every other gRPC call is a task with its
+own deadline.
+
+`call_failures.py` classifies the status of a failed call.
 """
 
 from __future__ import annotations
@@ -102,14 +104,14 @@ Withdraw = Callable[[str, str], None]
 
 @dataclass(frozen=True, slots=True)
 class _CallStart:
-    """When a call began, and whether its service was connected then."""
+    """When a call started, and whether its service was connected then."""
 
     at_s: float
     connected: bool
 
 
 class ServiceCalls:
-    """The calls under way.
+    """The calls in flight.
 
     Attributes:
         errors: The latest failure of each stage.
@@ -143,7 +145,7 @@ class ServiceCalls:
         self._headers: dict[tuple[object, ...], tuple[Mapping[str, str], int | None, bytes]] = {}
 
     def start(self, effect: CallService) -> None:
-        """Begin a call; ``CallFinished`` or ``CallFailed`` follows."""
+        """Start a call; `CallFinished` or `CallFailed` follows."""
         try:
             self._start(effect)
         except SecretMissing as error:
@@ -161,7 +163,7 @@ class ServiceCalls:
         self._task(effect, self._run(effect))
 
     def cancel(self, effect: CancelCall) -> None:
-        """Give a call up; no event follows."""
+        """Cancel a call; no event follows."""
         call_id = effect.call_id
         task = self._tasks.get(call_id)
         if task is not None:
@@ -171,7 +173,7 @@ class ServiceCalls:
             line.give_up(number)
             if effect.reason:
                 self.errors.note(instance.pipeline, instance.stage, effect.reason)
-            mark_failed(span, effect.reason or "given up")
+            mark_failed(span, effect.reason or "cancelled")
             span.end()
         elif call_id in self._on_streams:
             stream, instance = self._on_streams.pop(call_id)
@@ -180,7 +182,7 @@ class ServiceCalls:
                 self.errors.note(instance.pipeline, instance.stage, effect.reason)
 
     def update(self) -> None:
-        """Forget what another table than that in force has said."""
+        """Drop cached data that came from a previous routing table."""
         self._headers.clear()
         self._lookups.cache.keep_only(
             {
@@ -192,15 +194,15 @@ class ServiceCalls:
         )
 
     def forget_secrets(self) -> None:
-        """The next calls are made with the secrets of now."""
+        """Drop cached call headers, so that the next calls use the current secrets."""
         self._headers.clear()
 
     def finish_streams(self, endpoint: str) -> None:
-        """A process takes nothing new: it is told so on the streams that its calls share."""
+        """Close the shared call streams to a process that accepts no new work."""
         self._streams.finish(endpoint)
 
     async def close(self) -> None:
-        """Give all calls up and wait until they are gone."""
+        """Cancel all calls and wait for them to finish."""
         self._on_streams.clear()
         tasks = list(self._tasks.values())
         for task in tasks:
@@ -211,7 +213,7 @@ class ServiceCalls:
 
     @property
     def cached_bytes(self) -> int:
-        """Memory that the values of lookups take."""
+        """The memory used by cached lookup results."""
         return self._lookups.cache.bytes
 
     def _task(self, effect: CallService, running: Coroutine[Any, Any, None]) -> None:
@@ -222,10 +224,10 @@ class ServiceCalls:
     async def _run(
         self, effect: CallService, since: _CallStart | None = None, broke: Exception | None = None
     ) -> None:
-        """Make a call; if its stream `broke` under it, it has been under way `since` then."""
+        """Make a call. If its stream failed with `broke`, `since` is its original start."""
         service = self._table.routes.services.get(effect.service_id)
         if service is None:
-            reason = f"service {effect.service_id} is not beside this sidecar"
+            reason = f"service {effect.service_id} does not run at this sidecar"
             self._post(CallFailed(effect.call_id, CallFailureKind.UNREACHABLE, reason))
             return
         began = since or _CallStart(self._loop.time(), self._pool.connected(service.endpoint))
@@ -238,7 +240,7 @@ class ServiceCalls:
             except asyncio.CancelledError:
                 if _is_cancelled():
                     raise
-                # The channel was closed under the call: to the records it is a lost service.
+                # The channel was closed during the call, which counts as a lost service.
                 reason = "the connection was closed"
                 event = CallFailed(effect.call_id, CallFailureKind.LOST, reason)
             except SecretMissing as error:
@@ -256,13 +258,13 @@ class ServiceCalls:
         self._post(event)
 
     def _lacks_secret(self, effect: CallService, error: SecretMissing) -> None:
-        """A call cannot be made. It is no news of the service, see `Secrets.problems`."""
+        """Fail a call that lacks a secret. `Secrets.problems` reports it, not `errors`."""
         self._post(CallFailed(effect.call_id, CallFailureKind.UNREACHABLE, str(error)))
 
     def _start_on_stream(self, effect: CallService, service: LocalService) -> bool:
-        """Begin a call on the stream that its service's calls share; False if there is none.
+        """Start a call on its service's shared stream. Return False if that is not possible.
 
-        A stream has no metadata for each call, so that traced ones do not go there.
+        Traced calls cannot use it, because a stream has no per-call metadata.
         """
         if is_traced(effect.frame.traceparent):
             return False
@@ -276,7 +278,7 @@ class ServiceCalls:
 
         def ended(result: bytes | Exception) -> None:
             if self._on_streams.pop(call_id, None) is None:
-                return  # everything closes
+                return  # The sidecar is shutting down.
             if isinstance(result, Exception):
                 self._task(effect, self._run(effect, began, result))
                 return
@@ -293,7 +295,7 @@ class ServiceCalls:
         return True
 
     def _end(self, effect: CallService, event: CallFinished | CallFailed, span: Span) -> None:
-        """End a call that has no task; with nothing to hide or to trace, its records go first."""
+        """Complete a call without a task, posting first unless it needs redaction or tracing."""
         if span is INVALID_SPAN and isinstance(event, CallFinished) and not event.failures:
             self._post(event)
             self._note(effect, event, span)
@@ -303,7 +305,7 @@ class ServiceCalls:
             self._post(event)
 
     def _note(self, effect: CallService, event: CallFinished | CallFailed, span: Span) -> None:
-        """Remember the latest failure of a stage, and take secrets out of what its service said."""
+        """Record a stage's latest failure, and redact secrets from the service's messages."""
         place = effect.instance.pipeline, effect.instance.stage
         said = self._busy.note(*place, event)
         if isinstance(event, CallFailed):
@@ -313,7 +315,7 @@ class ServiceCalls:
         elif event.failures:
             for failure in event.failures:
                 _hide_secrets(failure, effect.config)
-            # A record that the service did not start only waited for the one that is the cause.
+            # A record that the service did not start was only blocked by the one that failed.
             begun = (one for one in event.failures if one.kind is not FailureKind.NOT_BEGUN)
             cause = next(begun, None)
             if cause is not None or not self.errors.has(*place):
@@ -322,7 +324,7 @@ class ServiceCalls:
     def _start_on(
         self, line: ServiceConnection, effect: CallService, service: LocalService
     ) -> None:
-        """Begin a call on a line. The engine's deadline is the only one: it gives the call up."""
+        """Start a call over the stream transport. Only the engine enforces its deadline."""
         request = self._request(effect, service, b"")
         traced = is_traced(effect.frame.traceparent)
         span = begin_batch_span(*_span_of(effect, service)) if traced else INVALID_SPAN
@@ -357,10 +359,10 @@ class ServiceCalls:
     def _finished(
         self, effect: CallService, answer: TransformAnswer, traceparent: str
     ) -> CallFinished:
-        """What a transform's answer is to the engine.
+        """Convert a transform's response to the engine's event.
 
         Raises:
-            ProtocolError: It breaks the contract.
+            ProtocolError: The response violates the contract.
         """
         failures = transform_answer(answer, effect.frame.count)
         instance, config = effect.instance, effect.config
@@ -383,11 +385,11 @@ class ServiceCalls:
     def _answered(
         self, effect: CallService, data: bytes, sink: bool, traceparent: str
     ) -> CallFinished:
-        """What a service's answer over gRPC is to the engine.
+        """Convert a gRPC response to the engine's event.
 
         Raises:
-            ProtocolError: It breaks the contract.
-            MalformedMessage: It is none.
+            ProtocolError: The response violates the contract.
+            MalformedMessage: The response cannot be parsed.
         """
         if sink:
             return CallFinished(effect.call_id, None, sink_answer(data, effect.frame.count))
@@ -397,7 +399,7 @@ class ServiceCalls:
     def _answered_indexed(
         self, effect: CallService, head: Exchange, payload: memoryview, sink: bool, traceparent: str
     ) -> CallFinished:
-        """The same for an answer over a line."""
+        """Convert a response from the stream transport to the engine's event."""
         if sink:
             return self._answered(effect, bytes(payload), sink, traceparent)
         short = len(payload) <= SHORT_BYTES
@@ -407,7 +409,7 @@ class ServiceCalls:
     def _plainly_finished(
         self, effect: CallService, data: bytes, traceparent: str
     ) -> CallFinished | None:
-        """The same in fewer steps, if there is one output for each input and nothing else."""
+        """Convert a response quickly if it has only one output per input; else return None."""
         count = effect.frame.count
         plain = plain_outputs(data, count, effect.call_id)
         if plain is None:
