@@ -12,7 +12,7 @@ import pytest
 
 from conveyor_raft import KeyValueStateMachine, RaftConfig, RaftNode
 from conveyor_raft.offline.directory import read_directory
-from conveyor_raft.offline.surgery import recover
+from conveyor_raft.offline.recovery import recover
 from conveyor_raft.offline.verification import verify_directory
 from conveyor_raft.storage.database import database_path
 

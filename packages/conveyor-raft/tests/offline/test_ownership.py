@@ -12,7 +12,7 @@ import pytest
 from conveyor_raft import Member, NodeId
 from conveyor_raft.backup.format import read_backup
 from conveyor_raft.offline.directory import read_directory
-from conveyor_raft.offline.surgery import recover, seed
+from conveyor_raft.offline.recovery import recover, seed
 from conveyor_raft.offline.verification import verify
 from conveyor_raft.storage import copy_detection
 

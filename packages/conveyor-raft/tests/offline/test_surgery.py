@@ -24,7 +24,7 @@ from conveyor_raft.backup.format import read_backup
 from conveyor_raft.errors import BackupDamaged, Failed, Missing, SessionExpired
 from conveyor_raft.machines.generations import INDEX_GAP
 from conveyor_raft.offline.directory import read_directory
-from conveyor_raft.offline.surgery import recover, seed
+from conveyor_raft.offline.recovery import recover, seed
 from conveyor_raft.offline.verification import verify_directory
 from conveyor_raft.testing.cluster import wait_for_leader
 from conveyor_raft.transport.memory import MemoryNetwork, MemoryTransport

@@ -36,7 +36,7 @@ class NewRouter:
 
     def restore(self, file: Path, passphrase: str | None, *, check: bool) -> "Restored":
         """Fill the empty data directory, once everything is verified; with `check`, only verify."""
-        from conveyor_raft.offline.surgery import check_free, seed  # noqa: PLC0415 - slow import
+        from conveyor_raft.offline.recovery import check_free, seed  # noqa: PLC0415 - slow import
 
         try:
             backup = read_backup(file)

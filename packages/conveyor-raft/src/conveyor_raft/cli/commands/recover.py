@@ -12,7 +12,7 @@ from conveyor_raft.cli.lazy_group import examples
 from conveyor_raft.cli.options import PathParam, output_option, run
 from conveyor_raft.cli.output import print_json
 from conveyor_raft.offline.directory import DataDirectory, read_directory
-from conveyor_raft.offline.surgery import recover as recover_directory
+from conveyor_raft.offline.recovery import recover as recover_directory
 
 
 @click.command(

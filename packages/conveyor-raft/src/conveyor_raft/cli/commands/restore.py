@@ -26,7 +26,7 @@ from conveyor_raft.cli.options import (
 from conveyor_raft.cli.output import print_json, print_pairs
 from conveyor_raft.core.types import Member
 from conveyor_raft.errors import RaftError
-from conveyor_raft.offline.surgery import seed
+from conveyor_raft.offline.recovery import seed
 from conveyor_raft.remote import RemoteNode
 from conveyor_raft.wire import backup_pb2 as pb
 
