@@ -1,1 +1,1 @@
-"""The `conveyor-raft` command, for whoever operates nodes; it needs the extra `cli`."""
+"""The `conveyor-raft` command for operators. It requires the `cli` extra."""

@@ -1,4 +1,4 @@
-"""The cluster as its nodes show it: all of them asked, and those who do not answer named."""
+"""Discovers the nodes of a cluster and collects their status."""
 
 from __future__ import annotations
 
@@ -20,29 +20,29 @@ _ROUNDS_MAX = 3
 
 @dataclass(slots=True)
 class Cluster:
-    """What the nodes said, by the addresses at which they were asked."""
+    """The status of each node, keyed by the address at which it was queried."""
 
     answers: dict[str, pb.GetStatusResponse] = field(default_factory=dict)
     silent: dict[str, str] = field(default_factory=dict)
-    """Addresses without an answer, and why."""
+    """The error for each address that did not respond."""
     clocks_ms: dict[str, int] = field(default_factory=dict)
-    """By how much the clock of whoever answers there is ahead of this machine's."""
+    """How far each node's clock is ahead of this machine's."""
 
     @property
     def nodes(self) -> list[tuple[str, pb.GetStatusResponse]]:
-        """Each node once, by its id."""
+        """The address and status of each distinct node, ordered by ID."""
         by_id = {(answer.cluster_id, answer.node_id): a for a, answer in self.answers.items()}
         return [(by_id[key], self.answers[by_id[key]]) for key in sorted(by_id)]
 
     @property
     def leader(self) -> tuple[str, pb.GetStatusResponse] | None:
-        """Who leads in the newest term, and where it was asked."""
+        """The address and status of the leader with the highest term."""
         leaders = [(a, answer) for a, answer in self.nodes if answer.role == "leader"]
         return max(leaders, key=lambda pair: pair[1].term, default=None)
 
     @property
     def newest(self) -> pb.GetStatusResponse | None:
-        """Whoever knows most about the membership."""
+        """The status of the node with the most recent membership."""
         if self.leader is not None:
             return self.leader[1]
         answers = [answer for _, answer in self.nodes if answer.members]
@@ -50,32 +50,32 @@ class Cluster:
 
     @property
     def clock_differences_ms(self) -> dict[str, int]:
-        """By how much each node's clock is ahead of the middle one, by the node's address."""
+        """How far each node's clock is ahead of the median, keyed by address."""
         clocks = {a: self.clocks_ms[a] for a, _ in self.nodes if a in self.clocks_ms}
         middle = median_low(clocks.values()) if clocks else 0
         return {address: ahead - middle for address, ahead in clocks.items()}
 
     @property
     def voters(self) -> list[int]:
-        """The members that have a vote, whether they use it or not."""
+        """The IDs of the voters, including suspect ones."""
         newest = self.newest
         members = () if newest is None else newest.members
         return [one.member.node_id for one in members if one.part == "voter"]
 
     def require(self) -> None:
-        """Fail if nobody answers."""
+        """Fail the command if no node responded."""
         if not self.answers:
             said = "; ".join(self.silent.values())
             raise CommandFailed(
-                said or "no node was named",
+                said or "no endpoint was given",
                 ExitCode.UNAVAILABLE,
-                "check that a node runs there, or name others with --endpoint; nodes with"
-                " certificates need --tls-cert, --tls-key and --tls-ca",
+                "check that a node is running there, or give other nodes with --endpoint; a "
+                "cluster with mutual TLS needs --tls-cert, --tls-key and --tls-ca",
             )
 
 
 async def look(reach: Reach) -> Cluster:
-    """Ask the endpoints, then the members that they name."""
+    """Query the endpoints, then the members that they report."""
     cluster = Cluster()
     wanted = list(reach.endpoints)
     for _ in range(_ROUNDS_MAX):
@@ -100,29 +100,30 @@ async def look(reach: Reach) -> Cluster:
 
 
 async def find_leader(reach: Reach) -> str:
-    """Return the address of the node that leads."""
+    """Return the address of the leader."""
     cluster = await look(reach)
     cluster.require()
     if cluster.leader is None:
         raise CommandFailed(
-            "no node of the cluster leads",
+            "the cluster has no leader",
             ExitCode.UNAVAILABLE,
-            "`conveyor-raft status` shows which nodes answer; a majority of the voters must run",
+            "run `conveyor-raft status` to see which nodes respond; a majority of the voters "
+            "must be running",
         )
     return cluster.leader[0]
 
 
 async def delete_copy(node: RemoteNode, backup_id: str) -> None:
-    """Have a node delete the copy that a command left there; if it cannot, only say so.
+    """Delete the temporary copy of a backup from a node, or print a note on failure.
 
-    What the command was asked for is done, refused or unknown already, and that is its outcome.
+    A failed cleanup must not change the outcome of the command.
     """
     try:
         await node.delete_backup(backup_id)
     except RaftError as error:
         click.echo(
-            f"note: the copy {backup_id} may still be at {node.address}: {shown(str(error))};"
-            f" `conveyor-raft backup --delete {backup_id}` deletes it",
+            f"note: the copy {backup_id} may still be on {node.address}: {shown(str(error))}; "
+            f"delete it with `conveyor-raft backup --delete {backup_id}`",
             err=True,
         )
 
@@ -132,7 +133,7 @@ async def _ask(reach: Reach, address: str, cluster: Cluster) -> None:
         async with RemoteNode(address, tls=reach.tls, timeout=reach.timeout) as node:
             asked = time.time_ns()
             answer = cluster.answers[address] = await node.status()
-            if answer.clock_ms:  # Older releases do not say.
+            if answer.clock_ms:  # Older releases do not report their clock.
                 halfway_ms = (asked + time.time_ns()) // 2_000_000
                 cluster.clocks_ms[address] = answer.clock_ms - halfway_ms
     except RaftError as error:

@@ -1,7 +1,7 @@
-"""What a failed command says and exits with, in `conveyor` and `conveyor-raft` alike.
+"""Error output and exit codes, shared by `conveyor` and `conveyor-raft`.
 
-Exit codes are part of the interface, so that scripts can decide without reading text; the help of
-the groups lists them.
+Exit codes are a stable interface, so that scripts need not parse messages. The top-level help lists
+them.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class ExitCode(IntEnum):
 
 
 class CommandFailed(click.ClickException):
-    """A command that did not do what it was asked for."""
+    """A command failure with an exit code and an optional suggestion for the user."""
 
     def __init__(
         self, message: str, code: ExitCode = ExitCode.REFUSED, next_move: str = ""
@@ -47,7 +47,7 @@ class CommandFailed(click.ClickException):
         self.next_move = next_move
 
     def show(self, file: IO[Any] | None = None) -> None:
-        """Write the message and the next move to standard error."""
+        """Write the message and the suggestion to standard error."""
         click.secho("error: ", fg="red", bold=True, nl=False, err=True, file=file)
         click.echo(shown(self.message), err=True, file=file)
         if self.next_move:
@@ -55,7 +55,7 @@ class CommandFailed(click.ClickException):
 
 
 def shown(text: str) -> str:
-    """Return text of others as it may be shown: what controls or hides is spelled out."""
+    """Escape control and invisible characters in untrusted text for a terminal."""
     if text.isprintable():
         return text
     return "".join(

@@ -1,4 +1,4 @@
-"""What the library raises, as the failure of a command."""
+"""Maps the library's exceptions to exit codes and suggestions."""
 
 from __future__ import annotations
 
@@ -20,34 +20,35 @@ from conveyor_raft.errors import (
     Unreachable,
 )
 
-_RETRY = "nothing was changed; try again in a moment"
+_RETRY = "nothing was changed; retry in a moment"
 
 _MOVES: Sequence[tuple[type[RaftError], ExitCode, str]] = (
     (
         Unreachable,
         ExitCode.UNAVAILABLE,
-        "check that a node runs there, or name others with --endpoint; nodes with certificates"
-        " need --tls-cert, --tls-key and --tls-ca",
+        "check that a node is running there, or give other nodes with --endpoint; a cluster with "
+        "mutual TLS needs --tls-cert, --tls-key and --tls-ca",
     ),
-    (NotLeader, ExitCode.UNAVAILABLE, "`conveyor-raft status` shows who leads"),
-    (BackupNotFound, ExitCode.NOT_FOUND, "`conveyor-raft backup --list` shows what nodes keep"),
+    (NotLeader, ExitCode.UNAVAILABLE, "run `conveyor-raft status` to find the leader"),
+    (BackupNotFound, ExitCode.NOT_FOUND, "run `conveyor-raft backup --list` to list the backups"),
     (BackupError, ExitCode.REFUSED, ""),
-    (Locked, ExitCode.UNAVAILABLE, "ask the running node instead: `conveyor-raft status`"),
-    (Missing, ExitCode.NOT_FOUND, "correct the path"),
+    (Locked, ExitCode.UNAVAILABLE, "query the running node with `conveyor-raft status`"),
+    (Missing, ExitCode.NOT_FOUND, "check the path"),
     (StorageError, ExitCode.REFUSED, ""),
-    (InvalidChange, ExitCode.REFUSED, "`conveyor-raft members` shows who votes"),
+    (InvalidChange, ExitCode.REFUSED, "run `conveyor-raft members` to see the voters"),
     (RejectedError, ExitCode.UNAVAILABLE, _RETRY),
     (ReadError, ExitCode.UNAVAILABLE, _RETRY),
     (
         UnknownOutcome,
         ExitCode.UNKNOWN,
-        "look with `conveyor-raft status` (the generation tells), then repeat",
+        "check the result with `conveyor-raft status` (after a restore, the generation) before "
+        "you retry",
     ),
 )
 
 
 def failure_of(error: RaftError) -> CommandFailed:
-    """Return the command's failure for what the library raised."""
+    """Convert a library exception to a command failure."""
     for kind, code, move in _MOVES:
         if isinstance(error, kind):
             return CommandFailed(str(error), code, move)

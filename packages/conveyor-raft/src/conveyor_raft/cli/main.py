@@ -1,7 +1,7 @@
-"""The `conveyor-raft` command.
+"""The entry point of the `conveyor-raft` command.
 
-Commands are imported when they are called, so that `--help` and completion answer at once; their
-one-line helps stand here, and a test holds them equal to what the commands say themselves.
+Commands are imported on demand, so that `--help` and completion are fast. `cli.group` therefore
+repeats their one-line help, and a test checks that the copies match.
 """
 
 from __future__ import annotations
@@ -11,22 +11,22 @@ import traceback
 
 
 def main() -> None:
-    """The entry point of the console script."""
+    """Run the command line."""
     try:
         from conveyor_raft.cli.group import cli  # noqa: PLC0415 - click is an extra
     except ModuleNotFoundError as error:
         if error.name != "click":
             raise
         sys.stderr.write(
-            "error: the conveyor-raft command needs the package click\n"
-            'next: pip install "conveyor-raft[cli]"\n'
+            "error: the conveyor-raft command requires the click package\n"
+            "next: install conveyor-raft with the `cli` extra\n"
         )
         sys.exit(2)
     try:
         cli(prog_name="conveyor-raft")
-    except Exception:  # the last resort of a process: say what it is, and with which code
+    except Exception:  # Report any bug with its own exit code.
         traceback.print_exc()
-        sys.stderr.write("error: this is a mistake in conveyor-raft, please report it\n")
+        sys.stderr.write("error: this is a bug in conveyor-raft; please report it\n")
         sys.exit(70)
 
 

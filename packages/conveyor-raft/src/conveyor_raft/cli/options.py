@@ -1,4 +1,4 @@
-"""The options that several commands share."""
+"""Options that several commands share."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ ENDPOINT_VARIABLE = "CONVEYOR_RAFT_ENDPOINT"
 
 @dataclass(frozen=True, slots=True)
 class Reach:
-    """How running nodes are reached."""
+    """The connection settings for running nodes."""
 
     endpoints: tuple[str, ...]
     timeout: float
@@ -43,18 +43,18 @@ def output_option(function: F) -> F:
         type=click.Choice(["table", "json"]),
         default="table",
         show_default=True,
-        help="Form of the output.",
+        help="Output format.",
     )(function)
 
 
 class PathParam(click.Path):
-    """A path that may begin with `~`: after `--data-dir=` no shell fills it in."""
+    """A path type that expands `~`, which shells leave alone after `--data-dir=`."""
 
     def __init__(self, **checks: bool) -> None:
         super().__init__(**checks, path_type=Path)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Return the path, checked."""
+        """Expand and validate the path."""
         try:
             value = with_home(Path(value))
         except ValueError as error:
@@ -72,7 +72,7 @@ _REACH = (
         default=DEFAULT_ENDPOINT,
         show_default=True,
         metavar="HOST:PORT[,…]",
-        help=f"Raft addresses of nodes, any of them. [env {ENDPOINT_VARIABLE}]",
+        help=f"Raft addresses of one or more nodes. [env {ENDPOINT_VARIABLE}]",
     ),
     click.option(
         "--timeout",
@@ -80,17 +80,19 @@ _REACH = (
         default=10.0,
         show_default=True,
         metavar="SECONDS",
-        help="How long to wait for each answer.",
+        help="Timeout for each request.",
     ),
     click.option(
         "--identity",
         type=PathParam(exists=True, file_okay=False),
-        help="Folder with a node's certificate.pem, key.pem and authorities.pem, as routers have it"
-        " in their data directory; instead of the three files.",
+        help=(
+            "Directory with a node's certificate.pem, key.pem and authorities.pem, as in a "
+            "router's data directory. Replaces the three --tls file options."
+        ),
     ),
-    click.option("--tls-cert", type=_FILE, help="A node's certificate; PEM, with its chain."),
-    click.option("--tls-key", type=_FILE, help="The key of that certificate."),
-    click.option("--tls-ca", type=_FILE, help="The authorities that nodes' certificates have."),
+    click.option("--tls-cert", type=_FILE, help="A node's certificate and its chain (PEM)."),
+    click.option("--tls-key", type=_FILE, help="The certificate's private key (PEM)."),
+    click.option("--tls-ca", type=_FILE, help="The CAs that issue the nodes' certificates (PEM)."),
     click.option(
         "--tls-domain",
         default="conveyor",
@@ -101,7 +103,7 @@ _REACH = (
 
 
 def reach_options(function: F) -> F:
-    """Add --endpoint, --timeout and the options of TLS; the command gets a `Reach` first."""
+    """Add --endpoint, --timeout and the TLS options, passed to the command as a `Reach`."""
 
     @functools.wraps(function)
     def wrapped(
@@ -139,20 +141,20 @@ def reach_options(function: F) -> F:
 
 
 def check_address(address: str, hint: str) -> None:
-    """Refuse what is no host:port."""
+    """Reject an address that is not HOST:PORT."""
     if not is_host_and_port(address) or address.endswith(":0"):
         raise click.BadParameter(f"{address!r} is not host:port", param_hint=hint)
 
 
 def parsed_members(words: tuple[str, ...], hint: str) -> tuple[Member, ...]:
-    """Return members; refuse what is no ID=HOST:PORT[/CLIENT]."""
+    """Parse members given as ID=HOST:PORT[/CLIENT]."""
     found: dict[int, Member] = {}
     for word in words:
         number, _, addresses = word.partition("=")
         raft, _, client = addresses.partition("/")
         if not raft or not number.isdigit() or not int(number) or int(number) in found:
             raise click.BadParameter(
-                f"{word!r} is not ID=HOST:PORT[/CLIENT] with an id of its own", param_hint=hint
+                f"{word!r} is not ID=HOST:PORT[/CLIENT] with a unique positive ID", param_hint=hint
             )
         check_address(raft, hint)
         found[int(number)] = Member(NodeId(int(number)), raft, client)
@@ -160,7 +162,7 @@ def parsed_members(words: tuple[str, ...], hint: str) -> tuple[Member, ...]:
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
-    """Do asynchronous work; what the library raises becomes the command's failure."""
+    """Run a coroutine and convert library exceptions to command failures."""
     try:
         return asyncio.run(work)
     except RaftError as error:

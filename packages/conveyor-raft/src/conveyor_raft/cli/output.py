@@ -1,7 +1,8 @@
-"""What commands print: tables for people, JSON for programs.
+"""Command output: tables for people and JSON for programs.
 
-Results go to standard output, everything else to standard error. JSON carries `schema_version`;
-its keys are stable within a version. Colour is used on terminals only, and not with `NO_COLOR`.
+Results go to standard output, and everything else to standard error. JSON output has a
+`schema_version`, and its keys are stable within a version. Color is used only on terminals, unless
+`NO_COLOR` is set.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ STYLES = {
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """Print a table without lines; numbers stand right, nothing is shown as `-`."""
+    """Print a borderless table. Numbers are right-aligned, and empty cells show `-`."""
     texts = [[_cell(value) for value in row] for row in rows]
     numeric = [
         any(_is_number(row[at]) for row in texts)
@@ -61,7 +62,7 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Non
 
 
 def print_pairs(pairs: Iterable[tuple[str, object]]) -> None:
-    """Print names and values below each other."""
+    """Print one name and value per line."""
     given = [(name, _cell(value)) for name, value in pairs]
     width = max((len(name) for name, _ in given), default=0)
     for name, value in given:
@@ -69,13 +70,13 @@ def print_pairs(pairs: Iterable[tuple[str, object]]) -> None:
 
 
 def print_json(data: dict[str, Any]) -> None:
-    """Print an object, marked with the schema's version."""
+    """Print an object as JSON with the schema version."""
     document = {"schema_version": SCHEMA_VERSION, **data}
     click.echo(json.dumps(document, indent=2, ensure_ascii=False))
 
 
 def time_of(timestamp_ms: int) -> str:
-    """Return a time of the wall clock in the form of ISO 8601, in UTC; nothing for 0."""
+    """Format a timestamp as ISO 8601 in UTC, or as an empty string if it is 0."""
     if not timestamp_ms:
         return ""
     moment = datetime.fromtimestamp(timestamp_ms / 1000, UTC)
@@ -83,7 +84,7 @@ def time_of(timestamp_ms: int) -> str:
 
 
 def size_of(count: int) -> str:
-    """Return a number of bytes in the unit that says most."""
+    """Format a number of bytes with a suitable unit."""
     amount = float(count)
     for unit in ("B", "KiB", "MiB", "GiB"):
         if amount < 1024 or unit == "GiB":

@@ -1,1 +1,1 @@
-"""State machines: the protocol a user implements, and the ones that ship."""
+"""The state machine protocol, the session layer and the key-value state machine."""

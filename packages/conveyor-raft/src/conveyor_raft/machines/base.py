@@ -1,26 +1,13 @@
-"""What a user of conveyor-raft writes: a state machine, fed with agreed entries one by one.
+"""The protocol that an application's state machine implements.
 
-What for: consensus agrees on a sequence of bytes; a state machine gives them meaning. Every node
-applies the same entries in the same order, so all end in the same state, provided that `apply` is
-deterministic: no clock (use `entry.timestamp_ms`, stamped by the leader and the same on all nodes),
-no randomness, no I/O, no iteration over sets of strings.
+Raft replicates a sequence of byte strings, and the state machine gives them meaning. Every node
+applies the same entries in the same order, so all nodes reach the same state if `apply` is
+deterministic.
 
-Three methods are needed, `apply`, `snapshot` and `restore`, and `state`, which readers see. What
-else a machine offers is used where it is there:
+Snapshots are taken between two entries and restored as a whole. A small state is returned as
+`bytes`. For a large state, see `machines.snapshotting`.
 
-* `command_type`, or `encode_command` and `decode_command` (`machines.codecs`): how commands become
-  bytes. Without them commands are plain values.
-* `encode_result` and `decode_result` (`machines.results`), so that sessions can give any result a
-  second time. Without them they can for plain values.
-* `apply_batch` (`BatchStateMachine`): many entries at once, for those to whom each costs something.
-* `machine_name` and `snapshot_version`: what backups call its kind, instead of its class, and the
-  format of its snapshots, instead of 1; a backup of another one is refused.
-* `close()`: the node has ended; nothing more will be applied. A place to let go of files.
-
-Snapshots are taken between two entries and restored as a whole: `bytes`, or for a large state a
-writer that runs beside the loop, and `restore_from` (`machines.snapshotting`).
-
-Theory: Schneider, "Implementing fault-tolerant services using the state machine approach" (1990).
+See Schneider, "Implementing fault-tolerant services using the state machine approach" (1990).
 """
 
 from __future__ import annotations
@@ -41,10 +28,14 @@ S_co = TypeVar("S_co", covariant=True)
 
 @dataclass(slots=True)
 class Entry(Generic[C]):
-    """One agreed command.
+    """A committed command.
 
-    `timestamp_ms` is the time of the log, in milliseconds since 1970 as far as the leaders' clocks
-    are right. It never decreases along the log, and is the only time that `apply` may use.
+    Attributes:
+        index: The position in the log. It never decreases, even across a restore.
+        term: The term in which the entry was created.
+        timestamp_ms: The log time in milliseconds since the Unix epoch, assigned by the leader. It
+            never decreases along the log, and it is the only clock that `apply` may use.
+        command: The decoded command.
     """
 
     index: int
@@ -54,50 +45,78 @@ class Entry(Generic[C]):
 
 
 class StateMachine(Protocol[C, R_co, S_co]):
-    """Deterministic, synchronous, single-threaded: it lives on the node's event loop.
+    """A deterministic, synchronous state machine that runs on the node's event loop.
 
-    The state machine belongs to the node from the moment it is handed over.
+    `apply` must give the same result on every node. It must not read a clock (use
+    `entry.timestamp_ms`), use randomness, perform I/O or iterate over sets of strings. The node
+    owns the state machine once you have passed it to the constructor.
+
+    ```python
+    class Counter:
+        state = 0
+
+        def apply(self, entry: Entry[int]) -> int:
+            self.state += entry.command
+            return self.state
+
+        def snapshot(self) -> bytes:
+            return str(self.state).encode()
+
+        def restore(self, data: bytes) -> None:
+            self.state = int(data)
+    ```
+
+    The node also uses these optional members:
+
+    * `command_type`, or `encode_command` and `decode_command`: the encoding of commands. Without
+    them, commands must be plain values.
+    * `encode_result` and `decode_result`: the encoding of results, which sessions store for
+    retries. Without them, only plain values are stored.
+    * `apply_batch`: applies many entries in one call. See `BatchStateMachine`.
+    * `machine_name` and `snapshot_version`: the type and snapshot format that backups record, by
+    default the class name and 1. A backup of another type or a newer version is rejected.
+    * `close()`: called after the last entry when the node stops, to release resources.
     """
 
     def apply(self, entry: Entry[C]) -> R_co:
-        """Change the state and return the result for the proposer.
+        """Apply a command to the state and return the result for the proposer.
 
-        Raise `CommandRejected` before changing anything to refuse the command: the proposer gets
-        the exception, and the node goes on. Any other exception stops the node, because nobody can
-        say whether the other nodes would have failed in the same place.
+        To reject the command, raise `CommandRejected` before you change anything. The proposer
+        receives the exception and the node continues. Any other exception stops the node, because
+        the other nodes may not have failed in the same way.
         """
         ...
 
     def snapshot(self) -> Captured:
-        """Return the whole state: as bytes, or as a function that will write it to a file.
+        """Return the whole state as bytes, or a function that writes it to a file.
 
-        Called between two entries; it must not change anything. A large state is captured here,
-        cheaply, and written later in a thread: see `machines.snapshotting` for what is safe.
+        The node calls this between two entries, and it must not change the state. For a large
+        state, capture it cheaply here and return a function, which runs later in a thread.
+        `machines.snapshotting` describes what that function may access.
         """
         ...
 
     def restore(self, data: bytes) -> None:
-        """Replace the whole state by one that `snapshot` returned, here or on another node.
+        """Replace the whole state with a snapshot from this or another node.
 
-        A machine that offers `restore_from(file)` is given a file instead, in a thread.
+        If the machine defines `restore_from(file)`, the node calls that instead, in a thread.
         """
         ...
 
     @property
     def state(self) -> S_co:
-        """The current state, for readers; they must not change it."""
+        """The current state, which readers must not modify."""
         ...
 
 
 @runtime_checkable
 class BatchStateMachine(Protocol):
-    """A state machine that prefers many entries at once."""
+    """A state machine that applies several entries in one call."""
 
     def apply_batch(self, entries: Sequence[Entry[Any]]) -> Sequence[Any]:
-        """Apply the entries in order; return for each its result, or its `CommandRejected`.
+        """Apply the entries in order and return a result or `CommandRejected` for each.
 
-        How entries are divided into batches differs from node to node and must not matter. It is
-        used instead of `apply`, which is still needed for what comes alone, as commands of sessions
-        do. Any exception stops the node.
+        Batch boundaries differ between nodes and must not affect the outcome. `apply` is still
+        required, for example for session commands. Any exception stops the node.
         """
         ...

@@ -1,12 +1,14 @@
-"""Commands as bytes: what a state machine says about it, and what is done where it says nothing.
+"""Chooses how a state machine's commands are encoded in the log.
 
-In this order: its own `encode_command` and `decode_command`; its `command_type`, any type that
-pydantic understands (a model, a union of models, a dataclass, a tuple), written as JSON; else
-commands are plain values (`machines.results`): None, bool, int, float, str, bytes, and tuples,
-lists and dicts of them. Nothing is ever pickled.
+In order of precedence:
 
-Rules kept: what is no command raises `ValueError` before it is proposed; bytes of the log that
-cannot be read raise `ValueError` and stop the node, never are they skipped.
+1. The machine's own `encode_command` and `decode_command`.
+2. JSON, validated against its `command_type`. This can be any type that pydantic supports, such as
+a model, a union of models, a dataclass or a tuple.
+3. Plain values: None, bool, int, float, str, bytes, and tuples, lists and dicts of them.
+
+Commands are never pickled. An invalid command raises `ValueError` before it is proposed. A log
+entry that cannot be decoded raises `ValueError` and stops the node; it is never skipped.
 """
 
 from __future__ import annotations
@@ -23,37 +25,37 @@ C = TypeVar("C")
 
 @runtime_checkable
 class CommandCodec(Protocol[C]):
-    """What a state machine offers whose commands have bytes of their own."""
+    """The methods of a state machine that encodes its own commands."""
 
     def encode_command(self, command: C) -> bytes:
-        """Return the bytes that go into the log; raise `ValueError` for what is no command."""
+        """Encode a command for the log, or raise `ValueError` if it is invalid."""
         ...
 
     def decode_command(self, data: bytes) -> C:
-        """Return the command of the bytes; an unknown one must raise, never be skipped."""
+        """Decode a command. An unknown command must raise an exception, not be skipped."""
         ...
 
 
 class CodedStateMachine(StateMachine[C, R_co, S_co], CommandCodec[C], Protocol):
-    """A state machine with a codec, as the node uses it."""
+    """A state machine that is also a `CommandCodec`."""
 
 
 class TypedCommands:
-    """The codec of a `command_type`: JSON, checked against the type in both directions."""
+    """The JSON codec for a `command_type`, which validates in both directions."""
 
     def __init__(self, command_type: Any) -> None:
         self._adapter: TypeAdapter[Any] = TypeAdapter(command_type)
 
     def encode_command(self, command: Any) -> bytes:
-        """Return the command as JSON.
+        """Encode a command as JSON.
 
         Raises:
-            ValueError: it is no command of the type.
+            ValueError: The command does not match the type.
         """
         return self._adapter.dump_json(self._adapter.validate_python(command, strict=True))
 
     def decode_command(self, data: bytes) -> Any:
-        """Return the command of the bytes."""
+        """Decode a command."""
         try:
             return self._adapter.validate_json(data)
         except ValidationError as error:
@@ -61,27 +63,27 @@ class TypedCommands:
 
 
 class PlainCommands:
-    """The codec of plain values."""
+    """The codec for commands that are plain values."""
 
     def __init__(self) -> None:
         self._plain = PlainResults()
 
     def encode_command(self, command: Any) -> bytes:
-        """Return a plain value as bytes.
+        """Encode a plain value.
 
         Raises:
-            ValueError: it is none.
+            ValueError: The command is not a plain value.
         """
         try:
             return self._plain.encode_result(command)
         except TypeError as error:
             raise ValueError(
-                f"{error}; give the state machine a command_type, or encode_command and"
-                " decode_command"
+                f"{error}; define command_type, or encode_command and decode_command, on the "
+                "state machine"
             ) from error
 
     def decode_command(self, data: bytes) -> Any:
-        """Return the value of the bytes."""
+        """Decode a plain value."""
         try:
             return self._plain.decode_result(data)
         except Exception as error:
@@ -89,7 +91,7 @@ class PlainCommands:
 
 
 def command_codec(machine: object) -> CommandCodec[Any]:
-    """Return how this machine's commands become bytes."""
+    """Return the command codec for a state machine."""
     if isinstance(machine, CommandCodec):
         return machine
     command_type = getattr(machine, "command_type", None)
@@ -97,4 +99,6 @@ def command_codec(machine: object) -> CommandCodec[Any]:
 
 
 def _advice(reason: str) -> str:
-    return f"the log has a command that this release does not know ({reason}); upgrade this node"
+    return (
+        f"the log contains a command that this release cannot decode ({reason}); upgrade this node"
+    )

@@ -1,27 +1,25 @@
-"""Generations: a state that was replaced is not the continuation of the one before, and says so.
+"""Restores through the log, and the generation number that marks a replaced state.
 
-What for: a backup is restored *through the log*, so that every node replaces its state at the same
-entry, whoever leads, and a node that was away does it when it catches up. And whoever held
-something of the former state must learn that it is void: the generation counts up, all sessions
-end, and the state machine is told (`GenerationAware`), so that it can raise what others are fenced
-by.
+A backup is restored through the log, so that every node replaces its state at the same entry, and
+an unavailable node does so when it catches up. Clients that hold data from the old state must learn
+that it is invalid. So the generation is incremented, all sessions end, and the state machine is
+notified (`GenerationAware`) and can raise its fencing tokens.
 
-The backup travels as commands: `BeginRestore` announces it, `RestorePiece` carries compressed
-pieces, `FinishRestore` checks the whole by its SHA-256 and puts it in place. Until then nothing of
-it is visible; a restoration that was given up is forgotten with the next one, or with time.
+The backup is sent as commands. `BeginRestore` announces it, `RestorePiece` carries compressed
+chunks, and `FinishRestore` verifies the SHA-256 digest and installs the state. Nothing is visible
+before that. An abandoned restore is discarded by the next one or after a timeout.
 
-Rules kept:
+Invariants:
 
-* A restoration that fails, for whatever reason, is a refusal that leaves the state as it was, on
-  every node.
-* The index that a state machine sees (`Entry.index`, the *visible* index) never goes back, not even
-  when a backup is restored into a new cluster, whose log begins at 1: the visible index is the
-  log's plus a shift. Where entries of the former life may be unknown here, the shift leaves a gap
-  for them, so session ids, revisions and fencing tokens of the former life stay in the past.
-* What is kept of a restoration is part of every snapshot, and bounded.
+* A failed restore is a rejected command and leaves the state unchanged on every node.
+* The *visible* index (`Entry.index`) is the log index plus a shift. It never decreases, even when a
+backup is restored into a new cluster whose log starts at 1. If the old cluster may have had entries
+that are unknown here, the shift leaves a gap for them, so that old session IDs, revisions and
+fencing tokens are not reused.
+* A partly received restore is bounded in size and is included in snapshots.
 
-Theory: etcd's `--bump-revision` for restored members; hashicorp/raft's user snapshots, which jump
-the index for the same reason.
+Compare etcd's `--bump-revision` and the user snapshots of hashicorp/raft, which advance the index
+for the same reason.
 """
 
 from __future__ import annotations
@@ -37,9 +35,9 @@ from conveyor_raft.errors import CommandRejected
 from conveyor_raft.machines.base import Entry
 
 RESTORE_BYTES_MAX = 256 * 1024 * 1024
-"""The largest state that is restored through the log; a larger one is restored offline."""
+"""The largest state that can be restored through the log. Restore larger ones offline."""
 INDEX_GAP = 1_000_000_000
-"""Indexes left out where the former life may have used some that are not known here."""
+"""The number of indexes skipped when the old cluster may have had unknown entries."""
 _TIMEOUT_MS = 600_000
 BEGIN_TAG, PIECE_TAG, FINISH_TAG, ABANDON_TAG, GENERATION_TAG = range(5, 10)
 
@@ -52,9 +50,10 @@ _LENGTH = struct.Struct("<I")
 
 
 class BeginRestore(NamedTuple):
-    """Announce a state of `size` bytes. Result: the id of the restoration.
+    """Announce a state of `size` bytes. The result is the ID of the restore.
 
-    `visible_index` is the last that the state has seen; `foreign`: it may have gone on elsewhere.
+    `visible_index` is the last index applied to that state. `foreign` means that the state comes
+    from another cluster, which may have advanced further.
     """
 
     size: int
@@ -64,7 +63,7 @@ class BeginRestore(NamedTuple):
 
 
 class RestorePiece(NamedTuple):
-    """The next piece, compressed; one that is there already is ignored. Result: None."""
+    """The next compressed chunk. A duplicate is ignored. The result is None."""
 
     restore_id: int
     number: int
@@ -72,19 +71,19 @@ class RestorePiece(NamedTuple):
 
 
 class FinishRestore(NamedTuple):
-    """Replace the state. Result: the generation that begins."""
+    """Replace the state. The result is the new generation."""
 
     restore_id: int
 
 
 class AbandonRestore(NamedTuple):
-    """Forget it. Result: None."""
+    """Discard a partly received restore. The result is None."""
 
     restore_id: int
 
 
 class BeginGeneration(NamedTuple):
-    """Go on with the same state, after a life whose end may be unknown. Result: the generation."""
+    """Start a generation with the current state, after a recovery. The result is its number."""
 
     gap: int = INDEX_GAP
 
@@ -96,12 +95,13 @@ GENERATION_COMMANDS = (BeginRestore, RestorePiece, FinishRestore, AbandonRestore
 
 @runtime_checkable
 class GenerationAware(Protocol):
-    """A state machine that wants to know when its state is not the continuation of the last."""
+    """A state machine that is notified when its state was restored or recovered."""
 
     def begin_generation(self, entry: Entry[int]) -> None:
-        """Void what must not live twice; the command of the entry is the generation.
+        """Invalidate leases and tokens of the old state. `entry.command` is the generation.
 
-        Called on every node at the same entry, after the state was replaced; deterministic.
+        Every node calls this at the same entry, after the state was replaced. It must be
+        deterministic.
         """
         ...
 
@@ -116,18 +116,18 @@ class _Staged:
 
 
 class Generations:
-    """The generation of one state, and what has arrived of its next."""
+    """The current generation, and the chunks of a restore in progress."""
 
     def __init__(self) -> None:
         self.number = 1
         self.shift = 0
-        """What the visible index is ahead of the log's."""
+        """The offset of the visible index from the log index."""
         self.gained = 0
-        """By how much the last generation moved the shift."""
+        """The amount by which the last generation increased the shift."""
         self._staged: _Staged | None = None
 
     def prepare(self, visible: int, now_ms: int, command: Preparation) -> int | None:
-        """Take a step that changes nothing yet; return the id of a restoration that begins."""
+        """Apply a command that stages a restore. Return the ID if it begins one."""
         if isinstance(command, BeginRestore):
             return self._begin(visible, now_ms, command)
         if isinstance(command, RestorePiece):
@@ -137,56 +137,59 @@ class Generations:
         return None
 
     def _begin(self, visible: int, now_ms: int, command: BeginRestore) -> int:
-        """Take up a restoration, in the place of any other."""
+        """Begin a restore, replacing any other in progress."""
         if command.size > RESTORE_BYTES_MAX:
             raise CommandRejected(
                 "restore_too_large",
-                f"a state of {command.size} bytes; at most {RESTORE_BYTES_MAX} are restored through"
-                " the log. Restore it offline: conveyor-raft restore --data-dir",
+                f"the state has {command.size} bytes, but at most {RESTORE_BYTES_MAX} can be "
+                "restored through the log; restore it offline with `conveyor-raft restore "
+                "--data-dir`",
             )
         self._staged = _Staged(visible, command, now_ms)
         return visible
 
     def _add(self, now_ms: int, command: RestorePiece) -> None:
-        """Keep the next piece."""
+        """Store the next chunk."""
         staged = self._get(command.restore_id)
         have = len(staged.pieces)
         if command.number < have:
             return
         if command.number > have:
             raise CommandRejected(
-                "restore_gap", f"piece {command.number} of a restoration that has {have}"
+                "restore_gap", f"received chunk {command.number} of the restore, expected {have}"
             )
         if staged.stored + len(command.data) > RESTORE_BYTES_MAX:
-            raise CommandRejected("restore_too_large", "the pieces are larger than announced")
+            raise CommandRejected("restore_too_large", "the chunks exceed the size limit")
         staged.touched_ms = now_ms
         staged.pieces.append(command.data)
         staged.stored += len(command.data)
 
     def content(self, restore_id: int) -> tuple[BeginRestore, bytes]:
-        """Return the whole state, or refuse what is incomplete or damaged."""
+        """Return the assembled state, or reject it if it is incomplete or corrupt."""
         staged = self._get(restore_id)
         try:
             data = b"".join(_unpacked(staged.pieces, staged.begin.size))
         except (zlib.error, ValueError) as error:
-            raise CommandRejected("restore_damaged", f"a piece cannot be read: {error}") from None
+            raise CommandRejected(
+                "restore_damaged", f"cannot decompress a chunk: {error}"
+            ) from None
         if len(data) != staged.begin.size:
             raise CommandRejected(
-                "restore_incomplete", f"{len(data)} bytes have arrived of {staged.begin.size}"
+                "restore_incomplete", f"received {len(data)} of {staged.begin.size} bytes"
             )
         if hashlib.sha256(data).digest() != staged.begin.digest:
-            raise CommandRejected("restore_damaged", "the digest of the restored state differs")
+            raise CommandRejected("restore_damaged", "the restored state does not match its digest")
         return staged.begin, data
 
     def _abandon(self, restore_id: int) -> None:
-        """Forget it; nothing happens if it is not there."""
+        """Discard the restore, if it is the one in progress."""
         if self._staged is not None and self._staged.restore_id == restore_id:
             self._staged = None
 
     def enter(self, visible: int, *, past: int, gap: int) -> int:
-        """Begin a generation at this visible index; return its number.
+        """Begin a generation at a visible index and return its number.
 
-        `past` is the last visible index that is known of the former life.
+        `past` is the last known visible index of the previous generation.
         """
         self.number += 1
         self.gained = max(visible, past) + gap - visible
@@ -195,7 +198,7 @@ class Generations:
         return self.number
 
     def encode(self, now_ms: int) -> bytes:
-        """Return what belongs into a snapshot."""
+        """Encode the generation and any staged restore for a snapshot."""
         staged = self._staged
         if staged is not None and now_ms - staged.touched_ms > _TIMEOUT_MS:
             staged = self._staged = None
@@ -220,7 +223,7 @@ class Generations:
 
     @classmethod
     def read(cls, file: BinaryIO, *, whole: bool = True) -> Generations:
-        """Return what stands at the beginning of a file; or, of that, only the numbers."""
+        """Read the data written by `encode`. Unless `whole`, skip the staged restore."""
         generations = cls()
         number, shift, has_staged = _HEAD.unpack(file.read(_HEAD.size))
         generations.number, generations.shift = number, shift
@@ -240,13 +243,13 @@ class Generations:
         if staged is None or staged.restore_id != restore_id:
             raise CommandRejected(
                 "restore_unknown",
-                "another restoration has begun since, or this one was given up; begin again",
+                "this restore was abandoned or replaced by another one; start it again",
             )
         return staged
 
 
 def encode_generation_command(command: GenerationCommand) -> bytes:
-    """Return a command as bytes."""
+    """Encode a generation command."""
     if isinstance(command, BeginRestore):
         return _BEGIN.pack(
             BEGIN_TAG, command.size, command.visible_index, command.foreign, command.digest
@@ -260,10 +263,10 @@ def encode_generation_command(command: GenerationCommand) -> bytes:
 
 
 def decode_generation_command(data: bytes) -> GenerationCommand | None:
-    """Return the command of the bytes; None if they are something else.
+    """Decode a generation command, or return None if the tag is of another kind.
 
     Raises:
-        ValueError: they begin like one, and are none.
+        ValueError: The tag matches, but the data is malformed.
     """
     tag = data[0] if data else -1
     try:
@@ -279,23 +282,23 @@ def decode_generation_command(data: bytes) -> GenerationCommand | None:
                 return BeginGeneration(value)
             return FinishRestore(value) if tag == FINISH_TAG else AbandonRestore(value)
     except struct.error as error:
-        raise ValueError(f"a step of a restoration that cannot be read: {error}") from None
+        raise ValueError(f"cannot decode a restore command: {error}") from None
     return None
 
 
 def pack_piece(data: bytes) -> bytes:
-    """Return the data of a `RestorePiece`."""
+    """Compress a chunk for `RestorePiece`."""
     return zlib.compress(data, 1)
 
 
 def _unpacked(pieces: Sequence[bytes], size: int) -> Sequence[bytes]:
-    """Return the pieces as they were; no more than `size` bytes, whatever they claim."""
+    """Decompress the chunks, producing at most `size` bytes."""
     whole, room = [], size
     for piece in pieces:
         inflater = zlib.decompressobj()
         data = inflater.decompress(piece, room + 1)
         room -= len(data)
         if room < 0 or not inflater.eof:
-            raise ValueError("they hold more than was announced, or less")
+            raise ValueError("the data does not have the announced size")
         whole.append(data)
     return whole

@@ -1,11 +1,8 @@
-"""Results as bytes, for the sessions that must give the same answer twice.
+"""The encoding of results, which sessions store in order to respond to retries.
 
-A state machine may offer `encode_result` and `decode_result` (`ResultCodec`). One that does not is
-served as far as its results are plain values: None, bool, int, float, str, bytes, and tuples, lists
-and dicts of them.
-
-Rules kept: equal results give equal bytes; a value comes back with the type that it had; what is
-not plain is refused, never guessed.
+A state machine can define `encode_result` and `decode_result` (`ResultCodec`). Otherwise only plain
+values are supported: None, bool, int, float, str, bytes, and tuples, lists and dicts of them. Equal
+results have equal bytes, decoding preserves the type, and any other type is rejected.
 """
 
 from __future__ import annotations
@@ -20,32 +17,32 @@ _FLOAT = struct.Struct("<d")
 
 @runtime_checkable
 class ResultCodec(Protocol):
-    """What a state machine offers whose results are not plain values."""
+    """The methods of a state machine that encodes its own results."""
 
     def encode_result(self, result: Any) -> bytes:
-        """Return the result as bytes."""
+        """Encode a result."""
         ...
 
     def decode_result(self, data: bytes) -> Any:
-        """Return the result of the bytes."""
+        """Decode a result."""
         ...
 
 
 class PlainResults:
-    """The codec of plain values."""
+    """The codec for results that are plain values."""
 
     def encode_result(self, result: Any) -> bytes:
-        """Return a plain value as bytes.
+        """Encode a plain value.
 
         Raises:
-            TypeError: it is none.
+            TypeError: The result is not a plain value.
         """
         parts: list[bytes] = []
         _encode(result, parts.append)
         return b"".join(parts)
 
     def decode_result(self, data: bytes) -> Any:
-        """Return the value of the bytes."""
+        """Decode a plain value."""
         value, _ = _decode(data, 0)
         return value
 
@@ -74,7 +71,7 @@ def _encode(value: Any, write: Callable[[bytes], None]) -> None:
             _encode(key, write)
             _encode(item, write)
     else:
-        raise TypeError(f"{kind.__name__} is no plain value")
+        raise TypeError(f"{kind.__name__} is not a plain value")
 
 
 def _encode_bytes(mark: bytes, data: bytes, write: Callable[[bytes], None]) -> None:

@@ -1,4 +1,4 @@
-"""The routers' state machine is in `conveyor_raft.router`; its names are found here, too."""
+"""An alias of `conveyor_raft.router`, kept for compatibility."""
 
 from conveyor_raft.router import (
     AnyCommand,

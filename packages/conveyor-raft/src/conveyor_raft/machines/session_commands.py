@@ -1,7 +1,7 @@
-"""What a `SessionLayer` is told, and how that and the commands it carries become bytes.
+"""The commands of `SessionLayer` and their encoding.
 
-Rules kept: a command outside of sessions costs one byte; the first byte says what follows, and an
-unknown one raises, so a node never skips what a newer release has written.
+The first byte is a tag, which is the only overhead for a command outside a session. An unknown tag
+raises an exception, so a node never skips a command from a newer release.
 """
 
 from __future__ import annotations
@@ -21,32 +21,32 @@ _OPEN = struct.Struct("<BI")
 _ID = struct.Struct("<BQ")
 _IN_SESSION = struct.Struct("<BQQQ")
 PLAIN = b"\x00"
-"""How a command outside of sessions begins; the wrapped machine's own bytes follow."""
+"""The prefix of a command outside a session. The wrapped machine's encoding follows."""
 PLAIN_TAG, _OPEN_TAG, _KEEP_TAG, _CLOSE_TAG, _IN_TAG = range(5)
 SESSION_OVERHEAD_BYTES = _IN_SESSION.size
-"""What the envelope adds to a command at most."""
+"""The maximum size of the envelope around a command."""
 
 
 class OpenSession(NamedTuple):
-    """Open a session that ends when nothing was proposed in it for so long. Result: its id."""
+    """Open a session that expires after `ttl_ms` of inactivity. The result is its ID."""
 
     ttl_ms: int
 
 
 class KeepSession(NamedTuple):
-    """Begin a session's time anew. Result: None."""
+    """Reset a session's idle timer. The result is None."""
 
     session_id: int
 
 
 class CloseSession(NamedTuple):
-    """End a session. Result: None, also if it has ended before."""
+    """Close a session. The result is None, even if it has already ended."""
 
     session_id: int
 
 
 class InSession(NamedTuple):
-    """A command of a session; the client has the answers to all numbers up to the last field."""
+    """A command in a session. The client has all responses up to `answered_through`."""
 
     session_id: int
     number: int
@@ -56,17 +56,17 @@ class InSession(NamedTuple):
 
 SessionCommand = OpenSession | KeepSession | CloseSession | InSession
 OWN_COMMANDS = frozenset((OpenSession, KeepSession, CloseSession, InSession, *GENERATION_COMMANDS))
-"""The types of all commands that the wrapped machine does not see."""
+"""The command types that the layer handles itself."""
 
 
 class SessionCodec:
-    """The commands of a layer, around those of the wrapped machine."""
+    """Encodes the layer's commands and wraps those of the inner machine."""
 
     def __init__(self, inner: CommandCodec[Any]) -> None:
         self._inner = inner
 
     def encode_command(self, command: Any) -> bytes:
-        """Return a command, of a session or not, as bytes."""
+        """Encode a session command or an application command."""
         if command.__class__ not in OWN_COMMANDS:
             return PLAIN + self._inner.encode_command(command)
         if isinstance(command, InSession):
@@ -84,7 +84,7 @@ class SessionCodec:
         return encode_generation_command(command)
 
     def encode_commands(self, commands: Iterable[Any]) -> list[bytes]:
-        """Return many commands as bytes, each as `encode_command` does."""
+        """Encode several commands, with less overhead than `encode_command`."""
         encode = self._inner.encode_command
         return [
             self.encode_command(command)
@@ -94,7 +94,7 @@ class SessionCodec:
         ]
 
     def decode_command(self, data: bytes) -> Any:
-        """Return the command of the bytes."""
+        """Decode a command."""
         tag = data[0] if data else -1
         if tag == PLAIN_TAG:
             return self._inner.decode_command(data[1:])
@@ -111,7 +111,7 @@ class SessionCodec:
         if step is not None:
             return step
         raise ValueError(
-            f"a command of the unknown kind {tag}; run the release that wrote it"
+            f"unknown command tag {tag}; run the release that wrote the log"
             if data
-            else "an empty command"
+            else "the command is empty"
         )

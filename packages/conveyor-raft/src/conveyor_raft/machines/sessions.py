@@ -1,25 +1,25 @@
-"""Sessions: a command takes effect once, however often it was proposed.
+"""Client sessions, which apply a command at most once however often it is proposed.
 
-What for: whoever gets `UnknownOutcome` does not know whether the command took effect. Within a
-session it proposes the command again, with the same number, and gets the result of the one time
-that it was applied.
+After `UnknownOutcome`, a client does not know whether its command took effect. In a session it
+proposes the command again with the same sequence number and gets the result of the single
+application.
 
-`SessionLayer` wraps any `StateMachine` and is one itself, so all of this happens in the apply lane,
-in the order of the log, and equally on all nodes. A `RaftNode` wraps its state machine by itself.
+`SessionLayer` is a `StateMachine` that wraps another one, so deduplication happens in log order and
+identically on all nodes. `RaftNode` adds the layer automatically.
 
-Rules kept:
+Invariants:
 
-* A session is opened by an entry of the log, whose index is its id: ids are never used twice.
-* Each command says its session, its number, and the number up to which the client has all answers;
-  results above that are kept, those below it are forgotten. A number that was answered and
-  forgotten is refused, never applied again.
-* A refusal of the state machine is a result like any other.
-* Sessions end by the time of the log alone (`entry.timestamp_ms`), so they end at the same entry on
-  every node. A command of a session that has ended is refused with `SessionExpired`.
-* The table is part of every snapshot, and equal tables have equal bytes.
-* The number of sessions, and of results kept for each, is bounded; beyond it is a refusal.
+* A session's ID is the index of the entry that opened it, so IDs are never reused.
+* Each command carries its session, its number, and the number up to which the client has all
+responses. Later results are kept and earlier ones are discarded. A command whose result was
+discarded is rejected, never applied again.
+* A rejection by the state machine is stored like any other result.
+* Sessions expire by log time only, so they expire at the same entry on every node. A command in an
+expired session is rejected with `SessionExpired`.
+* The session table is part of every snapshot, and equal tables have equal bytes.
+* The number of sessions and of results per session is bounded. Excess commands are rejected.
 
-Theory: Ongaro, "Consensus: Bridging Theory and Practice" (2014), §6.3; dragonboat's sessions.
+See Ongaro, "Consensus: Bridging Theory and Practice" (2014), §6.3, and dragonboat's sessions.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ S = TypeVar("S")
 
 SESSIONS_MAX = 10_000
 UNANSWERED_MAX = 1_000
-"""Results kept for one session; its client must not have more commands without an answer."""
+"""The maximum number of unacknowledged results that one session stores."""
 TTL_MIN_MS = 100
 TTL_MAX_MS = 24 * 3_600_000
 
@@ -76,30 +76,30 @@ _VERSION = 2
 _WITHOUT_GENERATIONS = 1
 _HEAD = struct.Struct("<HQI")
 HEAD_BYTES = 64
-"""So much of a snapshot tells its generation."""
+"""The length of a snapshot prefix that is enough to read its generation."""
 _SESSION = struct.Struct("<QQQQI")
 _RESULT = struct.Struct("<QBI")
 _VALUE, _REFUSAL, _NOT_KEPT = range(3)
 
 
 class Answer(Protocol):
-    """Whoever waits for the result of a command; an `asyncio.Future` is one."""
+    """A receiver for the result of a command, such as an `asyncio.Future`."""
 
     def done(self) -> bool:
-        """Whether nobody waits any more."""
+        """Return whether the caller has stopped waiting."""
         ...
 
     def set_result(self, result: Any, /) -> None:
-        """Take the result."""
+        """Deliver the result."""
         ...
 
     def set_exception(self, exception: Exception, /) -> None:
-        """Take the refusal."""
+        """Deliver a rejection."""
         ...
 
 
 class StateHead(NamedTuple):
-    """What a snapshot says about itself: the log's time, the generation, the index shift."""
+    """The header of a snapshot: the log time, the generation and the index shift."""
 
     timestamp_ms: int
     generation: int
@@ -115,7 +115,7 @@ class _Session:
 
 
 class SessionLayer(Generic[C, R, S]):
-    """A `StateMachine` around another one. The limits must be the same on every node."""
+    """Adds sessions to a `StateMachine`. The limits must be the same on every node."""
 
     def __init__(
         self,
@@ -126,7 +126,7 @@ class SessionLayer(Generic[C, R, S]):
     ) -> None:
         self.inner = inner
         self.apply_batch: Callable[[Sequence[Entry[Any]]], list[Any]] | None = None
-        """Apply entries in order, as many at once as the wrapped machine can take; or None."""
+        """Applies entries in batches. None if the wrapped machine has no `apply_batch`."""
         if isinstance(inner, BatchStateMachine):
             self.apply_batch = self._apply_batch
         self._codec: ResultCodec = inner if isinstance(inner, ResultCodec) else PlainResults()
@@ -143,15 +143,15 @@ class SessionLayer(Generic[C, R, S]):
         self._now_ms = 0
         self._generations = Generations()
         self.reached = 0
-        """The entry at which `apply_frame` has ended."""
+        """The index at which `apply_frame` stopped."""
 
     def __len__(self) -> int:
-        """Return the number of sessions that have not ended."""
+        """Return the number of live sessions."""
         return sum(one.expires_ms > self._now_ms for one in self._sessions.values())
 
     @property
     def unanswered(self) -> int:
-        """The most results that one session keeps, in case its client asks again."""
+        """The largest number of results that any session stores for retries."""
         return max((len(one.results) for one in self._sessions.values()), default=0)
 
     @property
@@ -160,29 +160,29 @@ class SessionLayer(Generic[C, R, S]):
         return self.inner.state
 
     def close(self) -> None:
-        """Tell the wrapped machine that nothing more will come, if it wants to know."""
+        """Call the wrapped machine's `close`, if it has one."""
         close = getattr(self.inner, "close", None)
         if close is not None:
             close()
 
     @property
     def generation(self) -> int:
-        """Counts how often the state was replaced by one that is not its continuation, from 1."""
+        """The generation of the state, starting at 1."""
         return self._generations.number
 
     @property
     def shift(self) -> int:
-        """By how much the index that the wrapped machine sees is ahead of the log's."""
+        """The offset from the log index of the index that the wrapped machine sees."""
         return self._generations.shift
 
     def follow(self, generation: int, shift: int) -> None:
-        """Take the numbers of a state that is kept, and changed, in another process."""
+        """Adopt the generation and shift of a state that lives in another process."""
         self._generations.number, self._generations.shift = generation, shift
 
     # ------------------------------------------------------------------ commands
 
     def apply(self, entry: Entry[Any]) -> Any:
-        """Apply a command, or a session's command unless it was applied before."""
+        """Apply a command. A session command that was already applied returns its result."""
         self._now_ms = entry.timestamp_ms
         entry.index += self._generations.shift
         command = entry.command
@@ -204,14 +204,15 @@ class SessionLayer(Generic[C, R, S]):
     def apply_frame(
         self, frame: Frame, futures: Sequence[Answer | None] | None
     ) -> Generator[int, int, None]:
-        """Decode and apply the commands of a frame, and answer whoever waits for one.
+        """Decode and apply the commands of a frame, and complete their futures.
 
-        The same as `apply` for each of them, in fewer steps for those outside of sessions. It
-        yields the index of an applied entry now and then: after the first one, then after as many
-        as it was sent. `reached` is the entry at which it stands, also when that has raised.
+        This is equivalent to calling `apply` for each command, with a fast path for commands
+        outside sessions. The generator yields the index of the first entry once it is applied.
+        After that, the caller sends the number of entries to apply before the next yield. `reached`
+        is set to the current index on exit, even after an exception.
 
         Raises:
-            ValueError: there are futures, and not one for each entry.
+            ValueError: The number of futures differs from the number of entries.
         """
         data, start, index = frame.data, frame.body_start, int(frame.first_index)
         term, timestamp_ms, generations = frame.term, frame.timestamp_ms, self._generations
@@ -226,7 +227,7 @@ class SessionLayer(Generic[C, R, S]):
                 end = start + length
                 try:
                     if length and data[start] == PLAIN_TAG:
-                        entry = new(Entry)  # A call of `Entry` takes more than twice the time.
+                        entry = new(Entry)  # Calling `Entry` takes more than twice as long.
                         entry.command = decode(data[start + 1 : end])
                         entry.index = index + shift
                         entry.term = term
@@ -251,7 +252,7 @@ class SessionLayer(Generic[C, R, S]):
             self.reached = index
 
     def _apply_generation(self, entry: Entry[Any], command: Any) -> int | None:
-        """Apply a step of a restoration, or begin a generation with the state as it is."""
+        """Apply a restore command, or begin a generation with the current state."""
         generations = self._generations
         if not isinstance(command, FinishRestore | BeginGeneration):
             return generations.prepare(entry.index, self._now_ms, command)
@@ -269,7 +270,7 @@ class SessionLayer(Generic[C, R, S]):
         return number
 
     def _replace_inner(self, data: bytes) -> None:
-        """Restore the wrapped machine from a snapshot of this layer, or leave it as it was."""
+        """Restore the wrapped machine from a snapshot of this layer, rolling back on failure."""
         before = snapshot_bytes(self.inner.snapshot())
         try:
             file = io.BytesIO(data)
@@ -279,11 +280,11 @@ class SessionLayer(Generic[C, R, S]):
             restore_bytes(self.inner, before)
             raise CommandRejected(
                 "restore_failed",
-                f"the state machine cannot take the state: {type(error).__name__}: {error}",
+                f"the state machine cannot restore the state: {type(error).__name__}: {error}",
             ) from error
 
     def _apply_batch(self, entries: Sequence[Entry[Any]]) -> list[Any]:
-        """Apply runs of commands outside of sessions at once, and the others one by one."""
+        """Apply runs of non-session commands as batches, and other commands one by one."""
         outcomes: list[Any] = []
         start = 0
         for at, entry in enumerate(entries):
@@ -307,14 +308,16 @@ class SessionLayer(Generic[C, R, S]):
                 entry.index += shift
         outcomes = self.inner.apply_batch(entries)
         if len(outcomes) != len(entries):
-            raise ValueError(f"apply_batch gave {len(outcomes)} results for {len(entries)} entries")
+            raise ValueError(
+                f"apply_batch returned {len(outcomes)} results for {len(entries)} entries"
+            )
         return outcomes
 
     def _open(self, index: int, ttl_ms: int) -> int:
         if not TTL_MIN_MS <= ttl_ms <= TTL_MAX_MS:
             raise CommandRejected(
                 "session_ttl",
-                f"a session of {ttl_ms} ms; from {TTL_MIN_MS} to {TTL_MAX_MS} ms are possible",
+                f"the session TTL is {ttl_ms} ms, but must be from {TTL_MIN_MS} to {TTL_MAX_MS} ms",
             )
         if len(self._sessions) >= min(self._sweep_at, self._sessions_max):
             self._sweep()
@@ -343,8 +346,8 @@ class SessionLayer(Generic[C, R, S]):
         if number <= session.answered_through:
             raise CommandRejected(
                 "session_answered",
-                f"command {number} of session {command.session_id} was answered before, and its"
-                " client has said so; it is not applied again",
+                f"the client has already acknowledged the result of command {number} of session "
+                f"{command.session_id}; the command is not applied again",
             )
         kept = results.get(number)
         if kept is not None:
@@ -352,8 +355,8 @@ class SessionLayer(Generic[C, R, S]):
         if len(results) >= self._unanswered_max:
             raise CommandRejected(
                 "session_full",
-                f"session {command.session_id} has {len(results)} results that its client has not"
-                " acknowledged; it must say how far it has the answers",
+                f"session {command.session_id} has {len(results)} unacknowledged results; the "
+                "client must acknowledge them before it sends more commands",
             )
         inner = Entry(entry.index, entry.term, entry.timestamp_ms, command.command)
         try:
@@ -365,7 +368,7 @@ class SessionLayer(Generic[C, R, S]):
         try:
             results[number] = _VALUE, self._codec.encode_result(result)
         except (MemoryError, RecursionError):
-            raise  # The other nodes may have kept it.
+            raise  # Other nodes may have stored the result, so continuing could diverge.
         except Exception:
             results[number] = _NOT_KEPT, b""
         return result
@@ -373,20 +376,20 @@ class SessionLayer(Generic[C, R, S]):
     def _answer_again(self, command: InSession, kind: int, data: bytes) -> Any:
         if kind == _REFUSAL:
             raise CommandRejected(*PlainResults().decode_result(data))
-        reason = "is no plain value and was not kept"
+        reason = "is not a plain value and was not stored"
         if kind == _VALUE:
             try:
                 return self._codec.decode_result(data)
             except Exception as error:
-                reason = f"cannot be read ({type(error).__name__}: {error})"
+                reason = f"cannot be decoded ({type(error).__name__}: {error})"
         raise CommandRejected(
             "result_not_kept",
-            f"command {command.number} of session {command.session_id} was applied once; its result"
-            f" {reason}. Give the state machine encode_result and decode_result that fit it",
+            f"command {command.number} of session {command.session_id} was applied once, but its "
+            f"result {reason}; define encode_result and decode_result for it on the state machine",
         )
 
     def _sweep(self) -> None:
-        """Forget what has ended; nobody can tell, because nothing that has ended is used."""
+        """Delete expired sessions. This is not observable, because they are never used."""
         now_ms = self._now_ms
         self._sessions = {
             session_id: one for session_id, one in self._sessions.items() if one.expires_ms > now_ms
@@ -396,7 +399,7 @@ class SessionLayer(Generic[C, R, S]):
     # ------------------------------------------------------------------ snapshots
 
     def snapshot(self) -> Captured:
-        """Capture all sessions, sorted by id, and the snapshot of the wrapped machine."""
+        """Capture the sessions, sorted by ID, and the wrapped machine's snapshot."""
         self._sweep()
         parts = [_HEAD.pack(_VERSION, self._now_ms, len(self._sessions))]
         parts.append(self._generations.encode(self._now_ms))
@@ -427,7 +430,7 @@ class SessionLayer(Generic[C, R, S]):
 
     @property
     def restore_from(self) -> SnapshotWriter | None:
-        """Replace everything by the content of a file, if the wrapped machine can."""
+        """A function that restores from a file, or None if the wrapped machine has none."""
         restore_inner = restorer(self.inner)
         return None if restore_inner is None else partial(self._restore_from, restore_inner)
 
@@ -438,28 +441,28 @@ class SessionLayer(Generic[C, R, S]):
 
 
 def _text(said: object) -> str:
-    """Return what a refusal says as text that has bytes, whatever the state machine has put in."""
+    """Convert a rejection's code or message to a string that can be encoded as UTF-8."""
     return str(said).encode(errors="backslashreplace").decode()
 
 
 def describe_state(data: bytes) -> StateHead:
-    """Return what the first `HEAD_BYTES` of a snapshot of a `SessionLayer` say.
+    """Parse the first `HEAD_BYTES` of a `SessionLayer` snapshot.
 
     Raises:
-        ValueError: it is none, or one of a newer release.
+        ValueError: The data is not a snapshot, or has a newer format.
     """
     now_ms, _, generations = _unpack_head(io.BytesIO(data), whole=False)
     return StateHead(now_ms, generations.number, generations.shift)
 
 
 def _unpack_head(file: BinaryIO, *, whole: bool) -> tuple[int, int, Generations]:
-    """Return the time, the number of sessions, and the generations; of these only the numbers."""
+    """Read the log time, the number of sessions and the generation data."""
     head = file.read(_HEAD.size)
     version = int.from_bytes(head[:2], "little")
     if version not in {_VERSION, _WITHOUT_GENERATIONS} or len(head) < _HEAD.size:
         raise ValueError(
-            f"sessions of version {version}, this release knows {_VERSION};"
-            " run the release that wrote them"
+            f"the session data has version {version}, but this release supports {_VERSION}; run "
+            "the release that wrote it"
         )
     _, now_ms, count = _HEAD.unpack(head)
     if version == _WITHOUT_GENERATIONS:
@@ -468,7 +471,7 @@ def _unpack_head(file: BinaryIO, *, whole: bool) -> tuple[int, int, Generations]
 
 
 def _read_head(file: BinaryIO) -> tuple[int, Generations, dict[int, _Session]]:
-    """Return the time, the generations and the sessions at the beginning of a snapshot."""
+    """Read the log time, the generation data and the sessions from a snapshot."""
     now_ms, count, generations = _unpack_head(file, whole=True)
     sessions = {}
     for _ in range(count):

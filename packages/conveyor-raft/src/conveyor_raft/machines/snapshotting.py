@@ -1,14 +1,15 @@
-"""Snapshots of any size: what a state machine may hand over, and how it gets one back.
+"""Snapshots as bytes or as streams.
 
-What for: a small state is `bytes` in memory. A large one must neither stop the loop while it is
-written nor be in memory twice, so its machine returns a `SnapshotWriter` instead, and offers
+A small state is returned as `bytes`. A large state must not block the event loop while it is
+written, or be held in memory twice. Its machine returns a `SnapshotWriter` instead and defines
 `restore_from`.
 
-Rules kept: `snapshot` is called between two entries and captures; the writer runs later, in a
-thread of its own, while the machine goes on applying: it must look at nothing that `apply` changes
-in place (hold immutable values, a copy of the outer dict, a read transaction, linked files).
-`restore_from` runs in a thread as well, while nothing is applied; it builds the new state aside and
-puts it in place in one step, because readers may look at `state` meanwhile.
+`snapshot` is called between two entries and captures the state. The writer runs later in a thread,
+while entries are being applied, so it must not read anything that `apply` modifies in place. It can
+hold immutable values, a copy of the outer dict, a read transaction or hard-linked files.
+
+`restore_from` also runs in a thread, while no entries are applied. Readers may access `state`
+meanwhile, so it must build the new state separately and swap it in in one step.
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ from collections.abc import Callable
 from typing import Any, BinaryIO
 
 SnapshotWriter = Callable[[BinaryIO], None]
-"""Writes a captured state to a file that cannot seek; called once, in a thread."""
+"""Writes a captured state to a non-seekable file. It is called once, in a thread."""
 
 Captured = bytes | SnapshotWriter
-"""What `StateMachine.snapshot` returns."""
+"""The return type of `StateMachine.snapshot`."""
 
 
 def write_snapshot(captured: Captured, file: BinaryIO) -> None:
-    """Write what a state machine handed over."""
+    """Write a captured snapshot to a file."""
     if callable(captured):
         captured(file)
     else:
@@ -33,7 +34,7 @@ def write_snapshot(captured: Captured, file: BinaryIO) -> None:
 
 
 def snapshot_bytes(captured: Captured) -> bytes:
-    """Return what a state machine handed over as bytes, however large."""
+    """Return a captured snapshot as bytes, regardless of its size."""
     if not callable(captured):
         return captured
     file = io.BytesIO()
@@ -48,7 +49,7 @@ def restorer(machine: Any) -> SnapshotWriter | None:
 
 
 def restore_bytes(machine: Any, data: bytes) -> None:
-    """Give a machine the bytes of a snapshot, in the way that it takes them."""
+    """Restore a machine from bytes, through `restore_from` if it has that method."""
     restore_from = restorer(machine)
     if restore_from is not None:
         restore_from(io.BytesIO(data))

@@ -1,1 +1,1 @@
-"""The commands; each is imported when it is called."""
+"""One module per command, imported when the command is called."""

@@ -1,4 +1,4 @@
-"""`conveyor-raft backup`: a running cluster's state as a file."""
+"""`conveyor-raft backup`: save the state of a running cluster to a file."""
 
 from __future__ import annotations
 
@@ -35,22 +35,22 @@ COMPRESSIONS = {
 )
 @reach_options
 @click.argument("file", required=False, type=PathParam(dir_okay=False))
-@click.option("--description", default="", help="A word on what the backup is for.")
-@click.option("--keep", is_flag=True, help="Leave a copy in the node's own directory, too.")
+@click.option("--description", default="", help="A description to store in the backup.")
+@click.option("--keep", is_flag=True, help="Also keep a copy in the node's backup directory.")
 @click.option(
     "--allow-stale",
     is_flag=True,
-    help="Take what the node has, though no leader confirms that this is everything.",
+    help="Back up the node's local state without confirming with the leader that it is current.",
 )
 @click.option(
     "--compression",
     type=click.Choice(list(COMPRESSIONS)),
     default="gzip",
     show_default=True,
-    help="On the way only; zstd needs the extra zstd on both sides.",
+    help="Compression for the transfer only. zstd requires the zstd extra on both sides.",
 )
-@click.option("--list", "listing", is_flag=True, help="List what the nodes keep.")
-@click.option("--delete", "deleting", metavar="ID", help="Delete what the nodes keep by this name.")
+@click.option("--list", "listing", is_flag=True, help="List the backups stored on the nodes.")
+@click.option("--delete", "deleting", metavar="ID", help="Delete this backup from the nodes.")
 @output_option
 def backup(
     reach: Reach,
@@ -64,13 +64,13 @@ def backup(
     deleting: str | None,
     output: str,
 ) -> None:
-    """Take a backup of a running cluster, or list and delete what nodes keep.
+    """Back up a running cluster, or list or delete the backups on its nodes.
 
-    The first endpoint that answers takes it, follower or leader, as new as the leader is, while
-    the cluster goes on. FILE is written whole or not at all, and its digest is checked.
+    The first endpoint that responds takes the backup while the cluster keeps running. A follower
+    first catches up with the leader. FILE is written atomically, and its digest is verified.
     """
     if (file is not None) + listing + (deleting is not None) != 1:
-        raise click.UsageError("give FILE, --list or --delete ID, one of them")
+        raise click.UsageError("give exactly one of FILE, --list and --delete ID")
     if listing:
         _list(reach, output)
     elif deleting is not None:
@@ -78,14 +78,16 @@ def backup(
     else:
         assert file is not None
         if file.exists():
-            raise CommandFailed(f"{file} exists", next_move="choose another name, or move it away")
+            raise CommandFailed(
+                f"{file} already exists", next_move="choose another name, or move the file"
+            )
         request = BackupRequest(file, description, keep, allow_stale, COMPRESSIONS[compression])
         taken = run(take_backup(reach, request))
         _show(taken, output)
 
 
 class BackupRequest(NamedTuple):
-    """What is to be saved where, as the command's options say it."""
+    """The destination and options of a backup."""
 
     file: Path
     description: str = ""
@@ -95,7 +97,7 @@ class BackupRequest(NamedTuple):
 
 
 async def take_backup(reach: Reach, request: BackupRequest) -> BackupFile:
-    """Have the first endpoint that can take the backup; its refusal counts if none can."""
+    """Back up from the first endpoint that succeeds, or raise the first error."""
     first: RaftError | None = None
     for address in reach.endpoints:
         try:
@@ -196,9 +198,9 @@ def _delete(reach: Reach, backup_id: str, output: str) -> None:
     deleted = run(work())
     if not deleted:
         raise CommandFailed(
-            f"no node that answers keeps a backup {backup_id!r}",
+            f"no reachable node has the backup {backup_id!r}",
             ExitCode.NOT_FOUND,
-            "`conveyor-raft backup --list` shows what they keep",
+            "run `conveyor-raft backup --list` to see the stored backups",
         )
     if output == "json":
         print_json({"deleted": backup_id, "nodes": deleted})

@@ -1,4 +1,4 @@
-"""`conveyor-raft completion`: the shell completes commands and options."""
+"""`conveyor-raft completion`: shell completion for commands and options."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from conveyor_raft.cli.lazy_group import examples
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
 def completion(ctx: click.Context, shell: str) -> None:
-    """Print the completion script of a shell."""
+    """Print the completion script for a shell."""
     made = get_completion_class(shell)
     if made is None:
-        raise click.UsageError(f"there is no completion for {shell}")
+        raise click.UsageError(f"completion is not available for {shell}")
     root = ctx.find_root().command
     click.echo(made(root, {}, "conveyor-raft", "_CONVEYOR_RAFT_COMPLETE").source())

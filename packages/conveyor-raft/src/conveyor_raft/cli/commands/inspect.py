@@ -1,4 +1,4 @@
-"""`conveyor-raft inspect`: what a data directory holds."""
+"""`conveyor-raft inspect`: show the contents of a data directory."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ _ENTRIES_MAX = 1_000
     type=click.IntRange(0, _ENTRIES_MAX),
     default=0,
     metavar="N",
-    help="Show the last N entries of the log, too.",
+    help="Also show the last N log entries.",
 )
 @output_option
 def inspect(directory: Path, *, entries: int, output: str) -> None:
-    """Show what a data directory holds, without a node.
+    """Show the contents of a stopped node's data directory.
 
-    Nothing in it is changed. A running node's directory is in use: ask the node itself. Of several
-    survivors of a lost cluster, the one with the highest last term, then the highest last index,
-    has the most.
+    The directory is not modified. A running node locks its directory, so use `status` for it
+    instead. Among the survivors of a lost cluster, the most up-to-date one has the highest last
+    term and then the highest last index.
     """
     found = run(read_directory(directory))
     if not found.locked:
@@ -66,13 +66,13 @@ def _print(data: dict[str, Any]) -> None:
         (
             ("directory", data["directory"]),
             ("node", data["node_id"]),
-            ("cluster", cluster[:12] if cluster else "none: the node is empty"),
+            ("cluster", cluster[:12] if cluster else "none (the node is empty)"),
             ("term", data["term"]),
-            ("vote", "nobody" if data["voted_for"] is None else f"node {data['voted_for']}"),
+            ("vote", "none" if data["voted_for"] is None else f"node {data['voted_for']}"),
             ("log", f"entries {data['first_index']} to {data['last_index']}"),
             ("last term", data["last_term"]),
             ("last time", time_of(data["last_timestamp_ms"])),
-            ("acknowledged", f"up to {data['acknowledged_index']} at least"),
+            ("acknowledged", f"up to at least {data['acknowledged_index']}"),
             ("snapshot", "none" if snapshot is None else f"at index {snapshot['index']}"),
             ("suspicion", data["suspicion"] or "none"),
         )

@@ -1,4 +1,4 @@
-"""`conveyor-raft members`: who belongs to the cluster, and who shall."""
+"""`conveyor-raft members`: show or change the membership."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from conveyor_raft.remote import RemoteNode
 @click.command(
     epilog=examples(
         "conveyor-raft members -e 10.0.0.1:7001",
-        "conveyor-raft members --add 4=10.0.0.4:7001   # then start node 4, with an empty disk",
+        "conveyor-raft members --add 4=10.0.0.4:7001   # then start node 4 with an empty disk",
         "conveyor-raft members --promote 4 --remove 2",
         "conveyor-raft members -o json | jq -r '.members[].raft_address'",
     ),
@@ -28,27 +28,27 @@ from conveyor_raft.remote import RemoteNode
     "--add",
     metavar="ID=HOST:PORT[/CLIENT]",
     multiple=True,
-    help="A new member, as a learner, by its raft address; and what clients are told.",
+    help="Add a learner with this Raft address and, optionally, client address.",
 )
 @click.option(
     "--promote",
     type=click.IntRange(min=1),
     metavar="NODE",
     multiple=True,
-    help="A learner that is to vote, once it has caught up.",
+    help="Promote a learner to a voter once it has caught up.",
 )
 @click.option(
     "--remove",
     type=click.IntRange(min=1),
     metavar="NODE",
     multiple=True,
-    help="A member that is to go; stop it afterwards.",
+    help="Remove a member. Stop the node afterwards.",
 )
 @click.option(
     "--move",
     metavar="ID=HOST:PORT[/CLIENT]",
     multiple=True,
-    help="A member that is elsewhere now, by its new raft address; and what clients are told.",
+    help="Change a member's Raft address and, optionally, its client address.",
 )
 @output_option
 def members(
@@ -60,16 +60,16 @@ def members(
     move: tuple[str, ...],
     output: str,
 ) -> None:
-    """Show who belongs to a cluster, with addresses and lags, or change it.
+    """Show the members of a cluster, or change the membership.
 
-    PART is voter, learner (gets everything, counts for nothing) or leaving. LAG is in entries that
-    the leader knows to be missing there, STATE how it sends them: probe, replicate or snapshot.
-    Without a leader the membership is that of the node that knows most.
+    PART is voter, learner (receives the log but has no vote) or leaving. LAG is the number of
+    entries that the member is behind the leader. STATE is the leader's replication mode for it:
+    probe, replicate or snapshot. Without a leader, the most up-to-date node's membership is shown.
 
-    --add, --promote, --remove and --move may be repeated and combined: all of it takes place at
-    once, or nothing. A new member is added first, then started with an empty disk and any members
-    as peers, then promoted; a node whose disk is gone is removed, and added under a new id. A node
-    that starts elsewhere with the others as its peers needs no --move.
+    You can repeat and combine --add, --promote, --remove and --move; they form one atomic change.
+    To add a voter, add it, start it with an empty data directory and any members as peers, then
+    promote it. If a node loses its disk, remove it and add it under a new ID. A node that restarts
+    at a new address with the other members as its peers does not need --move.
     """
     if add or promote or remove or move:
         added, moved = parsed_members(add, "--add"), parsed_members(move, "--move")
@@ -79,9 +79,9 @@ def members(
     newest = cluster.newest
     if newest is None:
         raise CommandFailed(
-            "the nodes that answer have no cluster yet",
+            "the reachable nodes have not formed a cluster yet",
             ExitCode.UNAVAILABLE,
-            "`conveyor-raft status` shows whom they wait for",
+            "run `conveyor-raft status` to see which peers they are waiting for",
         )
     peers = {peer.node_id: peer for peer in newest.peers}
     leads = newest.role == "leader"

@@ -1,4 +1,4 @@
-"""`conveyor-raft recover`: one survivor goes on alone."""
+"""`conveyor-raft recover`: turn one surviving node into a single-node cluster."""
 
 from __future__ import annotations
 
@@ -17,28 +17,30 @@ from conveyor_raft.offline.recovery import recover as recover_directory
 
 @click.command(
     epilog=examples(
-        "conveyor-raft inspect /var/lib/node1   # on every survivor: who has the most?",
+        "conveyor-raft inspect /var/lib/node1   # on every survivor, to find the latest log",
         "conveyor-raft recover /var/lib/node1",
         "conveyor-raft recover /var/lib/node1 --yes-i-may-lose-data -o json",
     ),
 )
 @click.argument("directory", type=PathParam(readable=False))
-@click.option("--yes-i-may-lose-data", "agreed", is_flag=True, help="Do not ask.")
+@click.option("--yes-i-may-lose-data", "agreed", is_flag=True, help="Do not ask for confirmation.")
 @click.option(
-    "--no-keep", is_flag=True, help="Delete the directory as it was; there is no way back then."
+    "--no-keep",
+    is_flag=True,
+    help="Delete the original directory instead of keeping it. This cannot be undone.",
 )
 @output_option
 def recover(directory: Path, *, agreed: bool, no_keep: bool, output: str) -> None:
-    """Make one surviving node a cluster of its own; the last resort.
+    """Turn one surviving node into a new cluster, as a last resort.
 
-    For when a majority of the voters is gone for good. The node keeps everything in its log and
-    becomes the only member of a new cluster. What only the lost nodes had is lost, though it was
-    acknowledged; what was never agreed upon counts from now on. Nodes of the former cluster are
-    refused for ever: wipe them, and add them as new members. Sessions end, and the generation
-    counts up.
+    Use this when a majority of the voters is permanently lost. The node keeps its whole log and
+    becomes the only member of a new cluster. Acknowledged entries that only the lost nodes had are
+    lost, and uncommitted entries in the log become committed. All sessions end and the generation
+    is incremented. Nodes of the old cluster are permanently rejected: wipe them and add them as new
+    members.
 
-    Stop every survivor first, and recover one of them only: two would be two clusters that know
-    nothing of each other.
+    Stop all survivors first, and recover only one of them. Recovering two creates two independent
+    clusters.
     """
     found = run(read_directory(directory, to_change=True))
     if not agreed:
@@ -54,14 +56,16 @@ def recover(directory: Path, *, agreed: bool, no_keep: bool, output: str) -> Non
             }
         )
         return
-    click.echo(f"node {done.node_id} is the cluster {done.cluster_id.hex()[:12]} now, alone")
+    click.echo(
+        f"node {done.node_id} is now the only member of cluster {done.cluster_id.hex()[:12]}"
+    )
     if done.former is not None:
-        click.echo(f"as it was: {done.former}")
-    click.echo("start it without peers; then `conveyor-raft members --add`, for each new node")
+        click.echo(f"original directory: {done.former}")
+    click.echo("start it without peers, then add each new node with `conveyor-raft members --add`")
 
 
 def _ask(found: DataDirectory) -> None:
-    """Say what will happen, and have it typed."""
+    """Describe the consequences and require a typed confirmation."""
     node_id, last = found.record.node_id, found.last_id
     membership = found.membership
     members = () if membership is None else members_of(membership)
@@ -69,22 +73,24 @@ def _ask(found: DataDirectory) -> None:
     others = [one for one in voters if one != node_id]
     warning = click.style("warning:", fg="yellow", bold=True)
     for line in (
-        f"{warning} this is the last resort, and it may lose acknowledged data",
-        f"  node {node_id} has entries up to {last.index} of term {last.term}",
-        f"  it is one of the voters {voters}; what only {others} had is lost"
+        f"{warning} this is a last resort and may lose acknowledged data",
+        f"  node {node_id} has entries up to index {last.index} of term {last.term}",
+        f"  it is one of the voters {voters}; entries that only {others} had will be lost"
         if others
-        else "  it was alone before",
+        else "  it was already the only voter",
         *([f"  it is suspect: {found.suspicion}"] if found.suspicion else []),
-        "  all survivors must be stopped, and this must be the one that has the most",
+        "  all survivors must be stopped, and this one must have the most up-to-date log",
     ):
         click.echo(line, err=True)
     words = f"recover node {node_id}"
     try:
-        typed = click.prompt(f"type {words!r} to go on", err=True, default="", show_default=False)
+        typed = click.prompt(
+            f"type {words!r} to continue", err=True, default="", show_default=False
+        )
     except click.Abort:
         typed = ""
     if typed.strip() != words:
         raise CommandFailed(
             "not confirmed; nothing was changed",
-            next_move=f"type {words!r} when asked, or give --yes-i-may-lose-data",
+            next_move=f"type {words!r} at the prompt, or pass --yes-i-may-lose-data",
         )

@@ -1,4 +1,4 @@
-"""`conveyor-raft restore`: a backup becomes a cluster's state."""
+"""`conveyor-raft restore`: restore a cluster's state from a backup."""
 
 from __future__ import annotations
 
@@ -41,34 +41,41 @@ from conveyor_raft.wire import backup_pb2 as pb
 )
 @reach_options
 @click.argument("file", type=PathParam(exists=True, dir_okay=False))
-@click.option("--validate-only", is_flag=True, help="Check everything, and change nothing.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--keep", is_flag=True, help="Leave the uploaded copy in the leader's directory.")
+@click.option("--validate-only", is_flag=True, help="Validate the backup without restoring it.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option(
+    "--keep", is_flag=True, help="Keep the uploaded copy in the leader's backup directory."
+)
 @click.option(
     "--compression",
     type=click.Choice(list(COMPRESSIONS)),
     default="gzip",
     show_default=True,
-    help="On the way only; zstd needs the extra zstd on both sides.",
+    help="Compression for the transfer only. zstd requires the zstd extra on both sides.",
 )
 @click.option(
     "--data-dir",
     type=PathParam(),
-    help="Make this directory, of a node that does not run, out of the backup.",
+    help="Restore offline: create this data directory from the backup.",
 )
-@click.option("--node-id", type=click.IntRange(min=1), help="With --data-dir: whose it is.")
+@click.option("--node-id", type=click.IntRange(min=1), help="With --data-dir: the ID of the node.")
 @click.option(
     "--member",
     "members",
     multiple=True,
     metavar="ID=HOST:PORT[/CLIENT]",
-    help="With --data-dir: a member of the new cluster by its raft address, and what clients are"
-    " told; repeat it.",
+    help=(
+        "With --data-dir: a member of the new cluster, with its Raft address and, optionally, "
+        "client address. Repeat for each member."
+    ),
 )
 @click.option(
     "--cluster-word",
     default="",
-    help="With --data-dir: tells this cluster from another of the same backup and members.",
+    help=(
+        "With --data-dir: any string that gives this cluster a different ID from others with the "
+        "same backup and members."
+    ),
 )
 @output_option
 def restore(
@@ -85,18 +92,20 @@ def restore(
     cluster_word: str,
     output: str,
 ) -> None:
-    """Make a backup the state of a running cluster, or of a new one.
+    """Restore a backup into a running cluster or a new one.
 
-    Into a running cluster the backup goes through the leader and the log: all nodes change at the
-    same entry, and until then nothing has changed. Everything acknowledged after the backup is
-    undone, sessions end, and the generation counts up; the members stay.
+    In a running cluster, the backup is replicated through the log, and all nodes switch to it at
+    the same entry. Nothing changes before that. Everything acknowledged after the backup is rolled
+    back, all sessions end and the generation is incremented. The membership does not change.
 
-    With --data-dir no cluster runs: the directory of one member is made out of the backup. Do it
-    for every member with the same --member options, then start them.
+    With --data-dir, the command works offline and creates the data directory of one member. Run it
+    for every member with the same --member options, then start the nodes.
     """
     if data_dir is not None:
         if node_id is None or validate_only:
-            raise click.UsageError("--data-dir needs --node-id, and no --validate-only")
+            raise click.UsageError(
+                "--data-dir requires --node-id and cannot be combined with --validate-only"
+            )
         done_here = _offline(
             file,
             data_dir,
@@ -110,7 +119,7 @@ def restore(
             print_pairs([("data_dir", data_dir), *done_here.items()])
         return
     if node_id is not None or members or cluster_word:
-        raise click.UsageError("--node-id, --member and --cluster-word need --data-dir")
+        raise click.UsageError("--node-id, --member and --cluster-word require --data-dir")
     done = run(
         restore_running(
             reach,
@@ -149,9 +158,9 @@ async def restore_running(
     confirm: Callable[[pb.RestoreSnapshotResponse], None] | None,
     keep: bool = False,
 ) -> pb.RestoreSnapshotResponse:
-    """Make a backup the state of a running cluster, or only say what that would mean.
+    """Restore a backup into a running cluster, or only validate it.
 
-    `confirm` is shown what was found out, in a thread, and raises if it is not to be.
+    `confirm` is called in a thread with the result of the validation, and raises to abort.
     """
     address = await find_leader(reach)
     async with RemoteNode(address, tls=reach.tls, timeout=reach.timeout) as node:
@@ -172,24 +181,24 @@ def _ask(file: Path, checked: pb.RestoreSnapshotResponse) -> None:
     warning = click.style("warning:", fg="yellow", bold=True)
     state = checked.snapshot.state
     click.echo(
-        f"{warning} the state of the running cluster will be replaced by that of index"
-        f" {state.index} of the cluster {state.cluster_id[:12]}",
+        f"{warning} the state of the running cluster will be replaced with the state of cluster "
+        f"{state.cluster_id[:12]} at index {state.index}",
         err=True,
     )
     for line in checked.warnings:
         click.echo(f"  {line}", err=True)
-    if not click.confirm("go on?", err=True):
+    if not click.confirm("continue?", err=True):
         raise CommandFailed(
-            "not confirmed; nothing was changed", next_move="answer y, or give --yes"
+            "not confirmed; nothing was changed", next_move="answer y, or pass --yes"
         )
 
 
 def _offline(
     file: Path, data_dir: Path, *, node_id: int, members: tuple[Member, ...], word: str
 ) -> dict[str, object]:
-    """Make the directory; return what it is now."""
+    """Create the data directory and return a summary of it."""
     if not members:
-        raise click.UsageError("--data-dir needs --member ID=HOST:PORT, at least the node's own")
+        raise click.UsageError("--data-dir requires --member ID=HOST:PORT, at least for this node")
     try:
         backup = read_backup(file)
     except RaftError as error:

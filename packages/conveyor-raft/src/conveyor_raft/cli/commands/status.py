@@ -1,4 +1,4 @@
-"""`conveyor-raft status`: the nodes of a cluster side by side."""
+"""`conveyor-raft status`: show the status of all nodes of a cluster."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from conveyor_raft.cli.output import print_json, print_table, time_of
 from conveyor_raft.wire import admin_pb2 as pb
 
 _CLOCK_DIFFERENCE_MS = 2_000
-"""More than the way of an answer explains."""
+"""Smaller differences can be caused by network latency."""
 
 
 @click.command(
@@ -26,14 +26,14 @@ _CLOCK_DIFFERENCE_MS = 2_000
     ),
 )
 @reach_options
-@click.option("--events", is_flag=True, help="Show what has happened to the nodes lately, too.")
+@click.option("--events", is_flag=True, help="Also show the nodes' recent events.")
 @output_option
 def status(reach: Reach, *, events: bool, output: str) -> None:
-    """Show the nodes of a cluster: who leads, who lags, what troubles them.
+    """Show the role, lag and problems of each node of a cluster.
 
-    Asks the endpoints and every member that they name. LAG is in entries behind the leader's
-    commit; GENERATION counts how often the state was replaced by a restored backup; CLOCK is by
-    how many seconds a node's clock is ahead of the others'. Exits with 4 when no node leads.
+    Queries the endpoints and every member that they report. LAG is the number of entries behind the
+    leader's commit index. GENERATION increases each time a backup is restored. CLOCK is the number
+    of seconds that a node's clock is ahead of the others. Exits with 4 if there is no leader.
     """
     cluster = run(look(reach))
     cluster.require()
@@ -43,25 +43,25 @@ def status(reach: Reach, *, events: bool, output: str) -> None:
         _print(cluster, events)
     if cluster.leader is None:
         raise CommandFailed(
-            "no node leads: nothing can be agreed now",
+            "the cluster has no leader and cannot commit entries",
             ExitCode.UNAVAILABLE,
             next_move(cluster),
         )
 
 
 def next_move(cluster: Cluster) -> str:
-    """Return what helps a cluster without a leader."""
+    """Return advice for a cluster without a leader."""
     voters = cluster.voters
     if not voters and any(answer.suspect for _, answer in cluster.nodes):
-        return "name the other nodes, too, with --endpoint: this one has lost who they are"
+        return "give the other nodes with --endpoint too: this node has lost its membership list"
     suspicions = [a.suspicion for _, a in cluster.nodes if a.suspect and a.node_id in voters]
     if suspicions and 2 * len(suspicions) >= len(voters):
         known = {suspicion.partition("; ")[2] for suspicion in suspicions} - {""}
-        recover = "stop all nodes, and `conveyor-raft recover` the one that has the most"
-        return f"waiting does not help: {'; else '.join([*sorted(known), recover])}"
+        recover = "stop all nodes and run `conveyor-raft recover` on the most up-to-date one"
+        return f"waiting will not help: {'; otherwise, '.join([*sorted(known), recover])}"
     return (
-        "start nodes until a majority of the voters runs and reaches each other; if that is"
-        " gone for good, read about `conveyor-raft recover`"
+        "start nodes until a majority of the voters is running and connected; if the majority is "
+        "permanently lost, see `conveyor-raft recover --help`"
     )
 
 
@@ -107,7 +107,7 @@ def _print(cluster: Cluster, events: bool) -> None:
 
 
 def troubles(cluster: Cluster) -> list[str]:
-    """Return what an operator should know, a line for each."""
+    """Return a summary of the quorum and one line for each problem."""
     lines = []
     newest = cluster.newest
     if newest is not None:
@@ -115,21 +115,21 @@ def troubles(cluster: Cluster) -> list[str]:
         suspects = {answer.node_id: answer.suspect for _, answer in cluster.nodes}
         up = [suspects[voter] for voter in voters if voter in suspects]
         spare = up.count(False) - (len(voters) // 2 + 1)
-        can = f"{spare} more may fail" if spare >= 0 else "too few to agree on anything"
-        vote = f", {up.count(False)} of them vote" if True in up else ""
+        can = f"{spare} more may fail" if spare >= 0 else "too few for a quorum"
+        vote = f", {up.count(False)} of them can vote" if True in up else ""
         lines.append(
-            f"cluster {newest.cluster_id[:12]}: {len(up)} of {len(voters)} voters answer{vote},"
-            f" {can}"
+            f"cluster {newest.cluster_id[:12]}: {len(up)} of {len(voters)} voters respond{vote}, "
+            f"{can}"
         )
     ids = {answer.cluster_id for _, answer in cluster.nodes if answer.cluster_id}
     if len(ids) > 1:
-        lines.append("these nodes are of different clusters: " + ", ".join(i[:12] for i in ids))
+        lines.append("these nodes belong to different clusters: " + ", ".join(i[:12] for i in ids))
     for _, answer in cluster.nodes:
-        lines += [f"node {answer.node_id} waits for {who}" for who in answer.waiting_for]
+        lines += [f"node {answer.node_id} is waiting for {who}" for who in answer.waiting_for]
         if answer.suspect:
             lines.append(
-                f"node {answer.node_id} may have lost what it promised, and does not vote until it"
-                f" has caught up with a leader: {answer.suspicion.partition('; ')[0]}"
+                f"node {answer.node_id} may have lost acknowledged data and will not vote until "
+                f"it has caught up with a leader: {answer.suspicion.partition('; ')[0]}"
             )
         if answer.disk_obstacle:
             lines.append(f"node {answer.node_id} cannot write: {answer.disk_obstacle}")
@@ -145,8 +145,8 @@ def troubles(cluster: Cluster) -> list[str]:
         if abs(ahead_ms) >= _CLOCK_DIFFERENCE_MS:
             side = "ahead of" if ahead_ms > 0 else "behind"
             lines.append(
-                f"node {cluster.answers[address].node_id} has a clock that is"
-                f" {abs(ahead_ms) / 1000:.0f} s {side} the others': correct it"
+                f"the clock of node {cluster.answers[address].node_id} is "
+                f"{abs(ahead_ms) / 1000:.0f} s {side} the others: synchronize it"
             )
     lines += [f"{said}" for said in cluster.silent.values()]
     return lines

@@ -1,4 +1,4 @@
-"""`conveyor-raft transfer`: another node leads."""
+"""`conveyor-raft transfer`: transfer leadership."""
 
 from __future__ import annotations
 
@@ -23,23 +23,23 @@ from conveyor_raft.remote import RemoteNode
     "--to",
     type=click.IntRange(min=1),
     metavar="NODE",
-    help="The node that is to lead. [default: the most advanced voter]",
+    help="The ID of the new leader. [default: the most up-to-date voter]",
 )
 @click.option(
     "--if-leader",
     is_flag=True,
-    help="Only if the one node at --endpoint leads; for a hook that runs before it is stopped.",
+    help="Transfer only if the single node at --endpoint is the leader. Useful in a pre-stop hook.",
 )
 @output_option
 def transfer(reach: Reach, *, to: int | None, if_leader: bool, output: str) -> None:
-    """Hand leadership over to another node.
+    """Transfer leadership to another node.
 
-    Before the leader's machine is restarted, this spares the cluster an election timeout. The
-    target is brought up to the leader's log first; meanwhile proposals are refused. If it does not
-    work, the leader goes on.
+    Run this before you restart the leader's machine, to avoid waiting for an election timeout. The
+    leader first brings the target up to date and rejects proposals meanwhile. If the transfer
+    fails, the current leader continues.
     """
     if if_leader and len(reach.endpoints) != 1:
-        raise click.UsageError("--if-leader asks one node: give --endpoint its address alone")
+        raise click.UsageError("--if-leader requires exactly one address in --endpoint")
 
     async def work() -> tuple[str, int]:
         address = reach.endpoints[0] if if_leader else await find_leader(reach)
@@ -52,4 +52,4 @@ def transfer(reach: Reach, *, to: int | None, if_leader: bool, output: str) -> N
     if output == "json":
         print_json({"asked": address, "leader_id": leader_id})
     else:
-        click.echo(f"node {leader_id} leads" if leader_id else "no leader is known")
+        click.echo(f"node {leader_id} is the leader" if leader_id else "no leader is known")

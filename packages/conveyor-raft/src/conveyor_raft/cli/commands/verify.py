@@ -1,4 +1,4 @@
-"""`conveyor-raft verify`: is it all there, and all right?"""
+"""`conveyor-raft verify`: check the integrity of a data directory or backup."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from conveyor_raft.offline import verification
 @click.argument("path", type=PathParam(readable=False))
 @output_option
 def verify(path: Path, *, output: str) -> None:
-    """Check every byte of a data directory, or of a backup.
+    """Check the integrity of a data directory or a backup.
 
-    Votes, the checksum of every frame, the chain of the log, the watermark of what was
-    acknowledged, the digests of snapshots and backups. Nothing is changed. Exits with 1 if
-    anything is damaged.
+    Verifies the stored term and vote, the checksum of every frame, the checksum chain of the log,
+    the watermark of acknowledged entries, and the digests of snapshots and backups. Nothing is
+    modified. Exits with 1 if anything is damaged.
     """
     findings = run(verification.verify(path))
     damaged = [finding for finding in findings if finding.verdict == "damaged"]
@@ -53,9 +53,9 @@ def verify(path: Path, *, output: str) -> None:
 
 def _next_move(path: Path) -> str:
     if not path.is_dir():
-        return "fetch the backup again, or use an older one"
+        return "download the backup again, or use an older one"
     return (
-        "a node with live peers recovers by itself: start it, and `conveyor-raft status` shows when"
-        " it votes again; if it does not start, remove it from the cluster and add it under a new"
-        " id with an empty directory"
+        "a node with live peers recovers automatically: start it and watch `conveyor-raft "
+        "status` until it votes again; if it does not start, remove it from the cluster and add "
+        "it under a new ID with an empty data directory"
     )

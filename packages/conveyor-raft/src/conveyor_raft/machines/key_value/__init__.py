@@ -1,9 +1,4 @@
-"""A small state machine that is useful by itself: names, values, compare-and-set, ranges, watches.
-
-await node.propose(KeyValueCommand.put("colour", b"green"))
-await node.propose(KeyValueCommand.compare_and_set("colour", b"green", b"blue"))
-(await node.state())["colour"]
-"""
+"""A key-value state machine with compare-and-set, ranges, expiry and watches."""
 
 from conveyor_raft.machines.key_value.commands import (
     KeyValueCommand,

@@ -1,8 +1,8 @@
-"""What can be asked of the key-value state machine, and how that is written in the log.
+"""The commands of the key-value state machine and their encoding.
 
-Rules kept: a command is encoded by hand in a few bytes, in one version, and equal commands have
-equal bytes; a key or value of another type is refused where the command is made, and what else
-cannot be encoded with `ValueError` before it is proposed.
+The encoding is compact, versioned and canonical: equal commands have equal bytes. A key or value of
+the wrong type is rejected when the command is created. Any other invalid command raises
+`ValueError` before it is proposed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _ABSENT = -1
 
 
 class KeyValueOperation(enum.IntEnum):
-    """What a command does; the numbers are in the log."""
+    """The kind of a command. The numbers are stored in the log."""
 
     PUT = 1
     DELETE = 2
@@ -32,11 +32,11 @@ class KeyValueOperation(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class KeyValueCommand:
-    """One change. `None` as a value means that the key is absent; `end` is that of a range.
+    """A command for `KeyValueStateMachine`. Create it with one of the class methods.
 
-    With `ttl_ms` the key goes by itself, at the first entry whose time is so much later. The log's
-    time moves with its entries: where few are proposed, have the leader propose `expire()` now and
-    then.
+    A key with `ttl_ms` expires at the first entry whose log time is that much later. Log time
+    advances only with new entries, so the leader of a quiet cluster should propose `expire()`
+    periodically.
     """
 
     operation: KeyValueOperation
@@ -48,13 +48,13 @@ class KeyValueCommand:
 
     @classmethod
     def put(cls, key: str, value: bytes, *, ttl_ms: int = 0) -> KeyValueCommand:
-        """Set the key; 0 means that it stays until it is deleted."""
+        """Set a key. With `ttl_ms=0` it does not expire."""
         _check_types(key, value, ttl_ms=ttl_ms)
         return cls(KeyValueOperation.PUT, key, value, ttl_ms=ttl_ms)
 
     @classmethod
     def delete(cls, key: str) -> KeyValueCommand:
-        """Remove the key, if it is there."""
+        """Delete a key if it exists."""
         _check_types(key)
         return cls(KeyValueOperation.DELETE, key)
 
@@ -62,49 +62,49 @@ class KeyValueCommand:
     def compare_and_set(
         cls, key: str, expected: bytes | None, value: bytes | None, *, ttl_ms: int = 0
     ) -> KeyValueCommand:
-        """Set the key if it has the expected value; None stands for "absent" in both places."""
+        """Set a key if it has the expected value. None means absent in both arguments."""
         _check_types(key, expected, value, ttl_ms=ttl_ms)
         return cls(KeyValueOperation.COMPARE_AND_SET, key, value, expected, ttl_ms=ttl_ms)
 
     @classmethod
     def delete_range(cls, start: str, end: str | None = None) -> KeyValueCommand:
-        """Remove all keys from `start` on and below `end`."""
+        """Delete the keys from `start` (inclusive) to `end` (exclusive)."""
         _check_types(start)
         _check_types("" if end is None else end)
         return cls(KeyValueOperation.DELETE_RANGE, start, end=end)
 
     @classmethod
     def delete_prefix(cls, prefix: str) -> KeyValueCommand:
-        """Remove all keys that begin with the prefix."""
+        """Delete all keys that start with a prefix."""
         return cls.delete_range(prefix, prefix_end(prefix))
 
     @classmethod
     def expire(cls) -> KeyValueCommand:
-        """Change nothing but the time: what has expired by now goes."""
+        """Advance the log time, which deletes the keys that have expired."""
         return cls(KeyValueOperation.EXPIRE, "")
 
 
 class KeyValueResult(NamedTuple):
-    """What a command did: whether anything was changed, and what the key held before."""
+    """Whether a command changed anything, and the key's previous value."""
 
     changed: bool
     previous: bytes | None
 
 
 def encode_command(command: KeyValueCommand) -> bytes:
-    """Return the command as bytes.
+    """Encode a command.
 
     Raises:
-        ValueError: it is none, or a key is too long, or the time to live is out of bounds.
+        ValueError: It is not a `KeyValueCommand`, a key is too long, or the TTL is out of range.
     """
     if not isinstance(command, KeyValueCommand):
-        raise ValueError(f"{command!r} is no KeyValueCommand")
+        raise ValueError(f"{command!r} is not a KeyValueCommand")
     name, value, expected = command.key.encode(), command.value, command.expected
     end = None if command.end is None else command.end.encode()
     if max(len(name), len(end or b"")) > KEY_BYTES_MAX:
-        raise ValueError(f"a key has at most {KEY_BYTES_MAX} bytes, this one {len(name)}")
+        raise ValueError(f"the key has {len(name)} bytes, but the limit is {KEY_BYTES_MAX}")
     if not 0 <= command.ttl_ms <= TTL_MAX_MS:
-        raise ValueError(f"ttl_ms is {command.ttl_ms}; from 1 to {TTL_MAX_MS}, or 0 for ever")
+        raise ValueError(f"ttl_ms is {command.ttl_ms}; use 1 to {TTL_MAX_MS}, or 0 for no expiry")
     head = _COMMAND.pack(
         VERSION,
         command.operation,
@@ -118,16 +118,16 @@ def encode_command(command: KeyValueCommand) -> bytes:
 
 
 def decode_command(data: bytes) -> KeyValueCommand:
-    """Return the command of the bytes.
+    """Decode a command.
 
     Raises:
-        ValueError: another release wrote them, or they are none.
+        ValueError: The data has another version or is malformed.
     """
     check_version(data)
     try:
         _, operation, name_length, *lengths, ttl_ms = _COMMAND.unpack_from(data)
     except struct.error as error:
-        raise ValueError(f"a key-value command that is cut short ({len(data)} bytes)") from error
+        raise ValueError(f"the key-value command is truncated ({len(data)} bytes)") from error
     start = _COMMAND.size + name_length
     name = data[_COMMAND.size : start].decode()
     parts: list[bytes | None] = []
@@ -135,37 +135,37 @@ def decode_command(data: bytes) -> KeyValueCommand:
         parts.append(None if length == _ABSENT else data[start : start + length])
         start += max(length, 0)
     if start != len(data):
-        raise ValueError(f"a key-value command of {len(data)} bytes that says {start}")
+        raise ValueError(f"the key-value command has {len(data)} bytes, but declares {start}")
     value, expected, end = parts
     bound = None if end is None else end.decode()
     return KeyValueCommand(KeyValueOperation(operation), name, value, expected, bound, ttl_ms)
 
 
 def check_version(data: bytes) -> None:
-    """Refuse the bytes of another release."""
+    """Reject data of another format version."""
     if not data or data[0] != VERSION:
         raise ValueError(
-            f"key-value data of version {data[0] if data else 'none'}, this release knows"
-            f" {VERSION}; run the release that wrote it"
+            f"the key-value data has version {data[0] if data else 'none'}, but this release "
+            f"supports {VERSION}; run the release that wrote it"
         )
 
 
 def _check_types(key: object, *values: object, ttl_ms: object = 0) -> None:
-    """Refuse what would fail only when the command is proposed, far from where it was written.
+    """Check the argument types now, so that the traceback points to the mistake.
 
     Raises:
-        TypeError: it says what to write instead.
+        TypeError: An argument has the wrong type.
     """
     if not isinstance(key, str):
-        raise TypeError(f"the key {key!r:.100} is no string")
+        raise TypeError(f"the key {key!r:.100} is not a string")
     for value in values:
         if isinstance(value, str):
-            raise TypeError(f"the value of {key!r:.100} is text; give its bytes: value.encode()")
+            raise TypeError(f"the value of {key!r:.100} is a string; use value.encode()")
         if value is not None and not isinstance(value, bytes | bytearray | memoryview):
             kind = type(value).__name__
-            raise TypeError(f"the value of {key!r:.100} is of the type {kind}; values are bytes")
+            raise TypeError(f"the value of {key!r:.100} has type {kind}, but must be bytes")
     if not isinstance(ttl_ms, int):
-        raise TypeError(f"ttl_ms is {ttl_ms!r}; give milliseconds as a whole number")
+        raise TypeError(f"ttl_ms is {ttl_ms!r}, but must be an integer number of milliseconds")
 
 
 def _length(value: bytes | None) -> int:

@@ -1,6 +1,7 @@
-"""Keys are texts in the order of their code points, which is that of their UTF-8 bytes too.
+"""Key ranges.
 
-A range is `start <= key < end`; without an end it has none. All keys with a prefix are a range.
+Keys are strings, ordered by code point, which is also the order of their UTF-8 bytes. A range is
+`start <= key < end`, and is unbounded if `end` is None.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ _LAST = 0x10FFFF
 
 
 def prefix_end(prefix: str) -> str | None:
-    """Return the least text above all that begin with the prefix; None if there is none."""
+    """Return the exclusive end of the range of a prefix, or None if it is unbounded."""
     while prefix:
         following = ord(prefix[-1]) + 1
         prefix = prefix[:-1]
@@ -23,5 +24,5 @@ def prefix_end(prefix: str) -> str | None:
 
 
 def within(key: str, start: str, end: str | None) -> bool:
-    """Tell whether the key lies in the range."""
+    """Return whether the key is in the range."""
     return start <= key and (end is None or key < end)

@@ -1,9 +1,8 @@
-"""The state machine itself: commands in, results out, the content as bytes.
+"""The key-value state machine.
 
-Rules kept: the only time is the log's (`entry.timestamp_ms`), so a key expires at the same entry on
-every node, before the command of that entry is performed; equal contents have equal bytes, and both
-commands and snapshots say their version; a snapshot is a copy of two dicts, and becomes bytes in a
-thread.
+Expiry uses only the log time, so a key expires at the same entry on every node, before that entry's
+command is applied. Equal states have equal snapshots. Commands and snapshots are versioned. A
+snapshot copies two dicts and serializes them in a thread.
 """
 
 from __future__ import annotations
@@ -34,7 +33,14 @@ _PAIR = struct.Struct("<HIQ")
 
 
 class KeyValueStateMachine:
-    """A `StateMachine` over a dict."""
+    """A `StateMachine` that maps strings to bytes.
+
+    ```python
+    await node.propose(KeyValueCommand.put("color", b"green"))
+    await node.propose(KeyValueCommand.compare_and_set("color", b"green", b"blue"))
+    color = await node.read(lambda state: state["color"])
+    ```
+    """
 
     machine_name = "conveyor_raft.key_value"
     snapshot_version = commands.VERSION
@@ -45,33 +51,35 @@ class KeyValueStateMachine:
 
     @property
     def state(self) -> KeyValueState:
-        """The current content."""
+        """The current keys and values."""
         return self._state
 
     def watch(self, start: str = "", end: str | None = None) -> KeyValueWatcher:
-        """Watch the keys from `start` on and below `end`, on this node.
+        """Watch the keys from `start` (inclusive) to `end` (exclusive) on this node.
 
-        The watcher begins with what is there, in order, and ends when the node stops.
+        The watcher first yields the existing keys in order, then each change. It ends when the node
+        stops.
         """
         watcher = KeyValueWatcher(start, end, self._state.range(start, end))
         self._watchers.add(watcher)
         return watcher
 
     def watch_prefix(self, prefix: str) -> KeyValueWatcher:
-        """Watch the keys that begin with the prefix."""
+        """Watch the keys that start with a prefix."""
         return self.watch(prefix, prefix_end(prefix))
 
     def signal_prefix(self, prefix: str) -> asyncio.Event:
-        """Return an event that is set when a key with the prefix changes, while it is referred to.
+        """Return an event that is set whenever a key with the prefix changes.
 
-        Clear it, read, then wait for it: so no change is missed.
+        To miss no change, clear the event, read the state and then wait. Keep a reference to the
+        event, because the state machine holds it weakly.
         """
         signal = KeyValueSignal(prefix, prefix_end(prefix))
         self._watchers.add(signal)
         return signal
 
     def apply(self, entry: Entry[KeyValueCommand]) -> KeyValueResult:
-        """Perform one command, after what has expired by then is gone."""
+        """Delete the expired keys, then apply the command."""
         state, command = self._state, entry.command
         for key in state.expire(entry.timestamp_ms):
             self._watchers.notify(key, None)
@@ -98,48 +106,48 @@ class KeyValueStateMachine:
         return KeyValueResult(previous != value, previous)
 
     def close(self) -> None:
-        """The node has ended, and with it what was watched."""
+        """End all watchers."""
         self._watchers.finish()
 
     def snapshot(self) -> SnapshotWriter:
-        """Return a function that writes all pairs as they are now, sorted by key."""
+        """Return a function that writes the current pairs, sorted by key."""
         values, expiries = self._state.copies()
         return partial(_write, values, expiries)
 
     def restore(self, data: bytes) -> None:
-        """Replace all pairs; raise `ValueError` for those of another release, and for a part."""
+        """Replace all pairs. Raise `ValueError` for truncated data or another version."""
         self.restore_from(BytesIO(data))
 
     def restore_from(self, file: BinaryIO) -> None:
-        """Replace all pairs by those of a file: aside first, then in one step."""
+        """Read all pairs from a file, then replace the state in one step."""
         commands.check_version(file.read(1))
         restored = KeyValueState()
         while head := file.read(_PAIR.size):
             if len(head) < _PAIR.size:
-                raise ValueError("the key-value data are cut short")
+                raise ValueError("the key-value snapshot is truncated")
             name_length, length, expires_ms = _PAIR.unpack(head)
             pair = file.read(name_length + length)
             if len(pair) < name_length + length:
-                raise ValueError("the key-value data are cut short")
+                raise ValueError("the key-value snapshot is truncated")
             restored.put(pair[:name_length].decode(), pair[name_length:], expires_ms or None)
         before, self._state = self._state, restored
         self._watchers.replaced(before, restored)
 
     def encode_command(self, command: KeyValueCommand) -> bytes:
-        """Return the command as bytes; raise `ValueError` for what is none."""
+        """Encode a command, or raise `ValueError` if it is invalid."""
         return commands.encode_command(command)
 
     def decode_command(self, data: bytes) -> KeyValueCommand:
-        """Return the command of the bytes; raise `ValueError` for those of another release."""
+        """Decode a command, or raise `ValueError` if it has another version."""
         return commands.decode_command(data)
 
     def encode_result(self, result: KeyValueResult) -> bytes:
-        """Return a result as bytes, for sessions."""
+        """Encode a result for storage in a session."""
         flags = result.changed | (result.previous is not None) << 1
         return bytes([commands.VERSION, flags]) + (result.previous or b"")
 
     def decode_result(self, data: bytes) -> KeyValueResult:
-        """Return the result of the bytes."""
+        """Decode a result."""
         commands.check_version(data)
         return KeyValueResult(bool(data[1] & 1), data[2:] if data[1] & 2 else None)
 

@@ -1,8 +1,7 @@
-"""The content of a key-value store: a mapping that can be read in order.
+"""The state of the key-value store: a mapping that supports ordered reads.
 
-Rules kept: it looks like a dict to its readers, and only the state machine changes it; keys that
-expire do so when the state machine says what time it is, never when somebody looks; the order of
-the keys is found when it is asked for, and costs nothing to those who never ask.
+Only the state machine modifies it. Keys expire when an entry is applied, never on a read. The keys
+are sorted lazily, so applications without range reads do not pay for the order.
 """
 
 from __future__ import annotations
@@ -15,15 +14,15 @@ from conveyor_raft.machines.key_value.keys import prefix_end
 
 
 class KeyValueState(Mapping[str, bytes]):
-    """All pairs. Readers must not change it, nor expect it to stay the same over an `await`."""
+    """The keys and values. Do not modify the mapping; it can change at any `await`."""
 
     def __init__(self) -> None:
         self._values: dict[str, bytes] = {}
         self._expiries: dict[str, int] = {}
-        self._due: list[tuple[int, str]] = []  # a heap; outlived entries are passed over
+        self._due: list[tuple[int, str]] = []  # A heap; stale entries are skipped.
         self._order: list[str] = []
         self._added: set[str] = set()
-        self._stale = False  # `_order` lacks `_added`, and may hold what is gone
+        self._stale = False  # `_order` lacks `_added` and may hold deleted keys.
 
     def __getitem__(self, key: str) -> bytes:
         return self._values[key]
@@ -41,18 +40,18 @@ class KeyValueState(Mapping[str, bytes]):
         return repr(self._values)
 
     def expires_ms(self, key: str) -> int | None:
-        """Return the time of the log at which the key goes; None if it stays or is not there."""
+        """Return the log time at which a key expires, or None if it has no expiry."""
         return self._expiries.get(key)
 
     @property
     def next_expiry_ms(self) -> int | None:
-        """A time before which no key goes; None: none goes at all."""
+        """A lower bound on the next expiry, or None if no key expires."""
         return self._due[0][0] if self._due else None
 
     def range(
         self, start: str = "", end: str | None = None, *, limit: int | None = None
     ) -> list[tuple[str, bytes]]:
-        """Return the pairs from `start` on and below `end`, in order, at most `limit` of them."""
+        """Return up to `limit` pairs with `start <= key < end`, in key order."""
         order = self._sorted()
         first = bisect_left(order, start)
         last = len(order) if end is None else bisect_left(order, end, first)
@@ -61,11 +60,11 @@ class KeyValueState(Mapping[str, bytes]):
         return [(key, self._values[key]) for key in order[first:last]]
 
     def prefix(self, prefix: str, *, limit: int | None = None) -> list[tuple[str, bytes]]:
-        """Return the pairs whose keys begin with the prefix, in order."""
+        """Return the pairs whose keys start with a prefix, in key order."""
         return self.range(prefix, prefix_end(prefix), limit=limit)
 
     def copies(self) -> tuple[dict[str, bytes], dict[str, int]]:
-        """Return the values, and the times at which some expire, as they are now."""
+        """Return copies of the values and of the expiry times."""
         return self._values.copy(), self._expiries.copy()
 
     # ------------------------------------------------------------------ for the state machine
@@ -86,14 +85,14 @@ class KeyValueState(Mapping[str, bytes]):
             self._expiries.pop(key, None)
 
     def delete(self, key: str) -> None:
-        """Remove a key that is there."""
+        """Delete an existing key."""
         del self._values[key]
         self._expiries.pop(key, None)
         self._added.discard(key)
         self._stale = True
 
     def expire(self, now_ms: int) -> list[str]:
-        """Remove every key whose time has come, and return them."""
+        """Delete the keys that have expired, and return them."""
         due, gone = self._due, []
         while due and due[0][0] <= now_ms:
             expires_ms, key = heappop(due)
@@ -107,6 +106,6 @@ class KeyValueState(Mapping[str, bytes]):
             values, added = self._values, self._added
             kept = [key for key in self._order if key in values and key not in added]
             kept += sorted(added)
-            kept.sort()  # two sorted runs: one merge
+            kept.sort()  # Timsort merges the two sorted runs in one pass.
             self._order, self._added, self._stale = kept, set(), False
         return self._order

@@ -1,10 +1,10 @@
-"""Watching keys on one node: what changed, in the order in which it was applied.
+"""Watches on the keys of one node, which report changes in the order of the log.
 
-Rules kept: a watcher begins with what is there, so there is no gap between looking and watching;
-for a key that changes faster than its watcher reads, only the newest value is kept; the changes
-that wait for a watcher are bounded, however much was there at its beginning, and one that is too
-slow is told so (`KeyValueWatchOverrun`) instead of missing something; a watcher that nobody refers
-to is forgotten; a snapshot that is restored is a change of whatever it changes.
+A watcher starts with the existing keys, so there is no gap between reading and watching. If a key
+changes again before the watcher has read it, only the latest value is kept. The number of unread
+changes is bounded (the initial keys do not count), and a watcher that exceeds the bound gets
+`KeyValueWatchOverrun` instead of silently missing changes. Restoring a snapshot reports every key
+that differs. Watchers are held by weak reference.
 """
 
 from __future__ import annotations
@@ -19,22 +19,22 @@ from conveyor_raft.errors import RaftError
 from conveyor_raft.machines.key_value.keys import within
 
 PENDING_MAX = 10_000
-"""Keys with a change that a watcher has not read yet."""
+"""The maximum number of keys with unread changes per watcher."""
 
 
 class KeyValueChange(NamedTuple):
-    """A key and what it holds now; None: it is gone."""
+    """A key and its new value, which is None if the key was deleted."""
 
     key: str
     value: bytes | None
 
 
-class KeyValueWatchOverrun(RaftError):  # noqa: N818 - a sentence about the watcher
-    """The watcher has fallen behind, and changes are missing: watch again, from what is there."""
+class KeyValueWatchOverrun(RaftError):  # noqa: N818 - named like `errors`
+    """The watcher fell too far behind and missed changes. Start a new watch."""
 
 
 class KeyValueWatcher:
-    """An async iterator over `KeyValueChange`; it ends when the node does."""
+    """An async iterator of `KeyValueChange` that ends when the node stops."""
 
     def __init__(self, start: str, end: str | None, present: Iterable[tuple[str, bytes]]) -> None:
         self.start = start
@@ -49,15 +49,15 @@ class KeyValueWatcher:
         return self
 
     async def __anext__(self) -> KeyValueChange:
-        """Return the oldest change that was not read yet.
+        """Return the oldest unread change.
 
         Raises:
-            KeyValueWatchOverrun: more than `PENDING_MAX` keys have changed unread.
+            KeyValueWatchOverrun: More than `PENDING_MAX` keys had unread changes.
         """
         while not (self._present or self._pending):
             if self._overrun:
                 raise KeyValueWatchOverrun(
-                    f"more than {PENDING_MAX} keys changed before they were read; watch again"
+                    f"more than {PENDING_MAX} keys changed before they were read; start a new watch"
                 )
             if self._ended:
                 raise StopAsyncIteration
@@ -68,7 +68,7 @@ class KeyValueWatcher:
         return KeyValueChange(key, waiting.pop(key))
 
     def notify(self, key: str, value: bytes | None) -> None:
-        """Note a change, if it is in the watched range."""
+        """Record a change if the key is in the watched range."""
         if not within(key, self.start, self.end) or self._overrun:
             return
         if len(self._pending) >= PENDING_MAX and key not in self._pending:
@@ -77,20 +77,20 @@ class KeyValueWatcher:
             self._overrun = True
         else:
             self._present.pop(key, None)
-            self._pending.pop(key, None)  # to the end of the line
+            self._pending.pop(key, None)  # Move the key to the end of the queue.
             self._pending[key] = value
         self._wake.set()
 
     def finish(self) -> None:
-        """Nothing more will change here."""
+        """End the iteration after the remaining changes."""
         self._ended = True
         self._wake.set()
 
 
 class KeyValueSignal(asyncio.Event):
-    """An event that is set whenever a key in a range changes, and when the node ends.
+    """An event that is set when a key in a range changes or the node stops.
 
-    It needs no task that reads it: for those who look at the state themselves.
+    It queues no changes, so it suits consumers that read the state themselves.
     """
 
     def __init__(self, start: str, end: str | None) -> None:
@@ -99,12 +99,12 @@ class KeyValueSignal(asyncio.Event):
         self.end = end
 
     def notify(self, key: str, value: bytes | None) -> None:
-        """Note a change, if it is in the range."""
+        """Set the event if the key is in the range."""
         if within(key, self.start, self.end):
             self.set()
 
     def finish(self) -> None:
-        """Nothing more will change here."""
+        """Set the event because the node has stopped."""
         self.set()
 
 
@@ -117,22 +117,22 @@ class KeyValueWatchers:
         self._ended = False
 
     def add(self, watcher: KeyValueWatcher | KeyValueSignal) -> None:
-        """Tell this one, too."""
+        """Register a watcher."""
         self._loop = asyncio.get_running_loop()
         self._all.add(watcher)
         if self._ended:
             watcher.finish()
 
     def notify(self, key: str, value: bytes | None) -> None:
-        """Tell all of a change."""
+        """Notify all watchers of a change."""
         if self._all:
             for watcher in list(self._all):
                 watcher.notify(key, value)
 
     def replaced(self, before: Mapping[str, bytes], after: Mapping[str, bytes]) -> None:
-        """Tell all what differs, soon; callable from any thread."""
+        """Schedule notifications for all keys that differ. Safe to call from any thread."""
         if self._loop is not None:
-            with suppress(RuntimeError):  # it is closed, and nobody waits there any more
+            with suppress(RuntimeError):  # The loop is closed, so no watcher is waiting.
                 self._loop.call_soon_threadsafe(self._compare, before, after)
 
     def _compare(self, before: Mapping[str, bytes], after: Mapping[str, bytes]) -> None:
@@ -144,7 +144,7 @@ class KeyValueWatchers:
                 self.notify(key, value)
 
     def finish(self) -> None:
-        """End all."""
+        """End all watchers."""
         self._ended = True
         for watcher in list(self._all):
             watcher.finish()
