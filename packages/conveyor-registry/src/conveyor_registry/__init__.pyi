@@ -1,4 +1,4 @@
-"""Services, leases, health, consumer groups, load balancing and planning on a replicated log."""
+"""Service registry, consumer groups, load balancing and pipeline planning on Raft."""
 
 from .core.assignors import assign
 from .core.matching import Candidate, Matcher, parsed_pipeline

@@ -1,10 +1,10 @@
-"""How conveyor-registry says no, each error named after the caller's next move.
+"""The errors of conveyor-registry.
 
-What for: refusals of the replicated log (`NotLeader`, `CommandRejected`, `UnknownOutcome` ...) pass
-through unchanged, because their owner says best what to do. These are the registry's own.
+Errors of the replicated log (`NotLeader`, `CommandRejected`, `UnknownOutcome`, …) propagate
+unchanged, because they already tell the caller how to recover.
 """
 
-# The names are sentences about the outcome, so they do not end in "Error".
+# The names describe the outcome, so they do not end in "Error".
 # ruff: noqa: N818
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from pydantic import ValidationError
 
 
 class RegistryError(Exception):
-    """The root of everything that conveyor-registry raises on purpose."""
+    """Base class of the errors that conveyor-registry raises."""
 
 
 class NotRegistered(RegistryError):
-    """Nobody of this name is registered, or no longer: register (again), then go on."""
+    """The service or group member is unknown or has expired. Register it and retry."""
 
     def __init__(self, kind: str, name: str, nearest: str | None = None) -> None:
         hint = f"; did you mean {nearest!r}?" if nearest else "; register it first"
@@ -30,29 +30,29 @@ class NotRegistered(RegistryError):
 
 
 class InvalidRegistration(RegistryError):
-    """What was to be recorded breaks a bound; the message names the field and the bound."""
+    """A field of a registration is invalid. The message names the field and its limit."""
 
     @classmethod
     def of(cls, what: str, error: ValidationError) -> Self:
-        """The refusal that the first broken bound makes."""
+        """Create the error from the first failure in a Pydantic validation error."""
         first = error.errors()[0]
         field = ".".join(str(part) for part in first["loc"])
-        return cls(f"{what} cannot be recorded: {field}: {first['msg']}")
+        return cls(f"invalid {what}: {field}: {first['msg']}")
 
 
 class Contended(RegistryError):
-    """Others kept changing the same group; nothing was changed, try again after a pause."""
+    """Concurrent changes to the group kept conflicting. Nothing changed; retry later."""
 
 
 class WatchOverflow(RegistryError):
-    """The watcher is further behind than the history reaches: list everything, watch from there."""
+    """The watcher fell behind the retained history. List the state and watch from there."""
 
     def __init__(self, revision: int) -> None:
         super().__init__(
-            f"changes since revision {revision} are no longer known; list again, then watch"
+            f"changes since revision {revision} are no longer retained; list again, then watch"
         )
         self.revision = revision
 
 
 class TooManyWatchers(RegistryError):
-    """This node has as many watchers as it takes; watch at another node."""
+    """This node has reached its watcher limit. Watch on another node."""

@@ -1,15 +1,15 @@
-"""`Forecast`: what becomes of all that runs when commands are taken, without taking them.
+"""Predict the effect of commands on running pipelines without applying them.
 
-What for: `conveyor plan` shows what an apply or a delete would start, stop and move. The answer is
-the planner's own: the commands are applied to a copy of the agreed state, `Replanner` plans there
-until it has nothing left to propose, and whatever drains or is given back meanwhile is taken to end
-in order.
+`conveyor plan` uses this to show what an apply or delete would start, stop and move. The prediction
+comes from the real planner. The commands are applied to a copy of the replicated state, and
+`Replanner` runs on the copy until it has nothing left to propose. Every drain and partition
+handover is assumed to complete normally.
 
-What the planner would have done anyway is no part of the answer: the copy is settled before the
-commands are applied, and compared with that.
+The copy is settled before the commands are applied, and that result is the baseline. Changes that
+the planner would have made anyway are therefore not reported.
 
-It may take longer than an event loop should wait. It shares nothing with the state that it was made
-from, so another thread may do it.
+A forecast can take too long for an event loop. It shares no data with the original state, so it can
+run in another thread.
 """
 
 from __future__ import annotations
@@ -43,20 +43,20 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 ROUNDS_MAX = 32
-"""Plans in a row; a pipeline that is replaced needs four."""
+"""The maximum number of consecutive planning rounds. Replacing a pipeline takes four."""
 
 _AT_WORK = frozenset({PipelinePhase.RUNNING, PipelinePhase.DRAINING})
 
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """Instances or source partitions that go from one sidecar to another.
+    """Instances or source partitions that move from one sidecar to another.
 
     Attributes:
-        before: The sidecar that has them; empty: nobody.
-        after: The sidecar that gets them; empty: nobody. Both can be the same one, with another
-            service beside it.
-        names: The numbers of the instances, or the names of the partitions.
+        before: The current sidecar, or an empty string if they are unassigned.
+        after: The new sidecar, or an empty string if they become unassigned. It equals `before` if
+            they move to another service of the same sidecar.
+        names: The instance indexes or partition names.
     """
 
     before: str
@@ -66,15 +66,15 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class StageForecast:
-    """What becomes of one stage.
+    """The predicted changes to one stage.
 
     Attributes:
-        stage: Its id.
-        before: How many instances it has.
-        after: How many it gets.
-        instances: Those that start, stop or move.
-        partitions: Those that change their owner.
-        from_start: How many partitions are read that have never been, from their beginning.
+        stage: The stage ID.
+        before: The current number of instances.
+        after: The predicted number of instances.
+        instances: The instances that start, stop or move.
+        partitions: The partitions whose owner changes.
+        from_start: The number of new partitions, which are read from the beginning.
     """
 
     stage: str
@@ -87,15 +87,15 @@ class StageForecast:
 
 @dataclass(frozen=True, slots=True)
 class PipelineForecast:
-    """What becomes of one pipeline.
+    """The predicted changes to one pipeline.
 
     Attributes:
-        pipeline_id: Namespace and name.
-        phase_before: None: there is no such pipeline yet.
-        phase_after: When all has ended that has to; None: it is gone.
-        reason: What it waits for then, or has too few of.
-        repeated: Why records that are under way come again; empty: none does.
-        stages: In the order of the document, after them those that it has no more.
+        pipeline_id: The pipeline's `namespace/name`.
+        phase_before: The current phase, or None if the pipeline does not exist yet.
+        phase_after: The phase after all draining, or None if the pipeline is deleted.
+        reason: What the pipeline will be waiting for or short of.
+        repeated: Why in-flight records will be redelivered, or an empty string if none will be.
+        stages: The stages in document order, followed by the removed stages.
     """
 
     pipeline_id: str
@@ -108,18 +108,18 @@ class PipelineForecast:
 
 @dataclass(frozen=True, slots=True)
 class _Seen:
-    """A pipeline at one moment."""
+    """A snapshot of one pipeline's state."""
 
     record: PipelineRecord | None = None
     instances: Mapping[tuple[str, int], InstanceAssignment] = field(default_factory=dict)
     partitions: Mapping[tuple[str, str], PartitionOwner] = field(default_factory=dict)
     stable: frozenset[str] = frozenset()
-    """Stages whose services number their records for ever."""
+    """The stages whose services declare stable offsets."""
     renames: Mapping[str, str] = field(default_factory=dict)
-    """New stage IDs by those in `record`; the other attributes use the new ones."""
+    """Maps the stage IDs in `record` to the new IDs, which the other attributes use."""
 
     def renamed(self, renames: Mapping[str, str]) -> _Seen:
-        """Return the same under new stage IDs, so that a stage is compared with its successor."""
+        """Return a copy with the new stage IDs, so a renamed stage is compared with itself."""
 
         def moved(rows: Mapping[tuple[str, K], V]) -> dict[tuple[str, K], V]:
             return {
@@ -133,13 +133,13 @@ class _Seen:
 
 
 class Forecast:
-    """Tells the future of one state.
+    """Predicts the effect of commands on a copy of the replicated state.
 
     Args:
-        state: A copy, which is changed.
-        now_ms: The time of the log.
-        redriven: Pipelines whose dead letters are being sent again.
-        apart: As for `Replanner`.
+        state: A copy of the state. The forecast modifies it.
+        now_ms: The current time on the log's clock.
+        redriven: The pipelines with a redrive in progress.
+        apart: See `Replanner`.
     """
 
     def __init__(
@@ -155,13 +155,13 @@ class Forecast:
         self._redriven = redriven
         self._replanner = Replanner(apart=apart)
         self._worked_off: set[tuple[str, str, int]] = set()
-        """Instances that ended what they had begun before they went."""
+        """The instances that drained their in-flight records before they were removed."""
 
     def after(self, commands: Iterable[RouterCommand]) -> Sequence[PipelineForecast]:
-        """Return what becomes of each pipeline that the commands concern, by its id.
+        """Return a forecast for each pipeline that the commands affect, sorted by ID.
 
         Raises:
-            CommandRejected: the routers would refuse a command.
+            CommandRejected: The routers would reject one of the commands.
         """
         self._settle()
         state = self._state
@@ -191,14 +191,14 @@ class Forecast:
         apply_command(self._state, command, Moment(self._state.revision + 1, self._now_ms))
 
     def _settle(self) -> None:
-        """Plan until nothing is left to propose, and all has ended that was told to."""
+        """Plan until there is nothing left to propose and every drain has completed."""
         seen = Observations(redriven=self._redriven)
         for _ in range(ROUNDS_MAX):
             commands = self._replanner.plan(self._state, seen, self._now_ms)
             for command in commands:
                 try:
                     self._apply(command)
-                except CommandRejected:  # a later round decides it anew, as it does for routers
+                except CommandRejected:  # As on a router, a later round plans it again.
                     continue
             if commands:
                 continue
@@ -208,7 +208,7 @@ class Forecast:
             seen = ended
 
     def _ended(self) -> Observations:
-        """Return what will be observed when all that leaves has done so in order."""
+        """Return the observations after all drains and handovers have completed."""
         state = self._state
         leaving = [
             row for one in state.draining_sidecars for row in state.instances_on(one.sidecar_id)
@@ -305,20 +305,20 @@ def _repeated(
     new: _Seen,
     worked_off: Collection[tuple[str, int]],
 ) -> str:
-    """Why records that are under way come again; empty: they do not."""
+    """Return why in-flight records will be redelivered, or `""` if they will not."""
     if before is None or after is None or old.record is None or new.record is None:
         return ""
     if old.record.phase not in _AT_WORK or new.record.phase not in _AT_WORK:
-        return ""  # it drains first, or there is nothing under way
+        return ""  # The pipeline drains first, or nothing is in flight.
     if not old.instances:
         return ""
     if old.renames:
         return "a rename restarts its stages"
     if not keeps_ways(before, after):
-        return "its stages or edges are others"
+        return "its stages or edges change"
     both = {stage for stage, _ in old.instances} & {stage for stage, _ in new.instances}
     if old.stable & both != new.stable & both:
-        return "a service numbers its records otherwise"
+        return "the stable offsets setting of a service changes"
     sources = {
         stage.id
         for document in (before, after)
@@ -332,7 +332,9 @@ def _repeated(
         and key not in worked_off
         and ((now := new.instances.get(key)) is None or now.term != row.term)
     }
-    return f"other services run {', '.join(map(repr, sorted(left)))}" if left else ""
+    return (
+        f"{', '.join(map(repr, sorted(left)))} will run on other service instances" if left else ""
+    )
 
 
 def _stage(stage: str, old: _Seen, new: _Seen) -> StageForecast:
@@ -360,8 +362,10 @@ def _stage(stage: str, old: _Seen, new: _Seen) -> StageForecast:
 def _instances(
     old: Mapping[int, InstanceAssignment], new: Mapping[int, InstanceAssignment]
 ) -> tuple[Move, ...]:
-    """Which instances start, stop or move. One that has to end its work first is replaced under
-    another number: the first to go is taken for the first to come.
+    """Return the instances that start, stop or move.
+
+    An instance that must drain first is replaced under a new index, so removed and added instances
+    are paired in order and reported as moves.
     """
     moves = [
         (row.sidecar_id, new[index].sidecar_id, str(index))
@@ -386,7 +390,7 @@ def _runner(row: InstanceAssignment) -> tuple[str, str, str]:
 
 
 def _moves(found: Iterable[tuple[str, str, str]], *, same: bool = False) -> tuple[Move, ...]:
-    """Sort names by where they go; those that stay count only if the `same` sidecar matters."""
+    """Group names by their move. Names that stay on a sidecar count only with `same`."""
     ways: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
     for before, after, name in found:
         if same or before != after:

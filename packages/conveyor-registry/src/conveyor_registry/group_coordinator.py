@@ -1,13 +1,13 @@
-"""`GroupCoordinator`: consumer groups with generations and even partitions.
+"""Consumer groups with generations and balanced partition assignment.
 
-What for: members of a group share partitions. Each join and leave makes a new generation with an
-assignment that is even and moves as little as possible (`core/assignors`, the same function that
-the planner uses), agreed in one atomic entry: there is no moment in which a generation has no
-assignment. A commit carries its generation and is refused when it is an old one.
+The members of a group share its partitions. Each join or leave creates a new generation, whose
+assignment is balanced and moves as few partitions as possible (`core/assignors`, which the planner
+also uses). Membership and assignment are committed in one log entry, so every generation has an
+assignment. An offset commit carries its generation and is rejected if that is stale.
 
-Rules kept: partition numbers are the places of names in an append-only table, so a number means the
-same partition for ever. A member that joins again unchanged (after a restart) disturbs nobody. A
-member that is silent for a lease is made to leave by `Liveness.decide`.
+A partition number is an index into an append-only list of names, so it always refers to the same
+partition. A member that rejoins with the same arguments, for example after a restart, causes no
+rebalance. `Liveness.decide` evicts a member that sends no heartbeat for one lease.
 """
 
 from __future__ import annotations
@@ -33,14 +33,20 @@ __all__ = ["GroupCoordinator", "GroupMember", "PartitionAssignment", "ServiceGro
 
 
 class GroupCoordinator:
-    """Join, leave and look at groups.
+    """Manages the membership, partition assignment and offsets of consumer groups.
+
+    ```python
+    groups = GroupCoordinator(node)
+    mine = await groups.join_group("etl", "worker-1", "orders", ["eu"], partitions=4)
+    await groups.commit_offset("etl", "worker-1", mine.generation, partition=0, offset=42)
+    ```
 
     Args:
-        raft_node: The replicated log; joins and leaves belong to the leader.
+        raft_node: The replicated log. Writes and heartbeats must be made on the leader.
         liveness: An additional `Liveness` that receives the members' heartbeats. Every
             `ServiceRegistry` of the same node receives them anyway, and its `cleanup_expired`
             evicts members that send none.
-        clock: Monotonic milliseconds.
+        clock: A monotonic clock, in milliseconds.
     """
 
     def __init__(
@@ -57,7 +63,7 @@ class GroupCoordinator:
 
     @classmethod
     def new(cls, raft_node: RaftPort) -> GroupCoordinator:
-        """A coordinator with the defaults."""
+        """Create a coordinator with the default options."""
         return cls(raft_node)
 
     async def join_group(
@@ -69,20 +75,24 @@ class GroupCoordinator:
         *,
         partitions: Sequence[str] | int | None = None,
     ) -> PartitionAssignment:
-        """Make somebody a member; the others' partitions move as little as evenness allows.
+        """Add a member to a group, rebalance, and return the member's assignment.
+
+        The rebalance moves as few partitions as an even distribution allows.
 
         Args:
-            group_id: The group; made by its first member.
-            member_id: The member; the same one again changes its wishes, if they are others.
-            service_name: The source that the group reads.
-            topics: What of it. The partitions of a topic bear its name, alone or before a slash;
-                they are those that are recorded or that registered services declare, else one.
-            partitions: Their names, or their number in each topic, where no service says.
+            group_id: The group. Its first member creates it.
+            member_id: The member. Joining again updates the member's subscription.
+            service_name: The source service that the group reads.
+            topics: The topics to subscribe to. A topic's partitions are named `TOPIC` or `TOPIC/…`.
+                They are taken from the group and from the registered services; a topic with no
+                known partitions gets one.
+            partitions: The partition names, or the number of partitions per topic, if no service
+                declares them.
 
         Raises:
-            InvalidRegistration: a name or number is outside its bounds.
-            Contended: others kept changing the group; try again.
-            conveyor_raft.NotLeader: this node does not lead; the error says who does.
+            InvalidRegistration: A name or number is out of range.
+            Contended: Concurrent changes to the group kept conflicting. Retry later.
+            conveyor_raft.NotLeader: This node is not the leader. The error names the leader.
         """
 
         def change(state: RouterState) -> RouterCommand | None:
@@ -103,7 +113,7 @@ class GroupCoordinator:
         return await self.get_assignment(group_id, member_id)
 
     async def leave_group(self, group_id: str, member_id: str) -> bool:
-        """End a membership; its partitions go to the others. Tell whether it was one."""
+        """Remove a member and reassign its partitions. Return whether it was a member."""
         was = False
 
         def change(state: RouterState) -> RouterCommand | None:
@@ -116,11 +126,11 @@ class GroupCoordinator:
         return was
 
     async def heartbeat(self, group_id: str, member_id: str) -> PartitionAssignment:
-        """Note that a member is alive, and tell what it shall read now.
+        """Renew a member's lease and return its current assignment.
 
         Raises:
-            NotRegistered: join (again).
-            conveyor_raft.NotLeader: only the leader tracks heartbeats; the error names it.
+            NotRegistered: The member is not in the group and must join again.
+            conveyor_raft.NotLeader: This node is not the leader. The error names the leader.
         """
         if not self._raft.is_leader:
             await self._propose(RouterCommand.Noop())  # Raises with the leader's address.
@@ -129,10 +139,10 @@ class GroupCoordinator:
         return assignment
 
     async def get_assignment(self, group_id: str, member_id: str) -> PartitionAssignment:
-        """What a member reads now.
+        """Return a member's current assignment.
 
         Raises:
-            NotRegistered: it is no member.
+            NotRegistered: The member is not in the group.
         """
         group = (await self._raft.state()).groups.get(group_id)
         member = None if group is None else group.member(member_id)
@@ -144,17 +154,18 @@ class GroupCoordinator:
         return PartitionAssignment.of(group, member)
 
     async def get_group(self, group_id: str) -> ServiceGroup | None:
-        """One group, if anybody ever joined it."""
+        """Return a group, or None if no member has ever joined it."""
         group = (await self._raft.state()).groups.get(group_id)
         return None if group is None else ServiceGroup.of(group)
 
     async def commit_offset(
         self, group_id: str, member_id: str, generation: int, partition: int, offset: int
     ) -> None:
-        """Record how far a partition is read; older offsets change nothing.
+        """Commit the offset of a partition. An offset below the committed one is ignored.
 
         Raises:
-            conveyor_raft.CommandRejected: of another generation, or not the member's partition.
+            conveyor_raft.CommandRejected: The generation is stale, or the partition is not assigned
+                to the member.
         """
         await self._propose(
             RouterCommand.CommitGroupOffset(
@@ -178,7 +189,7 @@ class GroupCoordinator:
             command = change(await self._raft.state())
             if command is None:
                 if not self._raft.is_leader:
-                    # This node may be behind: let the leader say that nothing is to be done.
+                    # This node's state may be stale, so only the leader can confirm a no-op.
                     await self._propose(RouterCommand.Noop())
                 return
             try:
@@ -188,7 +199,10 @@ class GroupCoordinator:
                     raise
                 continue
             return
-        raise Contended(f"group {group_id!r} changed {ATTEMPTS_MAX} times meanwhile; try again")
+        raise Contended(
+            f"group {group_id!r} was changed concurrently in all {ATTEMPTS_MAX} attempts; retry "
+            "later"
+        )
 
     async def _propose(self, command: RouterCommand) -> Outcome:
         return await self._raft.propose(command, timeout=DEADLINE_S)

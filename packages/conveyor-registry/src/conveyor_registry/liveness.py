@@ -1,15 +1,15 @@
-"""Who is alive, in the leader's memory, and what follows from it.
+"""Track heartbeats in the leader's memory and turn missed ones into commands.
 
-What for: heartbeats come by the thousand and never enter the log. The leader notes here when it
-last heard of each service, sidecar and group member; `decide` turns silence into the few commands
-that are worth recording, each with its reason, by the rules of `core/leases`.
+Heartbeats are too frequent for the log. The leader records here when it last heard from each
+service, sidecar and group member. `decide` applies the rules of `core/leases` and returns the few
+commands that need to be replicated, each with its reason.
 
-Rules kept: memory belongs to one leadership. `begin` starts it (a full lease of grace for
-everybody), `end` forgets it. Time is an argument, in monotonic milliseconds. Everything is bounded
-by what is registered: what is gone from the agreed state is forgotten at the next `decide`.
+The data is valid for one term of leadership. `begin` grants every lease in full, and `end` discards
+the data. The time is always passed in, in monotonic milliseconds. Memory use is bounded by the
+number of registrations, because `decide` drops entries that are no longer in the replicated state.
 
-The order of a leader's duty: `decide`, propose the commands, and after any successful proposal
-`confirm_quorum`, which is the proof that the guard against mass expiry waits for.
+The leader calls `decide`, proposes the commands, and calls `confirm_quorum` after each successful
+proposal. The mass expiry guard waits for that confirmation.
 """
 
 from __future__ import annotations
@@ -46,12 +46,12 @@ K = TypeVar("K")
 T = TypeVar("T", ServiceRecord, SidecarRecord)
 
 RENEWALS_MAX = 1_000
-"""Renewals in one command."""
+"""The maximum number of renewals in one command."""
 
 
 @dataclass(frozen=True, slots=True)
 class HeldExpiry:
-    """An expiry that the guard holds back."""
+    """A sidecar expiry that the mass expiry guard is delaying."""
 
     sidecar_id: str
     silent_ms: int
@@ -67,16 +67,23 @@ class _Seen:
 
 @dataclass(frozen=True, slots=True)
 class LivenessOptions:
-    """Intervals of the leader's memory."""
+    """Options of `Liveness`, in milliseconds."""
 
     member_lease_ms: int = 30_000
     renewal_interval_ms: int = 30_000
-    """How often last-heard times are recorded, to outlive a change of leader; 0: never."""
+    """How often the last heartbeat times are replicated, to survive a leader change. 0 disables
+    this.
+    """
 
 
 @dataclass(slots=True)
 class Liveness:
-    """The leader's memory of heartbeats."""
+    """Tracks heartbeats on the leader and decides when leases expire.
+
+    `ServiceRegistry` creates and drives its own instance by default. To share one between
+    components, call `begin` when the node becomes leader, `decide` periodically, and `end` when it
+    loses leadership.
+    """
 
     options: LivenessOptions = LivenessOptions()
     _leading: bool = False
@@ -91,23 +98,23 @@ class Liveness:
 
     @property
     def leading(self) -> bool:
-        """Whether this memory belongs to the present leader."""
+        """Whether `begin` has been called without a later `end`."""
         return self._leading
 
     @property
     def held(self) -> tuple[HeldExpiry, ...]:
-        """Expiries that the guard holds back now."""
+        """The expiries that the mass expiry guard is currently delaying."""
         return self._held
 
     def begin(self, state: RouterState, now_ms: int) -> None:
-        """This node leads now: everybody has a full lease from here."""
+        """Start tracking as the new leader, and grant every lease in full from `now_ms`."""
         self.end()
         self._leading = True
         self._renewed_ms = now_ms
         self._follow(state, now_ms)
 
     def end(self) -> None:
-        """This node leads no longer: forget everything."""
+        """Stop tracking and discard all data, because this node is no longer the leader."""
         self._leading = False
         self._services.clear()
         self._sidecars.clear()
@@ -117,7 +124,7 @@ class Liveness:
     # Heartbeats
 
     def beat_service(self, service_id: str, now_ms: int, registered_revision: int = 0) -> None:
-        """A service was heard of; the caller has checked that it is registered.
+        """Record a service's heartbeat. The caller must check that it is registered.
 
         Without `registered_revision`, a new registration's lease starts at the next `decide`.
         """
@@ -126,33 +133,33 @@ class Liveness:
             self._services[service_id].registered_revision = registered_revision
 
     def beat_sidecar(self, sidecar_id: str, now_ms: int) -> None:
-        """A sidecar was heard of; the caller has checked that this boot of it is registered."""
+        """Record a sidecar's heartbeat. The caller must check that its boot ID is current."""
         _note(self._sidecars, sidecar_id, now_ms)
 
     def beat_member(self, group_id: str, member_id: str, now_ms: int) -> None:
-        """A group's member was heard of."""
+        """Record a group member's heartbeat."""
         _note(self._members, (group_id, member_id), now_ms)
 
     def excuse(self, ms: int, now_ms: int) -> None:
-        """This leader could not listen for so long until now: nobody's silence counts for that."""
+        """Extend every lease by `ms`, the time for which this leader was stalled."""
         for memory in (self._services, self._sidecars, self._members):
             for seen in memory.values():
                 seen.at_ms = min(seen.at_ms + ms, now_ms)
 
     def silent_ms(self, now_ms: int, *, sidecar_id: str = "", service_id: str = "") -> int | None:
-        """For how long somebody has been silent; None: not heard of since this leader leads."""
+        """Return the time since the last heartbeat, or None if this leader has seen none."""
         seen = self._sidecars.get(sidecar_id) if sidecar_id else self._services.get(service_id)
         return None if seen is None or not seen.spoke else max(0, now_ms - seen.at_ms)
 
-    # The guard
+    # Mass expiry guard
 
     def confirm_quorum(self) -> None:
-        """A proposal was committed: this leader still leads a quorum."""
+        """Record that a proposal was committed, which proves that the leader has a quorum."""
         if self._held_since_ms is not None:
             self._confirmed = True
 
     def release(self) -> None:
-        """An operator says that the held expiries are real."""
+        """Let the delayed expiries proceed, because an operator has confirmed them."""
         self._released = True
 
     # Decisions
@@ -160,12 +167,13 @@ class Liveness:
     def decide(
         self, state: RouterState, now_ms: int, wall_ms: int | None = None
     ) -> list[RouterCommand]:
-        """What should be recorded now.
+        """Return the commands to propose now: health changes, expiries and renewals.
 
         Args:
-            state: The agreed state.
-            now_ms: Monotonic time, as in all other calls.
-            wall_ms: Wall time at the same moment; None: record no last-heard times.
+            state: The replicated state.
+            now_ms: The monotonic time, as in all other calls.
+            wall_ms: The wall-clock time at the same moment. With None, last heartbeat times are not
+                replicated.
         """
         if not self._leading:
             return []
@@ -234,7 +242,7 @@ class Liveness:
 
     def _guard(self, leases: list[Lease], now_ms: int) -> frozenset[str]:
         fresh = suspects(leases)
-        # Whoever the guard has held once stays under it until it speaks or is let go.
+        # A held sidecar stays held until it sends a heartbeat or the guard is released.
         before = {one.sidecar_id for one in self._held}
         held = [one for one in leases if one.silent_ms >= one.lease_ms and one.id in before]
         silent = {one.id: one for one in (*held, *fresh)}
@@ -249,8 +257,9 @@ class Liveness:
             self._held = ()
             return frozenset()
         why = (
-            f"{count} of {len(leases)} sidecars fell silent within one lease;"
-            " held back until a quorum confirms and one further lease has passed"
+            f"{count} of {len(leases)} sidecars stopped sending heartbeats within one lease "
+            "period; expiry is delayed until a quorum confirms the leader and another lease "
+            "period has passed"
         )
         self._held = tuple(
             HeldExpiry(one.id, one.silent_ms, f"{silence(one)}; {why}")
@@ -301,7 +310,7 @@ def _follow(memory: dict[str, _Seen], records: Mapping[str, T], now_ms: int) -> 
     for key, record in records.items():
         seen = memory.get(key)
         if seen is None:
-            # Recorded as unhealthy: its first lease is used up, the two others are not.
+            # An unhealthy record has used up the first of its three lease periods.
             used = record.lease_ms if record.health is ServiceHealth.UNHEALTHY else 0
             memory[key] = _Seen(now_ms - used, registered_revision=record.registered_revision)
         elif seen.registered_revision != record.registered_revision:

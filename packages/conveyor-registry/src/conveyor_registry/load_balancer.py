@@ -1,12 +1,12 @@
-"""`LoadBalancer`: which instance of a service to call next.
+"""Client-side load balancing across the instances of a service.
 
-What for: callers that know a list of services and want one. Healthy ones are taken; if there are
-none, those that may still work (degraded, unknown); if there are none either, all of them, because
-health can be wrong about everybody at once (Envoy's panic mode) and no answer never is right.
+The balancer prefers healthy instances. If there are none, it uses degraded and unknown ones, and if
+there are none of those either, it uses all instances. Health checks can be wrong about every
+instance at once, and returning nothing is never the better choice (compare Envoy's panic mode).
 
-Each distinct set of candidates has its own rotation, so lists that alternate do not disturb each
-other. A set that is new continues from what its instances received before, so lists that keep
-changing starve no instance either. Both memories are bounded and drop the least recently used.
+Each distinct set of candidates has its own rotation, so alternating lists do not interfere with
+each other. A new set continues from the history of its instances, so constantly changing lists do
+not starve an instance either. Both the rotations and the histories are kept in bounded LRU caches.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from conveyor_registry.core.balance import after, heaviest
 from conveyor_registry.views import RegisteredService
 
 NAMES_MAX = 1_024
-"""How many lists keep their own rotation."""
+"""The maximum number of candidate sets that keep their own rotation."""
 INSTANCES_MAX = 100_000
 WEIGHT_LABEL = "weight"
 WEIGHT_MAX = 1_000_000
@@ -32,7 +32,7 @@ V = TypeVar("V")
 
 
 @dataclass(slots=True)
-class _Place:
+class _Rotation:
     last: str | None = None
     credit: dict[str, int] = field(default_factory=dict)
 
@@ -46,35 +46,44 @@ class _History:
 
 
 class LoadBalancer:
-    """Round robin and smooth weighted round robin over registered services."""
+    """Selects a service instance by round robin or smooth weighted round robin.
+
+    Healthy instances are preferred, then degraded or unknown ones. If all instances are unhealthy,
+    the balancer still selects one.
+
+    ```python
+    balancer = LoadBalancer()
+    endpoint = balancer.select(await registry.get_services_by_name("prices"))
+    ```
+    """
 
     def __init__(self) -> None:
-        self._places: OrderedDict[tuple[str, frozenset[str]], _Place] = OrderedDict()
+        self._rotations: OrderedDict[tuple[str, frozenset[str]], _Rotation] = OrderedDict()
         self._histories: OrderedDict[str, _History] = OrderedDict()
         self._picks = count(1)
 
     @classmethod
     def new(cls) -> LoadBalancer:
-        """A balancer that has picked nobody yet."""
+        """Create a balancer with no selection history."""
         return cls()
 
     def select(self, services: Sequence[RegisteredService]) -> str | None:
-        """The endpoint whose turn it is; None: there are no services."""
+        """Return the next endpoint in round-robin order, or None if the list is empty."""
         chosen = _choices(services)
         if not chosen:
             return None
-        place = self._place(chosen)
-        if place.last is None:
-            place.last = min(sorted(chosen), key=lambda one: self._history(one).last_pick)
+        rotation = self._rotation(chosen)
+        if rotation.last is None:
+            rotation.last = min(sorted(chosen), key=lambda one: self._history(one).last_pick)
         else:
-            place.last = after(list(chosen), place.last)
-        self._history(place.last).last_pick = next(self._picks)
-        return chosen[place.last].endpoint
+            rotation.last = after(list(chosen), rotation.last)
+        self._history(rotation.last).last_pick = next(self._picks)
+        return chosen[rotation.last].endpoint
 
     def select_weighted(self, services: Sequence[RegisteredService]) -> str | None:
-        """The endpoint whose turn it is by the label ``weight`` (default 1; 0 takes no calls).
+        """Return the next endpoint, weighted by the label `weight` (default 1).
 
-        None: there are no services, or none has a weight above 0.
+        A service with weight 0 is never selected. Returns None if no service has a positive weight.
         """
         chosen = {
             service_id: one for service_id, one in _choices(services).items() if weight_of(one) > 0
@@ -82,7 +91,7 @@ class LoadBalancer:
         if not chosen:
             return None
         weights = {service_id: weight_of(one) for service_id, one in chosen.items()}
-        credit = self._place(chosen).credit
+        credit = self._rotation(chosen).credit
         if not credit:
             credit.update({one: self._history(one).credit for one in chosen})
         best = heaviest(weights, credit)
@@ -90,9 +99,9 @@ class LoadBalancer:
             self._history(service_id).credit = amount
         return None if best is None else chosen[best].endpoint
 
-    def _place(self, chosen: Mapping[str, RegisteredService]) -> _Place:
+    def _rotation(self, chosen: Mapping[str, RegisteredService]) -> _Rotation:
         name = min(one.service_name for one in chosen.values())
-        return _use(self._places, (name, frozenset(chosen)), _Place, NAMES_MAX)
+        return _use(self._rotations, (name, frozenset(chosen)), _Rotation, NAMES_MAX)
 
     def _history(self, service_id: str) -> _History:
         return _use(self._histories, service_id, _History, INSTANCES_MAX)
@@ -110,7 +119,7 @@ def _use(cache: OrderedDict[K, V], key: K, kind: type[V], size_max: int) -> V:
 
 
 def weight_of(service: RegisteredService) -> int:
-    """The service's weight; what is no number from 0 to a million counts as 1."""
+    """Return a service's weight, or 1 if the label is not an integer from 0 to 1,000,000."""
     text = service.labels.get(WEIGHT_LABEL, "1")
     return int(text) if text.isdecimal() and int(text) <= WEIGHT_MAX else 1
 

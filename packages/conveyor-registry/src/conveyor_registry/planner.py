@@ -1,30 +1,31 @@
-"""The planner: from what exists to who should run what, as commands.
+"""The planner, which decides which services run which stages and partitions.
 
-Routers run it as `Replanner`, which plans again only what a change concerns.
+After each change to the replicated state, the leader proposes the commands that `plan` returns. The
+function is pure: the same state, observations and time give the same commands, so it can also be
+run on a hypothetical state. Routers use `Replanner`, which gives the same result but replans only
+the affected pipelines.
 
-What for: after each change of the agreed state the leader asks `plan` what should be recorded, and
-proposes it. The function is pure: the same state, the same observations and the same time give the
-same commands, so it can be asked "what would you do" about any state.
+Invariants:
 
-Rules kept:
-
-* Decisions are recorded as a whole: everything about one pipeline is one atomic batch, and one that
-  the log overtook is refused as a whole and planned again. Only what is too large for an entry of
-  the log goes there in several (`core/entries`).
-* As little as possible moves: stage instances stay on usable services (`core/placement`), source
-  partitions stay with their instances as far as evenness allows (`core/assignors`).
-* A plan that was applied needs no other: planning again gives nothing.
-* A source partition leaves an owner that lives when what was read of it has ended and is committed
-  (`core/handover`), and an instance when it has no such partition any more. Instances of other
-  stages leave when what they have begun has ended, be it that their sidecar drains or that the
-  document wants fewer; others go on meanwhile.
-* A pipeline begins to read when every stage has an instance. One that loses a stage later goes on
-  running and says so in its reason: its other branches need not stop, and the edge to what is
-  missing does what it does for any slow consumer.
-* A pushed source has no partitions here: every instance takes what its own sidecar is handed, under
-  the instance's term, and has no position to record.
-* The life of a pipeline: Pending (with what is missing) -> Running -> Draining -> Stopped, and
-  Completed when every partition of every source stage is bounded and recorded as finished.
+- All decisions about one pipeline form one atomic batch. A batch based on stale state is rejected
+  as a whole and planned again. A batch is split only if it is too large for one log entry
+  (`core/entries`).
+- As little as possible moves. Stage instances stay on usable services (`core/placement`), and
+  source partitions stay with their instances as far as an even distribution allows
+  (`core/assignors`).
+- Plans converge: after a plan has been applied, planning again returns nothing.
+- A source partition is taken from a live owner only after all records read from it are acknowledged
+  and committed (`core/handover`). A source instance is removed once it owns no such partition.
+  Instances of other stages are removed after their in-flight records are acknowledged, whether
+  their sidecar is draining or the parallelism was reduced. The remaining instances keep running
+  meanwhile.
+- A pipeline starts reading once every stage has an instance. If it loses a stage later, it keeps
+  running and reports this in its reason. Its other branches continue, and the edge to the missing
+  stage applies its slow-consumer policy.
+- A push source has no partitions here. Each instance takes the records pushed to its own sidecar,
+  under the instance's term, and has no position to commit.
+- A pipeline goes through the phases Pending, Running, Draining and Stopped. It is Completed when
+  every partition of every source stage is bounded and recorded as finished.
 """
 
 from __future__ import annotations
@@ -44,12 +45,13 @@ from conveyor_registry.model import DocumentRefused
 def plan(
     state: RouterState, observations: Observations | None = None, now_ms: int = 0
 ) -> list[RouterCommand]:
-    """What should be recorded now: one command (usually a batch) for each pipeline that moves.
+    """Return the commands to propose now, usually one batch per pipeline that changes.
 
     Args:
-        state: The agreed state.
-        observations: The leader's soft facts.
-        now_ms: The wall time, comparable with the log's timestamps; only draining looks at it.
+        state: The replicated state.
+        observations: What the leader has learnt from heartbeats, which is not replicated.
+        now_ms: The wall-clock time, comparable with log timestamps. It is used only for drain
+            timeouts.
     """
     seen = observations or Observations()
     matcher, load = Matcher(state), Load(state)
@@ -63,7 +65,7 @@ def plan(
 
 
 def instances_too_many(state: RouterState) -> list[InstanceAssignment]:
-    """Instances that leave because their stage has more than its document wants."""
+    """Return the instances that exceed their stage's `parallelism` and must be removed."""
     found: list[InstanceAssignment] = []
     for record in state.pipelines.values():
         if not record.enabled or record.deleting:

@@ -1,7 +1,7 @@
-"""What the registry needs of a replicated log, and nothing more.
+"""The interface that the registry requires of a replicated log.
 
-What for: a `RaftNode` with a `RouterStateMachine` is one; `conveyor_registry.testing.InProcessRaft`
-is the fake that ships. One contract test runs over both.
+It is implemented by a `RaftNode` with a `RouterStateMachine`, and by the fake
+`conveyor_registry.testing.InProcessRaft`. The same contract test runs against both.
 """
 
 from __future__ import annotations
@@ -14,21 +14,21 @@ from conveyor_raft.status import NodeEvent
 
 
 class RaftPort(Protocol):
-    """A replicated log of router commands."""
+    """A replicated log of router commands, such as a `RaftNode` with a `RouterStateMachine`."""
 
     @property
     def is_leader(self) -> bool:
-        """Whether proposals are accepted here."""
+        """Whether this node accepts proposals."""
         ...
 
     async def propose(self, command: RouterCommand, *, timeout: float | None = None) -> Outcome:
-        """Have the command agreed and applied."""
+        """Replicate and apply a command, and return its outcome."""
         ...
 
     async def state(self) -> RouterState:
-        """The applied state; valid until the next await."""
+        """Return the applied state. It is valid until the next `await`."""
         ...
 
     def watch(self) -> AsyncIterator[NodeEvent]:
-        """Newest levels of leadership and applied index, until shutdown."""
+        """Yield the latest leadership status and applied index until the node shuts down."""
         ...

@@ -1,20 +1,20 @@
-"""`Replanner`: the planner that remembers, so that a plan costs what has changed.
+"""An incremental planner whose cost is proportional to what has changed.
 
-What for: the leader asks it after each change. What it answers is what `conveyor_registry.plan`
-would answer about the whole state; but it looks only at the pipelines that something concerns, and
-at one after another, so that whoever asks may do something else in between.
+The leader calls it after each change. It returns the same commands as `conveyor_registry.plan`, but
+examines only the affected pipelines, one at a time, so that the caller can do other work in
+between.
 
-A pipeline is planned again when
+A pipeline is planned again when:
 
-* something that is recorded of it changed: its document, phase, stage instances, source partitions,
-  or whether one of them is finished;
-* something changed that its plan rests on (`core/topics`): documents and services that its stages
-  can use, the sidecars that run them, names like that of a service that it lacks;
-* something else was observed of it than before, or a time limit is over;
-* its last plan had something to propose: what came of it is not known here.
+- Its replicated state changes: its document, phase, stage instances, source partitions, or whether
+  a partition is finished.
+- A dependency of its plan changes (`core/topics`): the documents and services that its stages can
+  use, their sidecars, or a name similar to that of a missing service.
+- The observations about it change, or one of its timeouts expires.
+- Its previous plan returned commands, because their outcome is not known here.
 
-The loads of sidecars alone concern nobody: they only tell where new instances go, and then there
-is something to propose.
+A change in sidecar load alone triggers nothing. Load only determines where new instances go, and a
+pipeline that needs new instances has commands to propose anyway.
 """
 
 from __future__ import annotations
@@ -47,32 +47,32 @@ V = TypeVar("V")
 
 @dataclass(slots=True)
 class _Followed:
-    """What is remembered of one state."""
+    """The planner's cached data for one `RouterState` object."""
 
     state: RouterState
     matcher: Matcher
     revision: int
     concerned: set[str]
-    """Pipelines that have to be planned."""
+    """The pipelines that need planning."""
     sidecars: dict[str, SidecarRecord]
     topics: Topics = field(default_factory=Topics)
     choices: dict[tuple[str, str], dict[str, Match]] = field(default_factory=dict)
-    """By kind and namespace: documents that recognise services otherwise than by name."""
+    """The `match` criteria of service documents, by kind and namespace, then by name."""
     shifts: dict[str, Mapping[str, int]] = field(default_factory=dict)
-    """What plans that are settled change of the sidecars' loads."""
+    """How each settled plan changes the load of the sidecars."""
     due_ms: dict[str, int] = field(default_factory=dict)
-    """When a time limit of a pipeline is over."""
+    """The next timeout of each pipeline."""
     surplus: dict[str, tuple[InstanceAssignment, ...]] = field(default_factory=dict)
 
 
 class Replanner:
-    """Plans for one leadership.
+    """An incremental version of `plan`. Create one for each term of leadership.
 
     Args:
-        apart: A pipeline's reason tells nothing of other namespaces.
+        apart: Keep information about other namespaces out of a pipeline's reason.
 
     Attributes:
-        planned: How many pipelines were planned so far: what the plans have cost.
+        planned: The number of times a pipeline has been planned, as a measure of cost.
     """
 
     def __init__(self, *, apart: bool = False) -> None:
@@ -83,7 +83,7 @@ class Replanner:
 
     @property
     def surplus(self) -> list[InstanceAssignment]:
-        """Instances that leave because their stage has more than its document wants."""
+        """The instances that exceed their stage's `parallelism` and must be removed."""
         if self._known is None:
             return []
         return [row for rows in self._known.surplus.values() for row in rows]
@@ -91,22 +91,22 @@ class Replanner:
     def plan(
         self, state: RouterState, observations: Observations | None = None, now_ms: int = 0
     ) -> list[RouterCommand]:
-        """Return what `conveyor_registry.plan` returns for the same arguments."""
+        """Return the same commands as `conveyor_registry.plan` for these arguments."""
         steps = self.steps(state, observations, now_ms)
         return [command for commands in steps for command in commands]
 
     def steps(
         self, state: RouterState, observations: Observations | None = None, now_ms: int = 0
     ) -> Iterator[list[RouterCommand]]:
-        """Plan one pipeline after another; yield the commands of each, none if it shall stay.
+        """Plan one pipeline at a time and yield its commands, which may be an empty list.
 
-        The state may move between two steps: each looks at it as it is then. What is not asked for
-        any more is left for the next round.
+        The state may change between steps; each step sees the current state. If the caller stops
+        iterating, the remaining pipelines are planned in the next round.
 
         Args:
-            state: The agreed state; another one than the last time is looked at as a whole.
-            observations: The leader's soft facts.
-            now_ms: The wall time, comparable with the log's timestamps.
+            state: The replicated state. Passing a different object replans every pipeline.
+            observations: What the leader has learnt from heartbeats, which is not replicated.
+            now_ms: The wall-clock time, comparable with log timestamps.
         """
         seen = observations or Observations()
         known = self._follow(state)
@@ -136,7 +136,7 @@ class Replanner:
                 return
 
     def _follow(self, state: RouterState) -> _Followed:
-        """Learn what changed since the last time."""
+        """Mark the pipelines that are affected by changes since the previous call."""
         known = self._known
         touched = None
         if known is not None and known.state is state:
@@ -170,7 +170,7 @@ class Replanner:
 
 
 def _about_sidecars(known: _Followed, sidecar_ids: Iterable[str]) -> Iterator[Topic]:
-    """What changed with sidecars: what they run, and what they could run."""
+    """Yield the topics of changed sidecars: what they run and what they could run."""
     for sidecar_id in sidecar_ids:
         yield topics.beside(sidecar_id)
         old, new = known.sidecars.pop(sidecar_id, None), known.state.sidecars.get(sidecar_id)
@@ -183,7 +183,7 @@ def _about_sidecars(known: _Followed, sidecar_ids: Iterable[str]) -> Iterator[To
 
 
 def _by_services(known: _Followed, service_ids: Iterable[str]) -> set[str]:
-    """The pipelines that changed services concern: by what they were, and by what they are."""
+    """Return the pipelines that depend on the old or new state of changed services."""
     service_ids = list(service_ids)
     about = [topic for one in service_ids for topic in _about_service(known, one)]
     names: dict[tuple[str, str], list[str]] = defaultdict(list)
@@ -202,7 +202,7 @@ def _by_services(known: _Followed, service_ids: Iterable[str]) -> set[str]:
 
 
 def _about_service(known: _Followed, service_id: str) -> Iterator[Topic]:
-    """Under which names stages can use a service, and itself."""
+    """Yield the topics of a service and of every name under which stages can use it."""
     yield topics.runs(service_id)
     record = known.matcher.known(service_id)
     if record is None:
@@ -215,7 +215,7 @@ def _about_service(known: _Followed, service_id: str) -> Iterator[Topic]:
 
 
 def _forget(known: _Followed, pipeline_id: str) -> None:
-    """A pipeline is gone."""
+    """Drop the cached data of a deleted pipeline."""
     known.concerned.discard(pipeline_id)
     known.topics.put(pipeline_id, ())
     for remembered in (known.shifts, known.due_ms, known.surplus):
@@ -229,7 +229,7 @@ def _remember(
     shift: Mapping[str, int],
     due_ms: int | None,
 ) -> None:
-    """Keep of a plan what tells when to make the next one."""
+    """Record the dependencies and timeouts that trigger a pipeline's next plan."""
     pipeline_id = record.pipeline_id
     _keep(known.shifts, pipeline_id, shift)
     _keep(known.due_ms, pipeline_id, due_ms)
@@ -238,7 +238,7 @@ def _remember(
 
 
 def _rests_on(known: _Followed, record: PipelineRecord, steps: PipelineSteps) -> Iterator[Topic]:
-    """What a plan has looked at besides what is recorded of its pipeline."""
+    """Yield the dependencies of a plan, other than the pipeline's own state."""
     for sidecar_id, service_id in steps.owners:
         yield topics.beside(sidecar_id)
         yield topics.runs(service_id)

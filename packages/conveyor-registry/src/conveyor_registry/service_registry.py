@@ -1,13 +1,13 @@
-"""`ServiceRegistry`: services with leases and health on a replicated log.
+"""A service registry with leases and health status, on a replicated log.
 
-What for: `register` and `deregister` are agreed facts; `heartbeat` is a note in the leader's memory
-that costs no log entry; `cleanup_expired` turns silence into recorded decisions (unhealthy after
-one lease, removed after two more). Queries read this node's own state and work on every node, also
-while no leader is known.
+`register` and `deregister` are replicated. `heartbeat` only updates the leader's memory and writes
+no log entry unless the health changes. `cleanup_expired` replicates the consequences of missed
+heartbeats: a service is unhealthy after one lease period and is removed after two more. Queries
+read the local state and work on every node, even without a leader.
 
-Rules kept: writes and heartbeats belong to the leader and raise `NotLeader` (with its address)
-elsewhere. `register` is idempotent. A heartbeat of somebody unknown raises `NotRegistered`, whose
-remedy is to register again. Each write has a deadline.
+Writes and heartbeats must be made on the leader; other nodes raise `NotLeader` with the leader's
+address. `register` is idempotent. A heartbeat from an unknown service raises `NotRegistered`, and
+the service should register again. Every write has a timeout.
 """
 
 from __future__ import annotations
@@ -42,18 +42,29 @@ DEADLINE_S = 5.0
 
 
 def monotonic_ms() -> int:
-    """The process's monotonic time."""
+    """Return the monotonic time in milliseconds."""
     return time.monotonic_ns() // 1_000_000
 
 
 class ServiceRegistry:
-    """Register, find, keep alive and clean up services.
+    """Registers services, tracks their leases and health, and looks them up.
+
+    Call writes, `heartbeat` and `cleanup_expired` on the leader. Queries read the local state and
+    work on any node, but can be stale on a follower.
+
+    ```python
+    registry = ServiceRegistry(node)
+    await registry.register("prices-1", "prices", ServiceType.LOOKUP, "10.0.0.1:50051")
+    await registry.heartbeat("prices-1")
+    services = await registry.get_services(name="prices", healthy=True)
+    ```
 
     Args:
         raft_node: The replicated log.
-        liveness: The leader's memory, where a process shares one between its parts.
-        lease: What `register` grants unless told otherwise.
-        clock: Monotonic milliseconds.
+        liveness: A heartbeat tracker that is shared with other components. If you pass one, you
+            must call its `begin` and `end`.
+        lease: The default lease duration for `register`.
+        clock: A monotonic clock, in milliseconds.
     """
 
     def __init__(
@@ -75,17 +86,17 @@ class ServiceRegistry:
 
     @classmethod
     def new(cls, raft_node: RaftPort) -> ServiceRegistry:
-        """A registry with the defaults."""
+        """Create a registry with the default options."""
         return cls(raft_node)
 
     @property
     def liveness(self) -> Liveness:
-        """The leader's memory of heartbeats."""
+        """The heartbeat tracker of this registry."""
         return self._liveness
 
-    # Writing: the leader
+    # Writes (leader only)
 
-    async def register(  # noqa: PLR0917 - the positions are the specification's
+    async def register(  # noqa: PLR0917 - the specification fixes the positions
         self,
         service_id: str,
         service_name: str,
@@ -102,12 +113,12 @@ class ServiceRegistry:
         A service keeps the health that it last reported; only `heartbeat` changes that.
 
         Returns:
-            The lease: to be renewed by heartbeats, at best three times as often.
+            The lease duration. Send about three heartbeats per lease period.
 
         Raises:
-            InvalidRegistration: a name, label or lease is outside its bounds.
-            conveyor_raft.CommandRejected: the id belongs to a sidecar's service.
-            conveyor_raft.NotLeader: this node does not lead; the error says who does.
+            InvalidRegistration: A name, label or lease is invalid or out of range.
+            conveyor_raft.CommandRejected: The ID belongs to a service that a sidecar registered.
+            conveyor_raft.NotLeader: This node is not the leader. The error names the leader.
         """
         granted = self._lease if lease is None else lease
         try:
@@ -131,7 +142,7 @@ class ServiceRegistry:
         return granted
 
     async def deregister(self, service_id: str) -> bool:
-        """Remove a service; tell whether it was there."""
+        """Remove a service and return whether it was registered."""
         return (await self._propose(RouterCommand.DeregisterService(service_id=service_id))).changed
 
     async def heartbeat(
@@ -140,16 +151,17 @@ class ServiceRegistry:
         health: ServiceHealth = ServiceHealth.HEALTHY,
         reason: str = "",
     ) -> timedelta:
-        """Note that a service is alive; only a change of its health is recorded.
+        """Renew a service's lease and report its health.
 
-        If the service is a member of its `group_id` under its own ID, this renews that too.
+        A log entry is written only if the health or its reason changes. If the service is a member
+        of its `group_id` under its own ID, the membership is renewed too.
 
         Returns:
-            The lease, counted from now.
+            The lease duration, counted from now.
 
         Raises:
-            NotRegistered: register (again).
-            conveyor_raft.NotLeader: this node does not lead; the error says who does.
+            NotRegistered: The service is unknown or has expired, and must register again.
+            conveyor_raft.NotLeader: This node is not the leader. The error names the leader.
         """
         state = await self._lead()
         record = state.services.get(service_id)
@@ -169,25 +181,28 @@ class ServiceRegistry:
         return timedelta(milliseconds=record.lease_ms)
 
     async def cleanup_expired(self) -> list[str]:
-        """Record what silence means now.
+        """Expire leases. Call this periodically on the leader.
+
+        A service is marked unhealthy after one lease period without a heartbeat and is removed
+        after two more. Group members whose lease has expired are evicted.
 
         Returns:
-            The ids of the services that were removed.
+            The IDs of the services that were removed.
         """
         state = await self._lead()
         commands = self._liveness.decide(state, self._clock())
         before = set(state.services)
         for command in commands:
-            # A refusal means that the log overtook the decision: the next look decides anew.
+            # A rejected command was based on stale state. The next call decides again.
             with contextlib.suppress(CommandRejected):
                 await self._propose(command)
                 self._liveness.confirm_quorum()
         return sorted(before - set((await self._raft.state()).services))
 
-    # Reading: every node
+    # Queries (any node)
 
     async def get_service(self, service_id: str) -> RegisteredService | None:
-        """One service, if it is registered."""
+        """Return a service by ID, or None if it is not registered."""
         record = (await self._raft.state()).services.get(service_id)
         return None if record is None else RegisteredService.of(record)
 
@@ -200,7 +215,7 @@ class ServiceRegistry:
         healthy: bool = False,
         namespace: str | None = None,
     ) -> list[RegisteredService]:
-        """The services that fit, by id."""
+        """Return the services that match all given filters, sorted by ID."""
         wanted = dict(labels or {})
         state = await self._raft.state()
         return [
@@ -214,21 +229,21 @@ class ServiceRegistry:
         ]
 
     async def get_services_by_name(self, service_name: str) -> list[RegisteredService]:
-        """The services of a name, whatever their health."""
+        """Return the services with this name, regardless of health."""
         return await self.get_services(name=service_name)
 
     async def get_services_by_type(self, service_type: ServiceType) -> list[RegisteredService]:
-        """The services of a kind, whatever their health."""
+        """Return the services of this type, regardless of health."""
         return await self.get_services(service_type=service_type)
 
     async def get_services_by_labels(self, labels: Mapping[str, str]) -> list[RegisteredService]:
-        """The services that have all these labels, whatever their health."""
+        """Return the services that have all these labels, regardless of health."""
         return await self.get_services(labels=labels)
 
     async def get_healthy_services_by_labels(
         self, labels: Mapping[str, str]
     ) -> list[RegisteredService]:
-        """The healthy services that have all these labels."""
+        """Return the healthy services that have all these labels."""
         return await self.get_services(labels=labels, healthy=True)
 
     # Called by the node's `HeartbeatHub`
@@ -245,12 +260,12 @@ class ServiceRegistry:
         if self._liveness.leading:  # Otherwise `begin` grants every member a full lease.
             self._liveness.beat_member(group_id, member_id, self._clock())
 
-    # Within
+    # Internals
 
     async def _lead(self) -> RouterState:
         """Return the leader's current state; raise `NotLeader` on any other node."""
-        # The node may have lost and regained leadership since the last call. The heartbeats of
-        # that time went to another leader, so a new term starts with a new memory.
+        # The node may have lost and regained leadership since the last call. Heartbeats went to
+        # another leader in the meantime, so each term starts with fresh leases.
         term = getattr(self._raft, "term", None)
         if not self._raft.is_leader or term != self._term:
             if not self._shared:

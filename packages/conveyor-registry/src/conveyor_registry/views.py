@@ -1,7 +1,7 @@
-"""What users of the registry see: services and groups in the words of the specification.
+"""The public views of services and consumer groups.
 
-What for: the agreed records are made for the log; these views are made for callers, with dates and
-durations instead of milliseconds. They are built on demand and never written back.
+The replicated records are designed for the log. These views are designed for callers, and use
+`datetime` and `timedelta` instead of milliseconds. They are built on demand and never written back.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class RegisteredService:
-    """One service, as it is registered."""
+    """A registered service instance."""
 
     service_id: str
     service_name: str
@@ -41,7 +41,7 @@ class RegisteredService:
     group_id: str | None
     registered_at: datetime | None
     last_heartbeat: datetime | None
-    """When it was last heard of, as recorded: the leader's memory may know better."""
+    """The last replicated heartbeat time. The leader may have received a later heartbeat."""
     lease_duration: timedelta
     health_reason: str = ""
     sidecar_id: str | None = None
@@ -49,7 +49,7 @@ class RegisteredService:
 
     @classmethod
     def of(cls, record: ServiceRecord) -> RegisteredService:
-        """The view of a record."""
+        """Create the view of a replicated record."""
         return cls(
             service_id=record.service_id,
             service_name=record.service_name,
@@ -69,7 +69,7 @@ class RegisteredService:
 
 @dataclass(frozen=True, slots=True)
 class PartitionAssignment:
-    """What one member of a group reads in one generation."""
+    """The partitions that are assigned to a group member in one generation."""
 
     group_id: str
     member_id: str
@@ -78,13 +78,13 @@ class PartitionAssignment:
 
     @classmethod
     def of(cls, group: GroupRecord, member: GroupMemberRecord) -> PartitionAssignment:
-        """The view of a member's record."""
+        """Create the view of a member's replicated record."""
         return cls(group.group_id, member.member_id, group.generation, list(member.partitions))
 
 
 @dataclass(frozen=True, slots=True)
 class GroupMember:
-    """One member of a group."""
+    """A member of a consumer group."""
 
     member_id: str
     service_name: str
@@ -95,7 +95,7 @@ class GroupMember:
 
 @dataclass(frozen=True, slots=True)
 class ServiceGroup:
-    """One consumer group; `partition_names[i]` is what partition i is called."""
+    """A consumer group. `partition_names[i]` is the name of partition `i`."""
 
     group_id: str
     generation: int
@@ -105,7 +105,7 @@ class ServiceGroup:
 
     @classmethod
     def of(cls, group: GroupRecord) -> ServiceGroup:
-        """The view of a record."""
+        """Create the view of a replicated record."""
         return cls(
             group_id=group.group_id,
             generation=group.generation,

@@ -1,11 +1,10 @@
-"""Watching the agreed state: what changed since a revision, and waiting for more.
+"""Stream the changes to the replicated state since a revision.
 
-What for: upper layers stream changes to operators and react to them. A watcher holds nothing but
-the revision that it has seen; the history is the state's own, bounded, and shared by all. Who falls
-further behind than it reaches gets `WatchOverflow`: list everything, then watch from there. A
-snapshot that this node had to install has the same effect.
-
-Rules kept: watchers per node are bounded, and a slow one costs no memory.
+Higher layers use this to react to changes and to stream them to operators. A watcher stores only
+the last revision that it saw. The change history belongs to the state, is bounded, and is shared by
+all watchers, so a slow watcher uses no extra memory. A watcher that falls behind the history gets
+`WatchOverflow`, and must list the state and watch from there. The same happens after the node
+installs a snapshot. The number of watchers per node is limited.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ WATCHERS_MAX = 1_000
 
 
 class StateWatch:
-    """The watchers of one node.
+    """Streams changes to one node's replicated state.
 
     Args:
-        raft_node: Whose state is watched; any node.
-        watchers_max: How many at a time.
+        raft_node: The node to watch. It does not have to be the leader.
+        watchers_max: The maximum number of concurrent watchers.
     """
 
     def __init__(self, raft_node: RaftPort, *, watchers_max: int = WATCHERS_MAX) -> None:
@@ -34,24 +33,25 @@ class StateWatch:
 
     @property
     def watchers(self) -> int:
-        """How many there are now."""
+        """The current number of watchers."""
         return self._watchers
 
     async def changes(
         self, since: int, tables: Collection[Table] | None = None
     ) -> AsyncIterator[tuple[int, Sequence[Change]]]:
-        """Yield (revision, changes up to it) whenever something changed, until the node stops.
+        """Yield `(revision, changes)` after each change, until the node stops.
 
         Args:
-            since: The revision of the caller's list.
-            tables: Which changes are wanted; None: all. The revision moves in any case.
+            since: The revision that the caller has already seen.
+            tables: The tables of interest, or None for all. A change to another table still yields
+                its revision, with an empty list.
 
         Raises:
-            WatchOverflow: the changes since then are not known any more.
-            TooManyWatchers: this node takes no more.
+            WatchOverflow: The changes after `since` are no longer retained.
+            TooManyWatchers: The node has reached `watchers_max`.
         """
         if self._watchers >= self._max:
-            raise TooManyWatchers(f"{self._max} watchers are here already; try another node")
+            raise TooManyWatchers(f"this node already has {self._max} watchers; use another node")
         self._watchers += 1
         try:
             seen = since

@@ -1,4 +1,4 @@
-"""Fakes for users of the registry: they behave as the real thing, and contract tests say so."""
+"""Test doubles for code that uses the registry, verified by contract tests."""
 
 from conveyor_registry.testing.in_process import InProcessRaft
 

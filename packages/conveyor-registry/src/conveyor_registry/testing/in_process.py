@@ -1,8 +1,8 @@
-"""`InProcessRaft`: a replicated log of one, without a log.
+"""An in-memory, single-node stand-in for a Raft cluster.
 
-What for: tests of everything above the consensus. Commands take the same way as on a real node,
-through canonical bytes and the real state machine, so a command that could not be logged fails here
-too. Time is in the test's hand.
+Use it to test code that sits above the consensus layer. As on a real node, commands are serialised
+and then applied by the real state machine, so a command that cannot be logged also fails here. The
+test controls the time.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ WATCHERS_MAX = 1_000
 
 
 class InProcessRaft:
-    """A `RaftPort` that applies at once.
+    """A `RaftPort` for tests that applies each command immediately.
 
     Attributes:
         machine: The real state machine.
-        now_ms: The wall time that entries are stamped with.
-        is_leader: Set it to False to be refused as by a follower.
+        now_ms: The wall-clock timestamp given to new entries.
+        is_leader: Set this to False to make `propose` raise `NotLeader`.
     """
 
     def __init__(self, now_ms: int = 1_700_000_000_000) -> None:
@@ -46,7 +46,7 @@ class InProcessRaft:
         return self.apply(command)
 
     def apply(self, command: RouterCommand) -> Outcome:
-        """Apply the command now, without asking who leads."""
+        """Apply a command synchronously, regardless of `is_leader`."""
         decoded = self.machine.decode_command(self.machine.encode_command(command))
         self._index += 1
         self.proposals += 1
@@ -56,17 +56,17 @@ class InProcessRaft:
             self._watchers.notify(self._applied())
 
     async def state(self) -> RouterState:
-        """The state."""
+        """Return the current state."""
         return self.machine.state
 
     def watch(self) -> AsyncIterator[NodeEvent]:
-        """The newest levels of leadership and applied index, until `shutdown`."""
+        """Yield the latest leadership status and applied index until `shutdown`."""
         role = RaftRole.LEADER if self.is_leader else RaftRole.FOLLOWER
         leadership = LeadershipChanged(role=role, term=Term(1), leader_id=NodeId(1))
         return self._watchers.add(leadership, self._applied())
 
     async def shutdown(self) -> None:
-        """End all watches."""
+        """End all watches and reject further proposals."""
         self._closed = True
         self._watchers.notify(None)
 
