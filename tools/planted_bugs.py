@@ -10,6 +10,7 @@ shipped code has no switches for this; a patch is text in `tests/mutants/planted
     +    replica.send(message.sender, VoteReply(granted))
 
 Where a simulator has scenarios, `found by simulation of barrier_rounds` plays only that one.
+A path such as `in sidecar_harness/router.py` patches the package's test harness instead.
 
 Any package can have such patches if it has a simulator, `testing/simulator.py`: one that runs
 `--seeds N --jobs 1 --stop`, says `seed 17 after 812 events: which rule` of the first seed that
@@ -118,6 +119,14 @@ def _parse(lines: Sequence[str], file: Path) -> PlantedBug:
     return PlantedBug(name, module, tuple(finder.split()), old, new)
 
 
+def _target(bug: PlantedBug) -> tuple[Path, str]:
+    """Return the directory of the patched package or harness, and the module's path in it."""
+    first, _, rest = bug.module.partition("/")
+    if first.endswith("_harness"):
+        return _ROOT / "packages" / bug.package.name.replace("_", "-") / "harness" / first, rest
+    return bug.package, bug.module
+
+
 def patch(bug: PlantedBug) -> str:
     """Return the text of the bug's module with the bug.
 
@@ -125,7 +134,8 @@ def patch(bug: PlantedBug) -> str:
         ValueError: the patch does not match exactly once.
         SyntaxError: the patched module does not compile.
     """
-    text = "\n" + (bug.package / bug.module).read_text()
+    source, module = _target(bug)
+    text = "\n" + (source / module).read_text()
     found = text.count(f"\n{bug.old}")
     if found != 1:
         raise ValueError(f"{bug.name}: {bug.module} holds the patched text {found} times")
@@ -137,9 +147,10 @@ def patch(bug: PlantedBug) -> str:
 def plant(bug: PlantedBug, folder: Path) -> None:
     """Put a copy of the package with the bug into the folder; raises what `patch` raises."""
     patched = patch(bug)
-    copy = folder / bug.package.name
-    shutil.copytree(bug.package, copy, ignore=shutil.ignore_patterns("__pycache__"))
-    (copy / bug.module).write_text(patched)
+    source, module = _target(bug)
+    copy = folder / source.name
+    shutil.copytree(source, copy, ignore=shutil.ignore_patterns("__pycache__"))
+    (copy / module).write_text(patched)
 
 
 def hunt(bug: PlantedBug, *, seeds: int, tests: Path, events: int | None = None) -> Find | None:
