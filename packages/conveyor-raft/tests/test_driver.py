@@ -13,7 +13,7 @@ from conveyor_raft.core.membership import Membership
 from conveyor_raft.core.messages import Heartbeat, Message
 from conveyor_raft.core.output import Output, Write
 from conveyor_raft.core.types import ClusterId, Identity, Incarnation, LogIndex, NodeId, Term
-from conveyor_raft.driver import Driver
+from conveyor_raft.runtime.driver import Driver
 from conveyor_raft.transport.base import EntryTrace
 from conveyor_raft.transport.memory import MemoryTransport
 from conveyor_raft.watch import Watchers

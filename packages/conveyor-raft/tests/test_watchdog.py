@@ -32,9 +32,9 @@ from conveyor_raft.core.types import (
     RaftRole,
     Term,
 )
-from conveyor_raft.driver import Driver
 from conveyor_raft.events import RaftEvent
 from conveyor_raft.observability.loop_stall_tracer import LoopStallTracer, where_is
+from conveyor_raft.runtime.driver import Driver
 from conveyor_raft.testing.cluster import memory_cluster, wait_for_leader
 from conveyor_raft.transport.memory import MemoryTransport
 from conveyor_raft.watch import Watchers

@@ -35,7 +35,6 @@ from conveyor_raft.core.change import MembershipChange
 from conveyor_raft.core.membership import Membership
 from conveyor_raft.core.messages import SnapshotMeta
 from conveyor_raft.core.types import LogIndex, Member, MembershipStatus, NodeId, RaftRole, Term
-from conveyor_raft.driver import Driver
 from conveyor_raft.errors import (
     ForkedProcess,
     InvalidChange,
@@ -53,6 +52,7 @@ from conveyor_raft.network import Peers, RaftNetwork
 from conveyor_raft.observability.telemetry import propose_span, traceparent_of
 from conveyor_raft.requests.waiters import Deadlines, within
 from conveyor_raft.runtime.admin_service import serve_operators
+from conveyor_raft.runtime.driver import Driver
 from conveyor_raft.runtime.lifecycle import NodeLifecycle
 from conveyor_raft.status import (
     Applied,

@@ -14,7 +14,6 @@ from typing import TypeVar, cast
 
 from conveyor_raft.backup.backups import machine_name, machine_version
 from conveyor_raft.config import RaftConfig
-from conveyor_raft.driver import Driver
 from conveyor_raft.errors import RaftError, UnknownOutcome
 from conveyor_raft.events import RaftEvent
 from conveyor_raft.isolated.application import Application
@@ -27,6 +26,7 @@ from conveyor_raft.network import Peers, RaftNetwork
 from conveyor_raft.observability.loop_stall_tracer import LoopStallTracer
 from conveyor_raft.observability.metrics import NodeMetrics, Observed, record_sample
 from conveyor_raft.observability.telemetry import look_for_tracing, record_span
+from conveyor_raft.runtime.driver import Driver
 from conveyor_raft.runtime.lifecycle import NodeLifecycle, in_words
 from conveyor_raft.status import Applied
 from conveyor_raft.storage.base import LogStorage

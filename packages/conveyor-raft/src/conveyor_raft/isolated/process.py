@@ -27,7 +27,6 @@ from conveyor_raft.config import RaftConfig
 from conveyor_raft.core.change import MembershipChange
 from conveyor_raft.core.messages import SnapshotMeta
 from conveyor_raft.core.types import LogIndex, NodeId
-from conveyor_raft.driver import Driver
 from conveyor_raft.errors import RaftError
 from conveyor_raft.events import RaftEvent
 from conveyor_raft.isolated.handover import ForwardingApplier, StateMachineProxy, Ticket, as_copy
@@ -38,6 +37,7 @@ from conveyor_raft.observability import audit_log, metrics, telemetry
 from conveyor_raft.observability.metrics import Sample
 from conveyor_raft.observability.telemetry import FinishedSpan
 from conveyor_raft.requests.waiters import ResultFuture
+from conveyor_raft.runtime.driver import Driver
 from conveyor_raft.status import LeadershipChanged
 
 _KEPT_MAX = 10_000

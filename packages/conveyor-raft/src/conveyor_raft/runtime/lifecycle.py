@@ -25,7 +25,6 @@ from conveyor_raft.core.loading import LoadedState, first_state
 from conveyor_raft.core.membership import Membership
 from conveyor_raft.core.messages import Message
 from conveyor_raft.core.types import EntryKind, Identity, LogIndex, Member, NodeId, RaftRole
-from conveyor_raft.driver import Driver
 from conveyor_raft.errors import (
     Corrupt,
     ForkedProcess,
@@ -41,6 +40,7 @@ from conveyor_raft.machines.sessions import SessionLayer
 from conveyor_raft.network import Peers, RaftNetwork
 from conveyor_raft.runtime.adapters import storage_of, transport_of
 from conveyor_raft.runtime.applier import Applier
+from conveyor_raft.runtime.driver import Driver
 from conveyor_raft.status import Applied
 from conveyor_raft.storage.base import LogStorage, Stored
 from conveyor_raft.support.shielded_tasks import run_to_the_end
