@@ -1,20 +1,17 @@
-"""A channel to the router cluster that finds the leader by itself.
+"""A channel to the router cluster that finds the leader automatically.
 
-Any list of router addresses is a good start; each channel begins elsewhere in it. Each call goes to
-the router last known to lead; a not-leader answer names the leader's address, which is followed for
-at most `HOPS_MAX` hops in a row before the channel pauses (an election is on) and starts over with
-all the routers it knows.
-Members named by answers are remembered, so one reachable address is enough even after all of the
-given ones are gone.
+The channel can start from any list of router addresses, and each channel starts at a different one.
+A call goes to the last known leader. The channel follows up to `HOPS_MAX` not-leader redirects in a
+row, then assumes an election, waits, and tries all known routers again. It also learns member
+addresses from responses, so it keeps working after all initial addresses are gone.
 
-What is repeated: always what was *surely not done* (nothing was sent, or the router said so), and
-what is declared `repeatable` also after an unknown outcome. Everything ends with the call's
-deadline.
+A call is retried until its deadline if it certainly had no effect: nothing was sent, or the router
+said so. A `repeatable` call is also retried after an unknown outcome.
 
-Whether a request left this machine is known because a channel is brought to READY before the call
-is made: a refused connection fails there, before anything is sent. A host that does not answer is
-left after a second. One that does, and has to shake hands, has half of the call's time for it, and
-goes on with it while another router is asked.
+To know whether a request was sent, the channel waits for READY before each call, so a refused
+connection fails before anything is sent. An unresponsive host is abandoned after one second. A
+responsive host gets half of the call's timeout for the TLS handshake, which continues in the
+background while the next router is tried.
 """
 
 from __future__ import annotations
@@ -45,7 +42,7 @@ from conveyor_grpc.knock import knocking
 from conveyor_grpc.watched_router import WatchedRouter
 from conveyor_sdk.process.channels import open_channel
 
-if TYPE_CHECKING:  # who speaks in the clear needs no cryptography
+if TYPE_CHECKING:  # Plaintext clients should not have to import `cryptography`.
     from conveyor_grpc.identity.call_security import CallSecurity, Presented
 
 Request = TypeVar("Request")
@@ -58,22 +55,23 @@ TIMEOUT_S = 5.0
 
 HOPS_MAX = 3
 UNANSWERED_S = 1.0
-"""A host that has not answered for so long has gone."""
+"""A host that does not accept a TCP connection within this time is considered down."""
 CONNECT_TIMEOUT_S = 2.0
-"""So long a connection in the clear may take, and a handshake at least: it may take half of the
-call's time."""
+"""The timeout of a plaintext connect, and the minimum timeout of a TLS handshake."""
 HANDSHAKE_MAX_S = 10.0
-"""Routers end a handshake that takes longer."""
+"""Routers abort handshakes that take longer."""
 PAUSE_MIN_S, PAUSE_MAX_S = 0.05, 1.0
 LEARNED_MAX = 32
-"""Bound on remembered addresses; a cluster has three to seven routers."""
+"""The limit on learned addresses. A cluster has three to seven routers."""
 
 
 def split_endpoints(text: str) -> list[str]:
-    """Split a comma list such as `CLUSTER_ENDPOINT` holds; blanks and repetitions are dropped.
+    """Split a comma-separated address list such as `CLUSTER_ENDPOINT`.
+
+    Blank and duplicate entries are dropped.
 
     Raises:
-        ValueError: for an entry that is not `host:port`, or an empty list.
+        ValueError: An entry is not `host:port`, or the list is empty.
     """
     endpoints = list(dict.fromkeys(part.strip() for part in text.split(",") if part.strip()))
     for endpoint in endpoints:
@@ -86,8 +84,15 @@ def split_endpoints(text: str) -> list[str]:
 
 
 class LeaderChannel:
-    """Calls the leading router of one cluster. Safe to share within one event loop; close it
-    at the end.
+    """A channel to the leader of one router cluster.
+
+    It can be shared within one event loop. Close it when you are done, or use it as an async
+    context manager:
+
+    ```python
+    async with LeaderChannel(["127.0.0.1:50051"]) as channel:
+        status = await RouterAdminClient(channel).cluster_status()
+    ```
     """
 
     def __init__(
@@ -100,15 +105,16 @@ class LeaderChannel:
         security: CallSecurity | None = None,
         metadata: Sequence[tuple[str, str]] | None = None,
     ) -> None:
-        """Prepare a channel; nothing is connected until the first call.
+        """Create a channel. It connects on the first call.
 
         Args:
-            endpoints: client addresses `host:port` of any routers.
-            message_bytes_max: largest message in either direction.
-            keepalive_interval_s: pause between keepalive pings on an idle connection.
-            credentials: TLS; None speaks plaintext.
-            security: TLS as this process, which follows the renewals of its certificate.
-            metadata: goes with every call.
+            endpoints: The `host:port` client addresses of any routers.
+            message_bytes_max: The largest message in either direction.
+            keepalive_interval_s: The interval between keepalive pings on an idle connection.
+            credentials: Static TLS credentials. Without these or `security`, the channel uses
+                plaintext.
+            security: This process's TLS identity. The channel picks up renewed certificates.
+            metadata: Metadata to send with every call.
         """
         if not endpoints:
             raise ValueError("a LeaderChannel needs at least one router address")
@@ -118,26 +124,26 @@ class LeaderChannel:
         self._watching = WatchedRouter()
         self._leader: str | None = None
         self._watched: str | None = None
-        # The first call goes where the table will be watched: one connection less.
+        # Send the first call to the router that will serve the table watch, to save a connection.
         self._next = self._given.index(min(self._given, key=self._watching.rank))
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._users: Counter[grpc.aio.Channel] = Counter()
-        """How many calls use a channel at the moment."""
+        """The number of calls that are using each channel."""
         self._credentials = credentials
         self._security = security
         self._metadata = metadata
         self._presented: dict[str, Presented] = {}
-        """By address: what a secured channel was made with."""
+        """The credentials that each secured channel was opened with, by address."""
         self._options: dict[str, int | str] = {
             "grpc.max_send_message_length": message_bytes_max,
             "grpc.max_receive_message_length": message_bytes_max,
             "grpc.keepalive_time_ms": keepalive_interval_s * 1000,
-            # Answers are small: to measure what the line holds takes a ping for each of them.
+            # Responses are small, and BDP probing would add a ping to each of them.
             "grpc.http2.bdp_probe": 0,
             **({} if security is None else security.options),
         }
         self._shakes_hands = credentials is not None or security is not None
-        if self._shakes_hands:  # for so long gRPC goes on with an attempt to connect
+        if self._shakes_hands:  # gRPC also uses the minimum backoff as its connect timeout.
             self._options["grpc.min_reconnect_backoff_ms"] = int(HANDSHAKE_MAX_S * 1000)
 
     async def __aenter__(self) -> Self:
@@ -152,34 +158,33 @@ class LeaderChannel:
         await self.close()
 
     async def close(self) -> None:
-        """End all connections; calls under way fail."""
+        """Close all connections. Calls in flight fail."""
         channels, self._channels = self._channels, {}
         for channel in channels.values():
             await channel.close()
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """All router addresses known: the given ones, then the learned ones."""
+        """All known router addresses: the initial ones, then the learned ones."""
         return self._given + tuple(
             address for address in self._learned if address not in self._given
         )
 
     @property
     def leader(self) -> str | None:
-        """Address of the router that last answered for the leader: by all that is known the leader
-        itself, or a router that passes on what this client asks.
+        """The address of the last router that served a call for the leader.
+
+        This is the leader itself, or a follower that relays this client's requests.
         """
         return self._leader
 
     @property
     def watched(self) -> str | None:
-        """Address of the router at which the latest stream was opened."""
+        """The address of the router on which the latest stream was opened."""
         return self._watched
 
     def learn(self, addresses: Iterable[str]) -> None:
-        """Remember the addresses of all routers, as an answer named them; the oldest ones make
-        room.
-        """
+        """Add the member addresses from a response, evicting the oldest learned ones if needed."""
         members = tuple(filter(None, addresses))
         self._members = members or self._members
         for address in members:
@@ -199,15 +204,16 @@ class LeaderChannel:
         """Call `method` on the leader.
 
         Args:
-            method: takes a channel, returns the stub's method: `lambda channel:
+            method: Returns the stub method for a channel, such as `lambda channel:
                 RouterAdminStub(channel).Apply`.
-            request: the message.
-            timeout_s: deadline of the whole, redirections and repetitions included.
-            repeatable: the call is idempotent, so an unknown outcome is tried again too.
+            request: The request message.
+            timeout_s: The overall timeout, including redirects and retries.
+            repeatable: Whether the call is idempotent and may be retried after an unknown outcome.
 
         Raises:
-            ControlError: what the router refused, or `UnreachableError`, `NotLeaderError` (nobody
-                leads), `DeadlineError`, `UnknownOutcomeError`.
+            ControlError: The router rejected the request, or the call failed with
+                `UnreachableError`, `NotLeaderError` (there is no leader), `DeadlineError` or
+                `UnknownOutcomeError`.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
@@ -243,22 +249,20 @@ class LeaderChannel:
         endpoint: str | None = None,
         timeout_s: float = TIMEOUT_S,
     ) -> Response:
-        """Call `method` on one router, whichever role it has: `endpoint`, else the first
-        that answers.
-        """
+        """Call `method` on `endpoint`, or on the first router that responds, leader or not."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         candidates = [endpoint] if endpoint is not None else self._in_turn()
         last: ControlError | None = None
         for place, address in enumerate(candidates):
-            # Each gets its share of what is left, so a router that hangs does not take it all.
+            # Split the remaining time, so that one hung router cannot use all of it.
             now = loop.time()
             share_s = (deadline - now) / (len(candidates) - place)
             try:
                 return await self._attempt(address, method, request, now + share_s)
             except (DeadlineError, NotReadyError, UnreachableError) as error:
                 last = error
-        raise last or DeadlineError(f"no router answered within {timeout_s} s", retry_safe=True)
+        raise last or DeadlineError(f"no router responded within {timeout_s} s", retry_safe=True)
 
     async def stream_any(
         self,
@@ -268,20 +272,19 @@ class LeaderChannel:
         silence_s: float,
         movable: bool = False,
     ) -> AsyncGenerator[Response, None]:
-        """Read a server stream from the router that this client prefers (`watched_router`), or
-        from another one after a stream that ended there.
+        """Read a server stream from this client's preferred router until the server ends it.
 
-        Ends when the server ends it.
+        After a stream ends, the next one is opened on a different router.
 
         Args:
-            method: takes a channel, returns the stub's method.
-            request: the message that opens the stream.
-            silence_s: a stream without a message for this long is taken for dead.
-            movable: end also when the preferred router is there (again), or this process has a new
-                certificate; open another stream then.
+            method: Returns the stub method for a channel.
+            request: The message that opens the stream.
+            silence_s: The stream is considered dead after this long without a message.
+            movable: Also end the stream when the preferred router becomes available or this process
+                has a new certificate. The caller then opens a new stream.
 
         Raises:
-            ControlError: the stream broke; open another one.
+            ControlError: The stream failed. Open a new one.
         """
         now = asyncio.get_running_loop().time
         address = self._watching.choose(self._members or self._given, now())
@@ -304,7 +307,9 @@ class LeaderChannel:
                 finally:
                     stream.cancel()
         except TimeoutError:
-            raise DeadlineError(f"{address}: silent for {silence_s} s", retry_safe=True) from None
+            raise DeadlineError(
+                f"{address}: no message received for {silence_s} s", retry_safe=True
+            ) from None
         except grpc.aio.AioRpcError as error:
             raise from_rpc_error(error, address) from error
         finally:
@@ -312,7 +317,7 @@ class LeaderChannel:
                 self._watching.avoid(address, now())
 
     def _is_outdated(self, address: str, channel: grpc.aio.Channel) -> bool:
-        """Tell whether a channel has an older certificate than calls would have now."""
+        """Return whether a channel was opened with a certificate that has since been renewed."""
         security = self._security
         return security is not None and (
             self._channels.get(address) is not channel
@@ -320,7 +325,7 @@ class LeaderChannel:
         )
 
     async def _can_move(self, watched: str) -> bool:
-        """Tell whether a watch belongs at another router, and that one answers."""
+        """Return whether a watch should move to a preferred router that is reachable."""
         now_s = asyncio.get_running_loop().time()
         better = self._watching.choose(self._members or self._given, now_s)
         if better == watched:
@@ -341,7 +346,7 @@ class LeaderChannel:
         connect_s: float = math.inf,
         answer_s: float = math.inf,
     ) -> Response:
-        """Ask one router; it has so long to connect, then so long to answer."""
+        """Call one router, with separate timeouts for connecting and for the response."""
         now = asyncio.get_running_loop().time
         async with self._use(address) as channel:
             await self._connect(channel, address, min(deadline - now(), connect_s))
@@ -357,9 +362,10 @@ class LeaderChannel:
 
     @contextlib.asynccontextmanager
     async def _use(self, address: str) -> AsyncIterator[grpc.aio.Channel]:
-        """Give the channel to a router for one call; the last call that finds it broken closes it.
+        """Borrow the channel to a router for one call.
 
-        As long as it exists gRPC tries to connect once a second, whether anybody calls or not.
+        The last user of a broken channel closes it, because gRPC would otherwise try to reconnect
+        every second even without calls.
         """
         channel = await self._channel(address)
         self._users[channel] += 1
@@ -369,7 +375,8 @@ class LeaderChannel:
             self._users[channel] -= 1
             if not self._users[channel]:
                 del self._users[channel]
-                if self._channels.get(address) is not channel:  # one with a newer certificate is
+                # Replaced after a certificate renewal.
+                if self._channels.get(address) is not channel:
                     await channel.close()
                 elif channel.get_state() in _BROKEN:
                     del self._channels[address]
@@ -387,13 +394,16 @@ class LeaderChannel:
             return
         if self._leader == address:
             self._leader = None
-        said = f"router {address} cannot be reached; routers known: {', '.join(self.endpoints)}"
-        if self._security is not None:  # gRPC does not tell a failed handshake from a closed port
-            said += "; if it runs, compare its authorities and its clock with those here"
+        said = f"cannot connect to router {address}; known routers: {', '.join(self.endpoints)}"
+        if self._security is not None:  # gRPC reports a failed handshake like a closed port.
+            said += (
+                "; if it is running, check that both sides trust the same CA and that their "
+                "clocks agree"
+            )
         raise UnreachableError(said)
 
     async def _shake_hands(self, channel: grpc.aio.Channel, address: str, timeout_s: float) -> None:
-        """Give a router time to shake hands, if its host is there at all."""
+        """Wait for the TLS handshake, but give up early if the host is down."""
         knock_s = min(timeout_s, UNANSWERED_S / 2)
         if await _settled(channel, knock_s) or timeout_s <= knock_s:
             return
@@ -403,7 +413,7 @@ class LeaderChannel:
         if answered:
             await _settled(channel, timeout_s - UNANSWERED_S)
         elif not settled and self._channels.get(address) is channel:
-            del self._channels[address]  # the next call begins anew, in case it comes back
+            del self._channels[address]  # The next call reconnects from scratch.
 
     async def _channel(self, address: str) -> grpc.aio.Channel:
         if self._security is not None:
@@ -423,7 +433,7 @@ class LeaderChannel:
         return channel
 
     async def _renew(self, address: str, security: CallSecurity) -> None:
-        """Leave a channel that has an older certificate; its last call closes it."""
+        """Retire a channel that has an outdated certificate. Its last user closes it."""
         if self._presented.get(address) == security.newest():
             return
         old = self._channels.pop(address, None)
@@ -431,17 +441,17 @@ class LeaderChannel:
             await old.close()
 
     def _rotate(self) -> str:
-        """Return the next of all known addresses."""
+        """Return the next known address in round-robin order."""
         endpoints = self.endpoints
         self._next = (self._next + 1) % len(endpoints)
         return endpoints[self._next - 1]
 
     def _in_turn(self) -> list[str]:
-        """Return all addresses, the leader's first."""
+        """Return all addresses, with the leader's first."""
         return list(dict.fromkeys([*([self._leader] if self._leader else []), *self.endpoints]))
 
     def _redirect(self, error: ControlError, asked: str) -> str | None:
-        """Take in what `error` says about the cluster; return where to go next, if it says so."""
+        """Learn the addresses in `error`, and return the leader that it redirects to, if any."""
         if self._leader == asked:
             self._leader = None
         if not isinstance(error, NotLeaderError):
@@ -452,7 +462,7 @@ class LeaderChannel:
 
 
 def _interceptors() -> Sequence[grpc.aio.ClientInterceptor] | None:
-    """Return what carries the trace context, in a process in which somebody traces."""
+    """Return the tracing interceptors, or None if tracing is off in this process."""
     if "opentelemetry.trace" not in sys.modules:
         return None
     from conveyor_grpc.client_tracing import (  # noqa: PLC0415
@@ -464,7 +474,7 @@ def _interceptors() -> Sequence[grpc.aio.ClientInterceptor] | None:
 
 
 class _Route:
-    """Where one call goes next, and after which pause."""
+    """The retry state of one call: the next address to try and the backoff."""
 
     def __init__(self, channel: LeaderChannel, address: str) -> None:
         self._channel = channel
@@ -474,7 +484,7 @@ class _Route:
         self.address = address
 
     def after(self, error: ControlError) -> float:
-        """Take in a passing failure: set the next address, return the pause before it."""
+        """Choose the next address after a transient failure, and return the delay before it."""
         if isinstance(error, BusyError):
             return error.retry_after_s
         target = self._channel._redirect(error, self.address)
@@ -490,7 +500,7 @@ class _Route:
         elsewhere = self._failures % len(self._channel.endpoints)
         if elsewhere and isinstance(error, NotLeaderError | UnreachableError):
             return 0.0
-        # The routers are busy, or elect: others who wait do not come back in the same moment.
+        # The routers are busy or holding an election. Jitter keeps clients from retrying in step.
         pause_s, self._pause_s = self._pause_s, min(self._pause_s * 2, PAUSE_MAX_S)
         return pause_s * random.uniform(0.5, 1.5)
 
@@ -507,10 +517,10 @@ _BROKEN = (grpc.ChannelConnectivity.TRANSIENT_FAILURE, grpc.ChannelConnectivity.
 
 
 async def _settled(channel: grpc.aio.Channel, timeout_s: float) -> bool:
-    """Wait until a channel stands or cannot; return whether it does, or cannot, in time."""
+    """Wait until a channel is ready or has failed. Return False on a timeout."""
     settled = (grpc.ChannelConnectivity.READY, *_BROKEN)
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             while (state := channel.get_state(try_to_connect=True)) not in settled:
                 await channel.wait_for_state_change(state)
-    return channel.get_state() in settled  # perhaps while this process had no time to look
+    return channel.get_state() in settled  # It may have settled while the event loop was busy.

@@ -1,13 +1,10 @@
-"""A port in the clear that answers `grpc.health.v1.Health/Check`, and nothing else.
+"""A plaintext port that serves only `grpc.health.v1.Health/Check`.
 
-The kubelet's gRPC probe speaks no TLS, so it cannot ask at the ports of a secured process.
+The kubelet's gRPC probe does not support TLS, so it cannot use the ports of a secured process. The
+service `""` is SERVING while the event loop responds, and `ready` is SERVING while the process is
+ready.
 
-| service | SERVING |
-|---|---|
-| `""` | while the event loop of the process answers at all |
-| `ready` | while the process can do its work |
-
-Nobody proves who he is here: requests are small, and connections do not stay.
+The port is unauthenticated, so request size and connection lifetime are tightly limited.
 """
 
 from __future__ import annotations
@@ -22,7 +19,7 @@ from conveyor_grpc.errors import ListenError
 from conveyor_sdk.process.channels import make_server
 
 READY = "ready"
-"""The service by which readiness is asked for."""
+"""The service name for readiness checks."""
 
 _OPTIONS = (
     ("grpc.so_reuseport", 0),
@@ -40,23 +37,23 @@ _Answer = health_pb2.HealthCheckResponse
 async def health_port(
     hosts: Sequence[str], port: int, is_ready: Callable[[], bool], *, setting: str
 ) -> AsyncIterator[int]:
-    """Serve for as long as the context lasts; yield the port.
+    """Serve health checks for the duration of the context, and yield the port.
 
     Args:
-        hosts: Where to listen.
-        port: 0 takes a free one.
-        is_ready: Called for each question.
-        setting: What has named the port, for the error.
+        hosts: The addresses to listen on.
+        port: The port, or 0 for any free one.
+        is_ready: Called for each readiness check.
+        setting: The name of the port's setting, for error messages.
 
     Raises:
-        ListenError: The address is taken, or not ours.
+        ListenError: The port is in use, or the address is not local.
     """
 
     async def check(
         request: health_pb2.HealthCheckRequest, context: grpc.aio.ServicerContext[object, object]
     ) -> health_pb2.HealthCheckResponse:
         if request.service not in ("", READY):
-            await context.abort(grpc.StatusCode.NOT_FOUND, f'ask for "" or "{READY}"')
+            await context.abort(grpc.StatusCode.NOT_FOUND, f'unknown service; use "" or "{READY}"')
         serving = not request.service or is_ready()
         return _Answer(status=_Answer.SERVING if serving else _Answer.NOT_SERVING)
 
@@ -74,8 +71,8 @@ async def health_port(
                 port = server.add_insecure_port(address)
             except RuntimeError as error:
                 raise ListenError(
-                    f"cannot answer probes on {address}: the port is taken, or the address is not"
-                    f" one of this machine's; choose another {setting}"
+                    f"cannot serve health probes on {address}: the port is in use or the address "
+                    f"is not local; choose another {setting}"
                 ) from error
         await server.start()
         yield port

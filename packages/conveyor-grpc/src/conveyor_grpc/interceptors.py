@@ -1,17 +1,16 @@
-"""What happens around every call on a server.
+"""The server interceptors that wrap every call.
 
-From the outside in: the trace context is taken over from the caller, the number of calls
-in flight is bounded, a unary call gets a deadline of at most `DEADLINE_MAX_S`, and an exception
-becomes a status by the one table in `errors.py`. `client_tracing` has the other side.
+From the outside in, they continue the caller's trace, map exceptions to statuses (see `errors.py`),
+count calls, limit the calls in flight, and cap the deadline of unary calls at `DEADLINE_MAX_S`. The
+client side is in `client_tracing`.
 
-Each of these is an *around*: a function that takes the call's method and context and returns an
-asynchronous context manager. `AroundInterceptor` puts one around unary and streaming handlers
-alike, so a concern is written once.
+Each is an `Around`: a function that takes a call's method and context and returns an async context
+manager. `AroundInterceptor` applies one to both unary and streaming handlers.
 
-Tracing uses the OpenTelemetry API alone and costs next to nothing until a process configures the
-SDK. It is written here rather than taken from opentelemetry-instrumentation-grpc, which adds
-three dependencies with exact pins to a library and knows nothing of the error table. Health
-checks and reflection get no span. A span covers a whole stream, never a message.
+Tracing uses only the OpenTelemetry API and costs almost nothing until a process configures the SDK.
+opentelemetry-instrumentation-grpc is not used because it adds three exactly pinned dependencies and
+does not know Conveyor's errors. Health checks and reflection get no span, and a stream gets one
+span rather than one per message.
 """
 
 from __future__ import annotations
@@ -54,23 +53,23 @@ _tracer = trace.get_tracer("conveyor.grpc")
 
 Context = grpc.aio.ServicerContext[Any, Any]
 Around = Callable[[str, bool, Context], AbstractAsyncContextManager[None]]
-"""Takes the method's full name, whether it answers with a stream, and the call's context."""
+"""Takes the method's full name, whether the response is a stream, and the call's context."""
 
 
 class WrappingInterceptor(grpc.aio.ServerInterceptor, ABC):
-    """Serves each handler of a server as `wrap` returns it, which is asked once for each."""
+    """An interceptor that replaces each handler with the cached result of `wrap`."""
 
     def __init__(self) -> None:
         self._wrapped: dict[
             str, tuple[grpc.RpcMethodHandler[Any, Any], grpc.RpcMethodHandler[Any, Any]]
         ] = {}
-        """By method: a server's handler, and what is served instead."""
+        """The original and the wrapped handler, by method."""
 
     @abstractmethod
     def wrap(
         self, method: str, handler: grpc.RpcMethodHandler[Any, Any]
     ) -> grpc.RpcMethodHandler[Any, Any]:
-        """Return what is served instead of the handler of a method, by its full name."""
+        """Return the handler to serve instead of `handler`. `method` is the full name."""
 
     async def intercept_service(
         self,
@@ -79,7 +78,7 @@ class WrappingInterceptor(grpc.aio.ServerInterceptor, ABC):
         ],
         handler_call_details: grpc.HandlerCallDetails,
     ) -> grpc.RpcMethodHandler[Any, Any] | None:
-        """Return what serves a call; None: there is no such method."""
+        """Return the wrapped handler for a call, or None if the method does not exist."""
         handler = await continuation(handler_call_details)
         if handler is None:
             return None
@@ -91,7 +90,7 @@ class WrappingInterceptor(grpc.aio.ServerInterceptor, ABC):
 
 
 class AroundInterceptor(WrappingInterceptor):
-    """Puts one around on every unary-unary and unary-stream handler of a server."""
+    """Applies an `Around` to every unary-unary and unary-stream handler of a server."""
 
     def __init__(self, around: Around) -> None:
         super().__init__()
@@ -100,7 +99,7 @@ class AroundInterceptor(WrappingInterceptor):
     def wrap(
         self, method: str, handler: grpc.RpcMethodHandler[Any, Any]
     ) -> grpc.RpcMethodHandler[Any, Any]:
-        """Return the handler with the around on it."""
+        """Wrap a handler in the context manager."""
         if handler.request_streaming:
             return handler
         around = self._around
@@ -116,7 +115,7 @@ class AroundInterceptor(WrappingInterceptor):
                     async for message in stream(request, context):
                         yield message
 
-            # A handler either yields its messages or writes them, like that of grpc's own health.
+            # A handler either yields its messages or writes them, as gRPC's health servicer does.
             writes = inspect.iscoroutinefunction(stream)
             return grpc.unary_stream_rpc_method_handler(
                 answer_by_writing if writes else answer_with_stream,
@@ -136,7 +135,7 @@ class AroundInterceptor(WrappingInterceptor):
 
 @asynccontextmanager
 async def traced(name: str, streaming: bool, context: Context) -> AsyncIterator[None]:
-    """Continue the caller's trace with a server span; without either there is nothing to do."""
+    """Create a server span in the caller's trace, unless neither side is tracing."""
     if UNTRACED.fullmatch(name):
         yield
         return
@@ -163,7 +162,7 @@ async def traced(name: str, streaming: bool, context: Context) -> AsyncIterator[
 
 
 class CallStatistics:
-    """How often each method was called, how it ended, and how long unary calls took in all."""
+    """Call counts by method and result, and the total duration of unary calls."""
 
     def __init__(self) -> None:
         self.calls: Counter[tuple[str, str]] = Counter()
@@ -171,7 +170,7 @@ class CallStatistics:
 
     @asynccontextmanager
     async def counted(self, name: str, streaming: bool, context: Context) -> AsyncIterator[None]:
-        """Count a call by method and by the code of the error table, "ok" without one."""
+        """Count a call by method and error code, or "ok" if it succeeds."""
         began = time.perf_counter()
         method, code = name.rpartition("/")[2], "cancelled"
         try:
@@ -188,7 +187,7 @@ class CallStatistics:
 
 
 def bounded(calls_max: int = CALLS_MAX, streams_max: int = STREAMS_MAX) -> Around:
-    """Return an around that refuses calls above a number in flight, streams being counted apart."""
+    """Return an `Around` that limits the calls in flight, and separately the streams."""
     in_flight = {False: 0, True: 0}
     bound = {False: calls_max, True: streams_max}
 
@@ -197,7 +196,7 @@ def bounded(calls_max: int = CALLS_MAX, streams_max: int = STREAMS_MAX) -> Aroun
         if in_flight[streaming] >= bound[streaming]:
             kind = "streams" if streaming else "calls"
             raise BusyError(
-                f"{bound[streaming]} {kind} are in flight at this router, which is its limit",
+                f"this router has reached its limit of {bound[streaming]} {kind} in flight",
                 retry_after_s=1.0,
             )
         in_flight[streaming] += 1
@@ -211,9 +210,7 @@ def bounded(calls_max: int = CALLS_MAX, streams_max: int = STREAMS_MAX) -> Aroun
 
 @asynccontextmanager
 async def limited_in_time(name: str, streaming: bool, context: Context) -> AsyncIterator[None]:
-    """End a unary call at its caller's deadline, or after `DEADLINE_MAX_S`; streams watch
-    themselves.
-    """
+    """Abort a unary call at its deadline, or after `DEADLINE_MAX_S`. Streams are exempt."""
     if streaming:
         yield
         return
@@ -223,12 +220,12 @@ async def limited_in_time(name: str, streaming: bool, context: Context) -> Async
         async with asyncio.timeout(limit_s):
             yield
     except TimeoutError as error:
-        raise DeadlineError(f"{name} did not end within {limit_s:.1f} s") from error
+        raise DeadlineError(f"{name} did not finish within {limit_s:.1f} s") from error
 
 
 @asynccontextmanager
 async def answered_by_table(name: str, streaming: bool, context: Context) -> AsyncIterator[None]:
-    """Turn an exception into a status with an `ErrorDetail`; log what nobody expected."""
+    """Convert an exception to a status with an `ErrorDetail`, and log unexpected ones."""
     try:
         yield
     except grpc.aio.AbortError:
@@ -237,12 +234,14 @@ async def answered_by_table(name: str, streaming: bool, context: Context) -> Asy
         known = to_control_error(error)
         if known is None:
             _log.exception("%s failed unexpectedly", name)
-            known = InternalError(f"{type(error).__name__} in {name}; the router's log says more")
+            known = InternalError(
+                f"{type(error).__name__} in {name}; see the router's log for details"
+            )
         await abort(context, known)
 
 
 async def abort(context: Context, error: ControlError) -> None:
-    """End a call with `error`."""
+    """Abort a call with `error`."""
     detail = detail_of(error).SerializeToString()
     await context.abort(
         status_of(error), error.message[:2048], trailing_metadata=((DETAIL_KEY, detail),)
@@ -252,7 +251,7 @@ async def abort(context: Context, error: ControlError) -> None:
 def server_interceptors(
     statistics: CallStatistics, *, calls_max: int = CALLS_MAX, streams_max: int = STREAMS_MAX
 ) -> list[grpc.aio.ServerInterceptor]:
-    """Return what belongs on every Conveyor server: one interceptor, because each costs time."""
+    """Return the standard interceptors, combined into one because each adds overhead."""
     bound = bounded(calls_max, streams_max)
 
     @asynccontextmanager

@@ -1,9 +1,9 @@
-"""Whether a host is there at all, while a connection to it takes its time.
+"""A TCP probe that distinguishes a dead host from a slow TLS handshake.
 
-gRPC says of a connection that it is being made, and not what it waits for. A host that has gone is
-to be left soon. One that is there, and has a thousand others to shake hands with, is to be waited
-for: who goes to the next router gives that one the same work. A second TCP connection, on which
-nothing is said, tells them apart, since the system answers it and not the process.
+gRPC reports only that a channel is connecting. A client should abandon a dead host quickly, but
+wait for a router that is busy with many handshakes, because moving on would only load the next
+router. A second, empty TCP connection tells the two apart, since the kernel accepts it without
+involving the process.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from typing import Any
 
 @asynccontextmanager
 async def knocking(address: str) -> AsyncIterator[Callable[[], bool]]:
-    """Knock at `host:port`, and lend what tells whether anybody has answered by now.
+    """Start connecting to `host:port`, and yield a function that says whether it succeeded.
 
-    The system is asked, so the answer is right in a process that has had no time to look, too.
+    The function queries the kernel, so it is accurate even if the event loop has been busy.
     """
     with ExitStack() as stack:
         knocks: list[socket.socket] = []
@@ -32,7 +32,7 @@ async def knocking(address: str) -> AsyncIterator[Callable[[], bool]]:
 
 
 async def _knock(address: str, stack: ExitStack, knocks: list[socket.socket]) -> None:
-    """Begin a connection to each place that a name stands for."""
+    """Start a non-blocking connection to each address that the name resolves to."""
     with suppress(OSError):
         for family, kind, protocol, _, place in await _places(address):
             with suppress(OSError):
@@ -43,7 +43,7 @@ async def _knock(address: str, stack: ExitStack, knocks: list[socket.socket]) ->
 
 
 async def _places(address: str) -> Sequence[tuple[Any, ...]]:
-    """Look a name up; a number needs no thread for that."""
+    """Resolve a name. A numeric address needs no resolver thread."""
     host, _, port = address.rpartition(":")
     wanted = host.strip("[]"), int(port)
     kind = socket.SOCK_STREAM

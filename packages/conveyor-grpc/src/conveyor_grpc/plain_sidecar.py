@@ -1,4 +1,4 @@
-"""The way to a sidecar that is called without a certificate, for commands and the dashboard."""
+"""Plaintext channels to sidecars, for the CLI and the dashboard."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from conveyor_sdk.process.local_token import TokenError, bearer, is_beside, loca
 
 
 def plain_sidecar_channel(endpoint: str) -> LeaderChannel:
-    """Return a channel in the clear; on loopback it presents `CONVEYOR_LOCAL_TOKEN`, if set.
+    """Return a plaintext channel. On loopback it sends `CONVEYOR_LOCAL_TOKEN`, if set.
 
     Raises:
-        UnauthenticatedError: The variable gives no token.
+        UnauthenticatedError: The variable does not yield a valid token.
     """
     try:
         token = local_token(os.environ) if is_beside(endpoint) else ""

@@ -1,18 +1,16 @@
-"""What the router and the sidecar do as processes: logs and signals; `telemetry` has traces.
+"""Logging and signal handling for the router and sidecar processes.
 
-Needs the extra `process`. Libraries use stdlib logging and do not configure it; a process does so
-here, once, before its event loop starts.
+Requires the `process` extra. Libraries use stdlib logging without configuring it; a process
+configures it here once, before its event loop starts. For tracing, see `telemetry`.
 
-- Logs are one JSON object a line on stderr, from structlog and stdlib loggers alike, with the
-  trace and span id of the moment; or plain lines, for a person at a terminal. Whatever the process
-  writes there leaves by a thread of its own (`standard_error`): a log collector that hangs loses
-  lines, and stops nothing.
-- The first SIGTERM or SIGINT asks for a clean stop. A second SIGINT ends the process at once, and
-  so does a later SIGTERM; one that follows within a second is the same wish, for process managers
-  send it to a process group and to its leader, or after the SIGINT of a terminal.
-- SIGHUP means what it does elsewhere. A process that a terminal has started stops as cleanly when
-  that is closed, unless `nohup` lets it go on. To any other one it says that its settings have
-  changed (`systemctl reload`): it reads them again, or says that they count from the next start.
+- Logs from structlog and stdlib loggers go to stderr as one JSON object per line, with the current
+  trace and span IDs, or as plain text for a terminal. A separate thread writes them
+  (`standard_error`), so a hung log collector loses lines but blocks nothing.
+- The first SIGTERM or SIGINT starts a graceful shutdown, and a second one exits immediately. A
+  SIGTERM within one second of the first signal is ignored, because process managers signal both a
+  process group and its leader, or follow a terminal's SIGINT with a SIGTERM.
+- SIGHUP shuts down a process that has a terminal, unless it runs under `nohup`. Any other process
+  reloads its settings (`systemctl reload`), or logs that changes take effect at the next start.
 """
 
 from __future__ import annotations
@@ -38,9 +36,9 @@ from conveyor_sdk.log_lines import flush_standard_error
 __all__ = ["Telemetry", "configure_logging", "configure_telemetry", "stop_signals"]
 
 LAST_LINES_S = 0.3
-"""How long a process that ends at once lets its last lines leave."""
+"""How long an immediate exit waits for the remaining log lines to be written."""
 SAME_WISH_S = 1.0
-"""A SIGTERM that comes within this time after the first signal says nothing new."""
+"""A SIGTERM within this time of the first signal is treated as a duplicate."""
 
 
 def _with_trace(logger: Any, method: str, event: Any) -> Any:
@@ -63,7 +61,7 @@ def _on_one_line(logger: Any, method: str, event: Any) -> Any:
 
 
 def _spelled_out(text: str) -> str:
-    """Return a text without what would begin a line of its own, or move a terminal's cursor."""
+    """Escape the characters that would start a new line or control a terminal."""
     if text.isprintable():
         return text
     return "".join(one if one.isprintable() else json.dumps(one)[1:-1] for one in text)
@@ -71,7 +69,7 @@ def _spelled_out(text: str) -> str:
 
 def _renderers(form: Literal["json", "text"]) -> list[Any]:
     if form == "text":
-        # Plain tracebacks: those with local variables take seconds and print what users sent.
+        # Tracebacks with local variables take seconds to render and would print user data.
         plain = structlog.dev.plain_traceback
         return [
             _on_one_line,
@@ -90,16 +88,16 @@ def configure_logging(
     fields: Mapping[str, Any] | None = None,
     stream: Any = None,
 ) -> None:
-    """Send all logs, structlog's and stdlib's, and Python's warnings to stderr, a line each.
+    """Send structlog logs, stdlib logs and Python warnings to stderr, one line each.
 
-    Whoever logs does not wait for the reader.
+    Logging never blocks on the reader of stderr.
 
     Args:
-        level: lowest level that is written: debug, info, warning, error.
-        form: JSON objects, or text to be read by a person.
-        fields: put on every line, such as the node id. They mean the process on each of them: what
-            a line itself says under such a name is written as `other_<name>`.
-        stream: a text stream to write to instead, at once.
+        level: The lowest level to write: debug, info, warning or error.
+        form: JSON objects, or human-readable text.
+        fields: Fields that describe the process, such as the node ID, added to every line. A line's
+            own field of the same name is written as `other_<name>`.
+        stream: A text stream to write to synchronously, instead of stderr.
     """
     fixed = dict(fields or {})
 
@@ -146,11 +144,12 @@ def configure_logging(
 async def stop_signals(
     *, until_exit: bool = False, reload: Callable[[], None] | None = None
 ) -> AsyncIterator[asyncio.Event]:
-    """Yield an event that the first wish to stop sets; a signal that insists ends the process.
+    """Yield an event that the first stop signal sets. A repeated signal exits immediately.
 
     Args:
-        until_exit: The process ends after this: a repeated signal must not change its exit code.
-        reload: Reads the settings again.
+        until_exit: The process exits after the context, so a duplicate signal must not change its
+            exit code.
+        reload: Reloads the settings on SIGHUP.
     """
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
@@ -178,10 +177,10 @@ async def stop_signals(
 
     def on_hangup() -> None:
         if not has_terminal and reload is not None:
-            logging.getLogger(__name__).info("SIGHUP received, reading the settings again")
+            logging.getLogger(__name__).info("SIGHUP received, reloading the settings")
             reload()
         elif not has_terminal:
-            said = "SIGHUP received, going on; changed settings count from the next start"
+            said = "SIGHUP received and ignored; changed settings take effect at the next start"
             logging.getLogger(__name__).info(said)
         elif not stopping.is_set():
             on_signal(signal.SIGHUP)
@@ -207,7 +206,7 @@ async def stop_signals(
 
 
 def _has_terminal() -> bool:
-    """Tell whether this process belongs to a terminal."""
+    """Return whether this process has a controlling terminal."""
     try:
         os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY))
     except OSError:

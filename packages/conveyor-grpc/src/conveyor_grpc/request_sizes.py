@@ -1,9 +1,9 @@
-"""Refuses requests that would take far more work and memory than their size tells.
+"""Rejects requests that would cost far more time and memory than their size suggests.
 
-What for: in Protocol Buffers an element of a list takes two bytes, so a message within the limit of
-its size can have millions. Parsed, each may take a hundred times as much, and whoever looks at all
-of them keeps everybody else waiting. So those of a large request are counted in its bytes, before
-it is parsed. What has no lists is stepped over.
+An element of a repeated protobuf field can take only two bytes, so a message within the size limit
+can have millions. Parsing can multiply the size a hundredfold, and iterating over the elements
+blocks the event loop. The elements of a large request are therefore counted in its serialized form,
+before it is parsed. Submessages without repeated fields are skipped.
 """
 
 from __future__ import annotations
@@ -18,24 +18,24 @@ from google.protobuf.message import DecodeError, Message
 from conveyor_grpc.errors import InvalidRequestError, TooLargeError
 
 ELEMENTS_MAX = 200_000
-"""Of all lists of a request together. A source with ten thousand partitions has twice as many."""
+"""The limit over all lists of a request. A source with 10,000 partitions needs 20,000."""
 UNSUSPICIOUS_BYTES = 2 * ELEMENTS_MAX
-"""In so few bytes there cannot be more."""
+"""A request of at most this size cannot exceed `ELEMENTS_MAX`."""
 FIELDS_MAX = 1 << 19
-"""That are looked at, elements or not. In one MiB, which routers relay at a time, are no more."""
+"""The limit on scanned fields of any kind. A relayed batch of 1 MiB cannot exceed it."""
 _DEPTH_MAX = 100
 _VARINT, _SIZED = 0, 2
 _BYTES_OF = {1: 8, 3: 0, 4: 0, 5: 4}
-"""The other wire types: what follows their tag. The fields of a group count as its neighbours."""
+"""The value sizes of the other wire types. A group's fields count as fields of its parent."""
 _TEXTS = (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES)
 _CONTINUED = bytes(range(0x80, 0x100))
 
 
 def bounded_parser(parse: Callable[[bytes], Any] | None) -> Callable[[bytes], Any] | None:
-    """Return a parser of requests that tells callers what is wrong with theirs.
+    """Wrap a request parser so that it raises errors that can be returned to the caller.
 
-    It raises `InvalidRequestError` for what is no such message, and `TooLargeError` for one with
-    more than `ELEMENTS_MAX` elements. Without a parser, requests are bytes and stay so.
+    The wrapper raises `InvalidRequestError` for a malformed message, and `TooLargeError` for more
+    than `ELEMENTS_MAX` elements. If `parse` is None, requests stay as bytes and the result is None.
     """
     if parse is None:
         return None
@@ -46,25 +46,25 @@ def bounded_parser(parse: Callable[[bytes], Any] | None) -> Callable[[bytes], An
                 _Count(data).add(cast(Descriptor, empty.DESCRIPTOR), 0, len(data), _DEPTH_MAX)
             return parse(data)
         except DecodeError as error:
-            raise InvalidRequestError(f"the request cannot be read: {error}") from None
+            raise InvalidRequestError(f"cannot parse the request: {error}") from None
 
     return parsed
 
 
 class _Field(NamedTuple):
-    """One that is a list, or has some within."""
+    """A field that is repeated or may contain repeated fields."""
 
     name: str
     is_list: bool
     packs: bool
-    """Its elements are numbers, of which one field can hold many."""
+    """Whether the elements are numbers, which may be packed into one field."""
     within: Descriptor | None
-    """Its message, if that may have lists."""
+    """The field's message type, if it may contain repeated fields."""
 
 
 @cache
 def _counted(message: Descriptor) -> Mapping[int, _Field]:
-    """Return the fields of a message that count, by their numbers."""
+    """Return the fields of a message that need counting, by field number."""
     found = {}
     for field in message.fields:
         kind = field.message_type
@@ -77,18 +77,18 @@ def _counted(message: Descriptor) -> Mapping[int, _Field]:
 
 
 class _Count:
-    """What one request has, as far as it was looked at."""
+    """The running element and field counts of one request."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
         self._elements = self._fields = 0
 
     def add(self, message: Descriptor, at: int, end: int, depth: int) -> None:
-        """Count the message between two places.
+        """Count the message between two byte offsets.
 
         Raises:
-            TooLargeError: The request has too much.
-            DecodeError: It is none.
+            TooLargeError: The request exceeds a limit.
+            DecodeError: The request is malformed.
         """
         counted = _counted(message)
         while at < end:
@@ -101,13 +101,14 @@ class _Count:
             elif form in _BYTES_OF:
                 at += _BYTES_OF[form]
             else:
-                raise DecodeError(f"there is no wire type {form}")
+                raise DecodeError(f"invalid wire type {form}")
             if at + size > end or not depth:
-                raise DecodeError("a field is cut off, or nested too deeply")
+                raise DecodeError("a field is truncated or nested too deeply")
             self._fields += 1
             if self._fields > FIELDS_MAX:
                 raise TooLargeError(
-                    f"the request has more than {FIELDS_MAX:,} fields; send less at a time"
+                    f"the request has more than {FIELDS_MAX:,} fields; split it into smaller "
+                    "requests"
                 )
             field = counted.get(tag >> 3)
             if field is not None:
@@ -119,17 +120,17 @@ class _Count:
 
     def _add_elements(self, field: _Field, at: int, size: int) -> None:
         packed = field.packs and size
-        # A number ends with a byte below 0x80. No request to a router has numbers of fixed width.
+        # A varint ends with a byte below 0x80. No router request has packed fixed-width numbers.
         count = len(self._data[at : at + size].translate(None, _CONTINUED)) if packed else 1
         self._elements += count
         if self._elements > ELEMENTS_MAX:
             raise TooLargeError(
-                f"the lists of the request have more than {ELEMENTS_MAX:,} elements (one is"
-                f" {field.name}); send fewer at a time"
+                f"the lists of the request have more than {ELEMENTS_MAX:,} elements (limit "
+                f"reached in {field.name}); split it into smaller requests"
             )
 
     def _number(self, at: int) -> tuple[int, int]:
-        """Return the varint at a place, and the place behind it."""
+        """Return the varint at an offset, and the offset after it."""
         value = shift = 0
         for byte in self._data[at : at + 10]:
             at += 1
@@ -137,4 +138,4 @@ class _Count:
             if byte < 0x80:
                 return value, at
             shift += 7
-        raise DecodeError("a number is cut off, or too long")
+        raise DecodeError("a varint is truncated or too long")

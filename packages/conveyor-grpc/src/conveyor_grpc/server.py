@@ -1,12 +1,12 @@
-"""A gRPC server as Conveyor wants every one of its servers to be.
+"""A gRPC server with Conveyor's standard configuration.
 
-- `grpc.so_reuseport=0`: by default two processes may bind one port and Linux deals calls out
-  between them; here the second process gets an error.
-- Pending-request limits far above grpc's: at about a thousand not yet dispatched calls it cancels
-  some of them at random. Ours are bounded by the interceptors, which answer that they are busy.
-- Message size, keepalive and the pings that clients may send come from settings.
-- Health (the whole process under "", which says alive; each service by its name, which says ready),
-  reflection, and the interceptors are always there.
+- `grpc.so_reuseport=0`, so that a second process fails to bind the port. By default, Linux would
+  split the connections between the two.
+- The pending-request limits are far above gRPC's, which cancels calls at random once about a
+  thousand are waiting. The interceptors limit the calls instead, and respond with a busy error.
+- Message size and keepalive come from the settings.
+- Reflection, the standard interceptors and health are always enabled. The health of `""` reports
+  liveness, and that of each service reports readiness.
 """
 
 from __future__ import annotations
@@ -35,17 +35,18 @@ if TYPE_CHECKING:
 
 PENDING_MAX = 65_536
 HANDSHAKE_MAX_S = 10
-"""For so long a new connection may take to say what it is; gRPC's own figure is two minutes."""
+"""The handshake timeout for new connections. gRPC's default is two minutes."""
 UNREAD_STAYS_SMALL = [("grpc.http2.bdp_probe", 0)]
-"""gRPC takes 64 KiB of a message that nobody reads yet, and never learns to take more."""
+"""Keeps the flow-control window at 64 KiB, which bounds the memory of unread messages."""
 STREAMS_PER_CONNECTION = [("grpc.max_concurrent_streams", 256)]
-"""More than one caller may have under way; a client lets further calls wait. One that is taken back
-counts until Python has dealt with it, so gRPC itself refuses a flood of such, at little cost."""
+"""The limit is above the per-caller limits, and clients queue further calls. A cancelled call
+counts until Python has handled it, so gRPC itself cheaply rejects a flood of cancellations.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class ServerOptions:
-    """What settings decide about a server."""
+    """The configurable limits and credentials of a server."""
 
     message_bytes_max: int = 16 * 1024 * 1024
     keepalive_interval_s: int = 30
@@ -53,10 +54,10 @@ class ServerOptions:
     streams_max: int = STREAMS_MAX
     credentials: grpc.ServerCredentials | None = field(default=None, repr=False)
     loopback_in_the_clear: bool = False
-    """With credentials: they are for other machines, and loopback is for the processes here."""
+    """With `credentials`, use TLS only for other machines and plaintext on loopback."""
 
     def arguments(self) -> list[tuple[str, int]]:
-        """Return the channel arguments of grpc."""
+        """Return the gRPC channel arguments."""
         return [
             ("grpc.so_reuseport", 0),
             ("grpc.server.max_pending_requests", PENDING_MAX),
@@ -73,7 +74,10 @@ class ServerOptions:
 
 
 class Server:
-    """A server with health and reflection: add services, start, say when it is ready, stop."""
+    """A gRPC server with health and reflection.
+
+    Add services to `open()`, name them with `offers`, call `start`, and then `set_ready`.
+    """
 
     def __init__(
         self,
@@ -84,15 +88,15 @@ class Server:
         extra_interceptors: Sequence[grpc.aio.ServerInterceptor] = (),
         limited_callers: LimitedCallers | None = None,
     ) -> None:
-        """Prepare; nothing is bound yet.
+        """Create a server without binding its port.
 
         Args:
-            listen_address: `host:port`; port 0 takes a free one.
-            options: bounds and credentials.
-            further_hosts: bound as well, on the same port.
-            extra_interceptors: run inside of Conveyor's own.
-            limited_callers: runs outside of them; with it, a message is read when its caller is
-                known.
+            listen_address: `host:port`. Port 0 selects a free port.
+            options: Limits and credentials.
+            further_hosts: Additional hosts to listen on, with the same port.
+            extra_interceptors: Interceptors that run inside the standard ones.
+            limited_callers: Per-caller limits, which run outside the standard interceptors and
+                before a request is read.
         """
         self.options = options or ServerOptions()
         self._listen_address = listen_address
@@ -106,7 +110,7 @@ class Server:
         self._server: grpc.aio.Server | None = None
 
     def open(self) -> grpc.aio.Server:
-        """Return the grpc server to which `add_..._to_server` functions add services."""
+        """Return the underlying gRPC server, for the `add_..._to_server` functions."""
         if self._server is None:
             own = server_interceptors(
                 self.statistics,
@@ -124,21 +128,21 @@ class Server:
         return self._server
 
     def offers(self, names: Iterable[str]) -> None:
-        """Name the services that were added, for reflection and readiness."""
+        """Declare the names of the added services, for reflection and readiness."""
         self._services.extend(names)
 
     @property
     def address(self) -> str:
-        """The bound address, `host:port`; before `bind` the one to bind."""
+        """The bound address as `host:port`, or the configured address before `bind`."""
         if self._port is None:
             return self._listen_address
         return f"{self._listen_address.rpartition(':')[0]}:{self._port}"
 
     async def bind(self) -> str:
-        """Take the port, so that others can be told the address before services are added.
+        """Bind the port and return the address. Services can still be added afterwards.
 
         Raises:
-            ListenError: the address is taken, or not one of this machine's.
+            ListenError: The port is in use, or the address is not local.
         """
         try:
             port = self._add_port(address := self._listen_address)
@@ -147,8 +151,8 @@ class Server:
         except RuntimeError as error:
             await self.open().stop(None)
             raise ListenError(
-                f"cannot listen on {address}: the port is taken by another process, or the address"
-                " is not one of this machine's; stop the other process or choose another address"
+                f"cannot listen on {address}: the port is in use or the address is not local; "
+                "stop the other process or choose another address"
             ) from error
         self._port = port
         return self.address
@@ -160,7 +164,7 @@ class Server:
         return self.open().add_secure_port(address, credentials)
 
     async def start(self) -> None:
-        """Serve, after `bind` if that was not done. Readiness starts as not serving."""
+        """Start serving, and bind the port first if necessary. The services start as not ready."""
         if self._port is None:
             await self.bind()
         server = self.open()
@@ -171,7 +175,7 @@ class Server:
         await server.start()
 
     async def set_ready(self, ready: bool) -> None:
-        """Say through health whether the services can do their work."""
+        """Set the health status of all declared services."""
         status = (
             health_pb2.HealthCheckResponse.SERVING
             if ready
@@ -181,7 +185,7 @@ class Server:
             await self._health.set(name, status)
 
     async def stop(self, grace_s: float = 1.0) -> None:
-        """Refuse new calls, give those under way `grace_s`, end. Safe to call twice."""
+        """Reject new calls, wait `grace_s` for calls in flight, and stop. Idempotent."""
         if self._server is None:
             return
         server, self._server = self._server, None

@@ -1,4 +1,4 @@
-"""The services of a router are in conveyor-router; these names are found here, too."""
+"""Compatibility aliases for names that moved to conveyor-router."""
 
 from importlib import import_module
 from typing import Any
@@ -11,7 +11,7 @@ _MOVED = {
 
 
 def __getattr__(name: str) -> Any:
-    """Return what has moved; it needs conveyor-router."""
+    """Import a moved name. Requires conveyor-router."""
     if name not in _MOVED:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(import_module(_MOVED[name]), name)

@@ -1,4 +1,4 @@
-"""The services of a router are in conveyor-router; these names are found here, too."""
+"""Compatibility aliases for names that moved to conveyor-router."""
 
 from conveyor_router.assembly import add_services as add_services
 from conveyor_router.control_plane import ControlPlane as ControlPlane

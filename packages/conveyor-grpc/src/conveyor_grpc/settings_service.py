@@ -1,6 +1,6 @@
-"""`Settings`: what can change of this process while it runs, for operators.
+"""The `Settings` service, with which operators change the settings of a running process.
 
-Router and sidecar serve it alike; what the settings are is up to them (`LiveSettings`).
+Routers and sidecars both serve it, each with its own `LiveSettings`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ SERVICE = "conveyor.control.v1.Settings"
 
 
 class LiveSetting(Protocol):
-    """One setting as it is; see `conveyor_config.LiveSetting`."""
+    """The current state of one setting. See `conveyor_config.LiveSetting`."""
 
     @property
     def key(self) -> str: ...  # noqa: D102
@@ -39,20 +39,20 @@ class LiveSettings(Protocol):
 
     @property
     def refusals(self) -> type[Exception]:
-        """What `change` raises."""
+        """The exception class that `change` raises for invalid input."""
         ...
 
     def listed(self) -> Iterable[LiveSetting]:
-        """Return what can change."""
+        """Return the settings that can change at runtime."""
         ...
 
     def change(self, values: Mapping[str, str], for_s: float | None = None, by: str = "") -> None:
-        """Set all of these, or none."""
+        """Apply all values atomically."""
         ...
 
 
 class SettingsServicer(_Servicer):
-    """Answers for one process, whose `settings` these are."""
+    """Serves the live settings of one process."""
 
     def __init__(self, settings: LiveSettings) -> None:
         self._settings = settings
@@ -60,19 +60,19 @@ class SettingsServicer(_Servicer):
     async def ListSettings(  # noqa: N802
         self, request: wire.ListSettingsRequest, context: Context
     ) -> wire.ListSettingsResponse:
-        """Return what can change, as it is."""
+        """Return the settings that can change at runtime, with their current values."""
         return self._listed()
 
     async def ChangeSettings(  # noqa: N802
         self, request: wire.ChangeSettingsRequest, context: Context
     ) -> wire.ListSettingsResponse:
-        """Change settings until the process ends, or for a while."""
+        """Change settings for a given time, or until the process exits."""
         who = caller()
         for_s = None
         if request.HasField("lasting"):
             for_s = request.lasting.ToMilliseconds() / 1000
             if for_s <= 0:
-                raise InvalidRequestError("settings can be changed for a while, not for no time")
+                raise InvalidRequestError("the duration of a settings change must be positive")
         try:
             self._settings.change(dict(request.values), for_s, "" if who is None else str(who))
         except self._settings.refusals as error:

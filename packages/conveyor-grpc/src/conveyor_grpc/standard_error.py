@@ -1,9 +1,8 @@
-"""Standard error of a router or a sidecar: everything that is written there, without waiting.
+"""Makes writes to the standard error of a router or sidecar non-blocking.
 
-What for: log lines are not all. A traceback of the interpreter, a warning, the message of a refused
-setting go to `sys.stderr`, and each of them would wait for a log collector that hangs. So the
-process gives `sys.stderr` up for a stream that puts lines into the queue of the log. What is there
-at the end of the process is written out, as long as somebody reads.
+Interpreter tracebacks, warnings and settings errors bypass logging and would block on a hung log
+collector. The process therefore replaces `sys.stderr` with a stream that feeds the log queue. Lines
+still queued at exit are written as long as the reader accepts them.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ class _Lines(io.TextIOBase):
         return len(text)
 
     def flush(self) -> None:
-        """End a line that was begun; nobody waits here."""
+        """Queue a partial line, without blocking."""
         with self._lock:
             if self._rest:
                 self.write("\n")
@@ -50,9 +49,9 @@ class _Lines(io.TextIOBase):
 
 
 def take_standard_error() -> None:
-    """Let nothing in this process wait for who reads its standard error, from here to its end.
+    """Make `sys.stderr` non-blocking for the rest of the process's life.
 
-    A process calls it first. It does nothing if `sys.stderr` is not the process's own.
+    Call it first at startup. It does nothing if `sys.stderr` has been replaced.
     """
     queue = standard_error()
     if queue is not None:
@@ -60,7 +59,7 @@ def take_standard_error() -> None:
 
 
 def log_handler() -> logging.Handler:
-    """Return the handler for the log of a process, on its standard error if it has one."""
+    """Return the process's log handler, which writes to standard error if there is one."""
     take_standard_error()
     if isinstance(sys.stderr, _Lines):
         return LineHandler(sys.stderr.queue)

@@ -1,14 +1,12 @@
-"""What an operator's tools read from a router or a sidecar over HTTP.
+"""The HTTP endpoints for monitoring a router or sidecar.
 
-| page | |
-|---|---|
-| `/metrics` | numbers for Prometheus, read at the moment of the scrape |
-| `/readyz` | 200 while the process can do its work, else 503 with the reason |
-| `/healthz` | 200 while the process can answer at all |
+- `/metrics`: Prometheus metrics, collected at scrape time.
+- `/readyz`: 200 if the process is ready, otherwise 503 with the reason.
+- `/healthz`: 200 while the process responds.
 
-The server speaks just enough HTTP/1.1 for scrapers and probes, in the event loop of the process:
-one request per connection, bounded in size, time and number, so that it can neither hold up the
-process nor be used against it.
+The server runs in the process's event loop and implements only as much HTTP/1.1 as scrapers and
+probes need. It serves one request per connection and limits request size, time and concurrency, so
+that clients cannot stall the process.
 """
 
 from __future__ import annotations
@@ -28,12 +26,12 @@ _PHRASES = {200: "OK", 404: "Not Found", 405: "Method Not Allowed", 503: "Servic
 
 
 class StatusPages:
-    """The server of the pages.
+    """The HTTP server for metrics and probes.
 
     Args:
-        metrics: Returns the text for Prometheus.
-        content_type: Of that text.
-        obstacle: Returns why the process is not ready; empty if it is.
+        metrics: Returns the Prometheus exposition.
+        content_type: The exposition's content type.
+        obstacle: Returns why the process is not ready, or "" if it is.
     """
 
     def __init__(
@@ -49,10 +47,10 @@ class StatusPages:
         self._server: asyncio.Server | None = None
 
     async def start(self, host: str | Sequence[str], port: int) -> int:
-        """Bind and serve, on one host or several; return the port.
+        """Start serving on one or several hosts, and return the port.
 
         Raises:
-            OSError: The address is taken, or not ours.
+            OSError: The port is in use, or the address is not local.
         """
         hosts = [host] if isinstance(host, str) else host
         everywhere = wildcard_socket(hosts[0], port)
@@ -77,7 +75,7 @@ class StatusPages:
                     writer.write(await self._answer(await reader.readuntil(b"\r\n\r\n")))
                     await writer.drain()
         except (TimeoutError, OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-            pass  # a client that is slow, gone or garbled gets no answer
+            pass  # Slow, disconnected and malformed clients get no response.
         finally:
             self._connections -= 1
             writer.close()
@@ -99,7 +97,7 @@ class StatusPages:
 
     async def _page(self, method: str, path: str) -> tuple[int, bytes, str]:
         if method not in ("GET", "HEAD"):
-            return 405, b"only GET\n", _TEXT
+            return 405, b"method not allowed; use GET\n", _TEXT
         if path == "/metrics":
             metrics = self._metrics()
             text = metrics if isinstance(metrics, bytes) else await metrics
@@ -109,4 +107,4 @@ class StatusPages:
         if path == "/readyz":
             obstacle = self._obstacle()
             return (503 if obstacle else 200), f"{obstacle or 'ready'}\n".encode(), _TEXT
-        return 404, b"/metrics, /readyz and /healthz are here\n", _TEXT
+        return 404, b"not found; try /metrics, /readyz or /healthz\n", _TEXT

@@ -1,8 +1,8 @@
-"""Traces of a process, set up by OpenTelemetry's own configuration: all `OTEL_*` variables work.
+"""Sets up tracing with OpenTelemetry's own configurator, so all `OTEL_*` variables work.
 
-Needs the extra `process`. Libraries use OpenTelemetry's API and configure nothing; a process calls
-`configure_telemetry` once, before its event loop starts. Nothing of the SDK is imported unless
-something is to be sent: that takes a third of a process's start.
+Requires the `process` extra. Libraries use only the OpenTelemetry API, and a process calls
+`configure_telemetry` once before its event loop starts. The SDK is imported only if there is
+something to export, because the import takes a third of the startup time.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ _log = logging.getLogger(__name__)
 
 
 class Provider(Protocol):
-    """One of OpenTelemetry's providers."""
+    """An OpenTelemetry tracer, meter or logger provider."""
 
     def shutdown(self) -> None:
-        """Send what is left."""
+        """Flush the remaining data."""
 
 
 class Telemetry:
-    """What is configured, if anything; shut it down last, or the newest spans are lost."""
+    """The configured providers, if any. Shut them down last, or the final spans are lost."""
 
     def __init__(self, provider: Provider | None = None, *others: Provider) -> None:
         self._providers = () if provider is None else (provider, *others)
@@ -43,9 +43,7 @@ class Telemetry:
         return bool(self._providers)
 
     def shutdown(self, timeout_s: float = FLUSH_TIMEOUT_S) -> None:
-        """Send what is left, for at most `timeout_s`: an absent collector must not hold
-        up the end.
-        """
+        """Flush for at most `timeout_s`, so that an unavailable collector cannot delay the exit."""
         providers, self._providers = self._providers, ()
         flushers = [
             threading.Thread(target=provider.shutdown, name="telemetry-flush", daemon=True)
@@ -58,7 +56,7 @@ class Telemetry:
 
 
 def telemetry_is_wanted(environ: Mapping[str, str]) -> bool:
-    """Whether OpenTelemetry's variables name something that is to be sent somewhere."""
+    """Return whether the `OTEL_*` variables configure any export."""
     if environ.get("OTEL_SDK_DISABLED", "").strip().lower() == "true":
         return False
     exporters = {name: environ.get(name, "").strip().lower() for name in _EXPORTERS}
@@ -68,7 +66,7 @@ def telemetry_is_wanted(environ: Mapping[str, str]) -> bool:
 
 
 def process_name(default: str, environ: Mapping[str, str]) -> str:
-    """The name of this process, as OpenTelemetry's variables have it."""
+    """Return the service name from the `OTEL_*` variables, or `default`."""
     return (
         environ.get("OTEL_SERVICE_NAME")
         or _resource_attributes(environ).get("service.name")
@@ -84,16 +82,16 @@ def configure_telemetry(
     endpoint: str | None = None,
     attributes: Mapping[str, str] | None = None,
 ) -> Telemetry:
-    """Export spans if an endpoint is given here, and whatever else the `OTEL_*` variables ask for.
+    """Export spans to `endpoint`, and whatever else the `OTEL_*` variables configure.
 
-    What OpenTelemetry refuses is logged, and nothing is exported.
+    If OpenTelemetry rejects the configuration, the error is logged and nothing is exported.
 
     Args:
-        service_name: `service.name` of all spans, such as "conveyor-router".
-        version: `service.version`.
-        instance_id: `service.instance.id`; the node or sidecar id.
-        endpoint: `http://host:port` (plaintext) or `https://host:port`; it outweighs the variables.
-        attributes: further resource attributes.
+        service_name: The `service.name` of all spans, such as "conveyor-router".
+        version: The `service.version`.
+        instance_id: The `service.instance.id`: the node or sidecar ID.
+        endpoint: `http://host:port` (plaintext) or `https://host:port`. Overrides the variables.
+        attributes: Additional resource attributes.
     """
     if endpoint:
         os.environ[_ENDPOINT] = endpoint
@@ -105,7 +103,7 @@ def configure_telemetry(
     from opentelemetry import _logs, metrics, trace  # noqa: PLC0415
     from opentelemetry.sdk._configuration import _OTelSDKConfigurator  # noqa: PLC0415
 
-    class Configurator(_OTelSDKConfigurator):  # it is meant to be inherited from
+    class Configurator(_OTelSDKConfigurator):  # The class is designed for subclassing.
         pass
 
     resource = {
@@ -118,7 +116,9 @@ def configure_telemetry(
     try:
         Configurator().configure(resource_attributes=resource)  # type: ignore[no-untyped-call]
     except (RuntimeError, ValueError, ImportError) as error:
-        _log.warning("no traces are sent, OpenTelemetry refuses its settings: %s", error)
+        _log.warning(
+            "tracing is disabled because the OpenTelemetry settings are invalid: %s", error
+        )
         return Telemetry()
     _warn_of_tls()
     providers: list[Any] = [
@@ -127,7 +127,7 @@ def configure_telemetry(
         _logs.get_logger_provider(),
     ]
     for provider in providers:
-        atexit.unregister(provider.shutdown)  # it may take half a minute, and `Telemetry` does it
+        atexit.unregister(provider.shutdown)  # It can block for 30 s; `Telemetry` calls it instead.
     return Telemetry(*providers)
 
 
@@ -137,11 +137,12 @@ def _resource_attributes(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def _warn_of_tls() -> None:
-    """To OpenTelemetry an address alone means TLS, and a collector's usual port has none."""
+    """Warn that an endpoint without a scheme uses TLS, which most collectors do not."""
     endpoint = os.environ.get(_TRACES_ENDPOINT) or os.environ.get(_ENDPOINT, "")
     if endpoint and "://" not in endpoint and "OTEL_EXPORTER_OTLP_INSECURE" not in os.environ:
         _log.warning(
-            "traces go to %s by TLS, because it names no scheme; write http://%s for plaintext",
+            "sending traces to %s over TLS because the endpoint has no scheme; use http://%s for "
+            "plaintext",
             endpoint,
             endpoint,
         )

@@ -1,4 +1,4 @@
-"""Routers within a process are in `conveyor_router.testing`; their names are found here, too."""
+"""Compatibility aliases for names that moved to `conveyor_router.testing`."""
 
 from importlib import import_module
 from typing import Any
@@ -10,7 +10,7 @@ _MOVED = {
 
 
 def __getattr__(name: str) -> Any:
-    """Return what has moved; it needs conveyor-router."""
+    """Import a moved name. Requires conveyor-router."""
     if name not in _MOVED:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(import_module(_MOVED[name]), name)

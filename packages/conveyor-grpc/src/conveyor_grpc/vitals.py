@@ -1,6 +1,6 @@
-"""What a process finds out about itself for `conveyor doctor`: disk, certificate, settings.
+"""Self-diagnostics for `conveyor doctor`: disk space, certificate validity and settings.
 
-All of it is soft: it is told when somebody asks, and never enters the log. No secret is in it.
+Vitals are reported on request, are never written to the Raft log, and contain no secrets.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from conveyor_grpc.wire.sidecar_pb2 import Validity, Vitals
 
-if TYPE_CHECKING:  # who speaks in the clear needs no cryptography
+if TYPE_CHECKING:  # Plaintext processes should not have to import `cryptography`.
     from cryptography import x509
 
     from conveyor_grpc.identity.credentials import Credentials
@@ -25,10 +25,7 @@ if TYPE_CHECKING:  # who speaks in the clear needs no cryptography
 def own_vitals(
     data_dir: Path | None, credentials: Credentials | None, settings: Mapping[str, str]
 ) -> Vitals:
-    """Return those of this process, without what it does not have or cannot find out.
-
-    It looks at the disk, and so takes as long as that needs for an answer.
-    """
+    """Return this process's vitals, omitting any that are unavailable. Blocks on disk I/O."""
     vitals = Vitals(settings=settings)
     if data_dir is not None:
         try:
@@ -46,7 +43,7 @@ def own_vitals(
 
 
 def setting_texts(settings: object, keys: Iterable[str]) -> dict[str, str]:
-    """Return some settings by their keys, such as `backup.keep`; empty: it is not set."""
+    """Return settings as strings, by keys such as `backup.keep`. Unset values are empty."""
     return {key: _text(attrgetter(key)(settings)) for key in keys}
 
 
@@ -64,9 +61,10 @@ def _text(value: object) -> str:
 def _ends_first(
     certificate: PeerCertificate, authorities: tuple[x509.Certificate, ...]
 ) -> x509.Certificate | None:
-    """Return the authority that ends first of those on which a certificate rests.
+    """Return the first CA to expire in a certificate's chain.
 
-    Others that are believed do not count: while one replaces another, both are.
+    Other trusted CAs are ignored, because both the old and the new one are trusted during a
+    rotation.
     """
     now = min(time.time(), certificate.expires_at - 1)
     roots = [one for one in authorities if not certificate.distrusted([one], now)]

@@ -1,11 +1,11 @@
-"""Which router a client watches, so that the watches of a cluster spread over its routers.
+"""Spreads the watch streams of all clients across the routers.
 
-Each client ranks the routers by a hash of its own number and their addresses (rendezvous hashing).
-So a third of the clients prefers each of three; when a router goes, only its own clients move, and
-they spread over the others; when one comes, only those that prefer it move there.
+Each client ranks the routers by a hash of its own random number and their addresses (rendezvous
+hashing). When a router leaves, only its clients move, and they spread across the others. When a
+router joins, only the clients that prefer it move.
 
-A router at which a stream ended is avoided for a while, by each client for another time, which is
-also what keeps them from coming back to it all at once.
+After a stream ends, the client avoids that router for a random time, so that clients do not all
+return at once.
 """
 
 from __future__ import annotations
@@ -15,23 +15,23 @@ from collections.abc import Iterable
 from hashlib import blake2b
 
 AVOID_MIN_S, AVOID_MAX_S = 10.0, 40.0
-"""A router that comes back has its watches again within this time."""
+"""A router that recovers gets its watches back within this time."""
 
 
 class WatchedRouter:
-    """The choice of one client; times are seconds of any even clock."""
+    """One client's choice of router. Times are seconds on any monotonic clock."""
 
     def __init__(self, number: int | None = None) -> None:
-        """Prepare; `number` tells clients apart, None is a random one."""
+        """Create a chooser. `number` distinguishes clients and is random by default."""
         self._number = random.getrandbits(64) if number is None else number
         self._avoided: dict[str, float] = {}
         self._known: frozenset[str] = frozenset()
 
     def choose(self, routers: Iterable[str], now_s: float) -> str:
-        """Return the router to watch: the preferred one of those that are not avoided.
+        """Return the highest-ranked router that is not being avoided.
 
-        A router that joins later is avoided for a while first, so that not all clients move there
-        in the moment in which they hear of it.
+        A newly discovered router is avoided for a random time first, so that clients do not all
+        move to it at once.
         """
         known = frozenset(routers)
         for address in known - self._known if self._known else ():
@@ -45,9 +45,9 @@ class WatchedRouter:
         return min(known, key=lambda one: (self._avoided.get(one, 0.0), self.rank(one)))
 
     def avoid(self, address: str, now_s: float, least_s: float = AVOID_MIN_S) -> None:
-        """Choose others for a while, if there are any."""
+        """Prefer other routers for a random time, if there are any."""
         self._avoided[address] = now_s + random.uniform(least_s, AVOID_MAX_S)
 
     def rank(self, address: str) -> bytes:
-        """Return what sorts routers by preference."""
+        """Return a router's sort key. Lower is preferred."""
         return blake2b(f"{self._number} {address}".encode(), digest_size=8).digest()

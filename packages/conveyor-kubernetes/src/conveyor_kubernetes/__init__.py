@@ -1,3 +1,3 @@
-"""Conveyor's pipelines as resources of Kubernetes."""
+"""A controller that manages Conveyor pipelines as Kubernetes custom resources."""
 
 __version__ = "0.3.0"

@@ -12,10 +12,10 @@ from lightkube.core.exceptions import ConfigError
 
 
 def api_client() -> AsyncClient:
-    """Return a client with the pod's service account, or else the current kubeconfig context.
+    """Return a client for the pod's service account, or the current kubeconfig context.
 
     Raises:
-        ConfigError: there is neither, or a certificate file cannot be used.
+        ConfigError: Neither is available, or a certificate file is unusable.
     """
     config = KubeConfig.from_env().get()
     if config is None or config.user is None:

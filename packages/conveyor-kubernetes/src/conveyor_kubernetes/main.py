@@ -1,4 +1,4 @@
-"""The command `conveyor-kubernetes`: the controller of `Pipeline` objects as a process."""
+"""The `conveyor-kubernetes` command, which runs the controller for `Pipeline` objects."""
 
 from __future__ import annotations
 
@@ -26,22 +26,22 @@ from conveyor_kubernetes.pipeline_objects import ALL, PipelineObjects
 from conveyor_kubernetes.pod_identity import PodIdentity
 from conveyor_registry.model import split_endpoint
 
-_HELP = """Have Conveyor's routers run the Pipeline objects of a Kubernetes cluster.
+_HELP = """Run the Pipeline objects of a Kubernetes cluster on Conveyor's routers.
 
-What an object says is applied as `conveyor apply` does it; phase, version and reason are written
-into its status. A deleted object stays until its pipeline has ended.
+The controller applies each object like `conveyor apply`, and writes the pipeline's phase, version
+and reason to the object's status. A deleted object remains until its pipeline has stopped.
 
-In a pod it uses the pod's service account, elsewhere KUBECONFIG or ~/.kube/config:
+In a pod it uses the pod's service account. Elsewhere it uses KUBECONFIG or ~/.kube/config:
 
 \b
     conveyor-kubernetes --endpoint localhost:50051
 
-It keeps nothing on disk and may be stopped at any time; pipelines run without it. Let one process
-do it at a time.
+The controller is stateless, and pipelines keep running while it is stopped. Run only one instance
+at a time.
 
 \b
-Exit codes: 0 stopped as asked, 2 wrong settings or no access to Kubernetes,
-3 an address cannot be used.
+Exit codes: 0 graceful shutdown, 2 invalid settings or no access to Kubernetes,
+3 cannot listen on an address.
 """
 
 
@@ -54,7 +54,7 @@ Exit codes: 0 stopped as asked, 2 wrong settings or no access to Kubernetes,
     default="conveyor-router:50051",
     show_default=True,
     metavar="HOST:PORT[,…]",
-    help="Routers, any of them.",
+    help="Addresses of one or more routers.",
 )
 @click.option(
     "-n",
@@ -63,8 +63,10 @@ Exit codes: 0 stopped as asked, 2 wrong settings or no access to Kubernetes,
     multiple=True,
     envvar="CONVEYOR_NAMESPACES",
     show_envvar=True,
-    help="Look at this namespace only. Repeatable; the variable has them separated by blanks."
-    " [default: all]",
+    help=(
+        "Watch only this namespace. Repeat the option for several, or separate them with spaces "
+        "in the variable. [default: all]"
+    ),
 )
 @click.option(
     "--service-account-token",
@@ -72,23 +74,28 @@ Exit codes: 0 stopped as asked, 2 wrong settings or no access to Kubernetes,
     type=click.Path(path_type=Path),
     envvar="CONVEYOR_SECURITY__SERVICE_ACCOUNT_TOKEN",
     show_envvar=True,
-    help="The pod's token for the audience conveyor. It proves to secured routers who this is;"
-    " their security.kubernetes_operators has to name the service account.",
+    help=(
+        "File with the pod's service account token for the audience conveyor, used to "
+        "authenticate to secured routers. The routers' security.kubernetes_operators must list "
+        "the service account."
+    ),
 )
 @click.option(
     "--ca",
     type=click.Path(path_type=Path),
     envvar="CONVEYOR_SECURITY__CA",
     show_envvar=True,
-    help="PEM file with the authority of the routers. Belongs to the token.",
+    help="PEM file with the routers' CA certificate. Required with --service-account-token.",
 )
 @click.option(
     "--health-addr",
     envvar="CONVEYOR_HEALTH__LISTEN_ADDR",
     show_envvar=True,
     metavar="HOST:PORT",
-    help="Answer probes by gRPC here. The service `ready` is served while Kubernetes and the"
-    " routers answer.",
+    help=(
+        "Serve gRPC health probes on this address. The service `ready` reports SERVING while "
+        "both Kubernetes and the routers respond."
+    ),
 )
 @click.version_option(package_name="conveyor-kubernetes", prog_name="conveyor-kubernetes")
 def main(
@@ -98,9 +105,9 @@ def main(
     ca: Path | None,
     health_addr: str | None,
 ) -> None:
-    """Run the controller; see `_HELP`."""
+    """Run the controller. See `_HELP`."""
     if (token is None) != (ca is None):
-        raise click.UsageError("give --service-account-token and --ca together, or neither")
+        raise click.UsageError("--service-account-token and --ca must be used together")
     take_standard_error()
     try:
         endpoints = tuple(split_endpoints(endpoint))
@@ -110,7 +117,7 @@ def main(
         click.echo(f"conveyor-kubernetes: {error}", err=True)
         sys.exit(2)
     configure_logging(fields={"service": "conveyor-kubernetes"})
-    logging.getLogger("httpx2").setLevel(logging.WARNING)  # else a line for each request
+    logging.getLogger("httpx2").setLevel(logging.WARNING)  # It logs every request.
     identity = PodIdentity(endpoints, token, ca) if token and ca else None
     controller = _Controller(client, endpoints, namespaces or (ALL,), identity)
     try:
@@ -137,7 +144,7 @@ async def _run(
 
 
 class _Controller:
-    """Both sides, and the mirror between them."""
+    """Connects to Kubernetes and the routers, and runs the mirror between them."""
 
     def __init__(
         self,
@@ -153,12 +160,12 @@ class _Controller:
         self._mirror: Mirror | None = None
 
     def is_ready(self) -> bool:
-        """Tell whether both Kubernetes and the routers answer."""
+        """Return whether both Kubernetes and the routers respond."""
         reached = self._mirror is not None and self._mirror.reaches_routers
         return reached and self._objects.readable == self._namespaces
 
     async def run(self) -> None:
-        """Mirror, for ever."""
+        """Run until cancelled."""
         security = None if self._identity is None else await self._identity.security()
         async with (
             LeaderChannel(self._endpoints, security=security) as channel,

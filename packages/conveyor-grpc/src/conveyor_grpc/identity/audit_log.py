@@ -1,8 +1,8 @@
-"""The audit log: who changed what, from where, and whether it was done.
+"""The audit log: who changed what, from which address, and with what result.
 
-One line for each call of a person that changes something; `conveyor_raft.observability.audit_log` writes them,
-and has those of the Raft port. What sidecars and routers do by themselves stands elsewhere in the
-log.
+Each mutating call by a user produces one line, written by `conveyor_raft.observability.audit_log`,
+which also audits the Raft port. Calls that sidecars and routers make for themselves are not
+audited.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def _document(document: bytes) -> str:
         metadata = found["metadata"]
         return _key(found["kind"], metadata.get("namespace"), metadata["name"])
     except (ValueError, RecursionError, KeyError, TypeError, AttributeError):
-        return "a document that is none"
+        return "an invalid document"
 
 
 def _named(request: Any) -> str:
@@ -63,17 +63,17 @@ _CHANGES: Mapping[str, tuple[str, Callable[[Any], str]]] = {
     "Drop": ("drop", _letters),
     "Redrive": ("redrive", _letters),
     "Join": ("join as", lambda one: one.name),
-    "CreateToken": ("make a token for", lambda one: f"{one.uses or 1} {one.role}"),
+    "CreateToken": ("create a token for", lambda one: f"{one.uses or 1} {one.role}"),
     "DeleteToken": ("delete", lambda one: f"token {one.token_id}"),
     "WriteState": ("restore", lambda one: f"the state of {one.pipeline}/{one.stage}"),
     "PurgeState": ("purge", lambda one: f"the data of {one.pipeline} in {one.service}"),
     "Revoke": ("revoke", lambda one: f"{one.role} {one.name}"),
 }
-"""By method: what it is to do, and the words for what it is done to."""
+"""By method: the verb for the log line, and a function that describes the call's target."""
 
 
 def _changes_nothing(request: Any) -> bool:
-    """Whether a request only asks what would happen, or brings a part of what another one does."""
+    """Return whether a request is a dry run, or only stages data for a later request."""
     if type(request).__name__ == "WriteStateRequest":
         return not request.HasField("total")
     return getattr(request, "dry_run", False)
@@ -81,7 +81,7 @@ def _changes_nothing(request: Any) -> bool:
 
 @contextmanager
 def audited(caller: Principal, address: str, method: str, request: Any) -> Iterator[None]:
-    """Write a line about a call when it has ended, if a person changes something by it."""
+    """Write an audit line when the call ends, if it is a mutating call by a user."""
     name = method.rpartition("/")[2]
     change = _CHANGES.get(name)
     if change is None or caller.role in {Role.SIDECAR, Role.ROUTER} or _changes_nothing(request):
@@ -95,7 +95,7 @@ def audited(caller: Principal, address: str, method: str, request: Any) -> Itera
 def recorded(
     who: str, address: str, method: str, verb: str, what: str
 ) -> AbstractContextManager[None]:
-    """Write a line about what somebody does when it has ended, with how it did."""
+    """Write an audit line with the outcome of an action when the context exits."""
     return audit_log.recorded(who, address, method, verb, what, outcome_of=_outcome)
 
 

@@ -1,11 +1,10 @@
-"""`Authority`: the key that makes the certificates of one cluster.
+"""The certificate authority (CA) of a cluster.
 
-What for: nobody should have to make certificates by hand. The first router of a cluster makes an
-authority; every router has it, so any of them can renew a certificate.
+The first router creates the CA, so operators do not have to make certificates by hand. Every router
+has the CA's key and can renew certificates.
 
-Rules kept: an authority signs for processes and people, never for another authority; keys made here
-are P-256, which every release of gRPC speaks; a key leaves the process that made it only if that
-process writes it down (requests carry public keys). Times are seconds of the wall clock.
+The CA signs certificates for processes and users, never for another CA. Keys are P-256, which every
+gRPC release supports. Certificate requests carry only public keys. Times are wall-clock seconds.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from conveyor_grpc.identity.principals import Principal
 
 COMMON_NAME = "conveyor"
-"""The subject of an authority. Join tokens have its public key alone, so the name must be known."""
+"""The CA's subject. It is fixed because a join token contains only the CA's public key."""
 LIFETIME_S = 72 * 3600.0
-"""Of a certificate. It is renewed after a third, so it outlasts two days without any router."""
+"""The lifetime of a certificate. Renewal after a third leaves two days without any router."""
 SKEW_S = 300.0
-"""By so much clocks may differ: a new certificate is valid since then."""
+"""The tolerated clock skew. New certificates are backdated by this much."""
 _AUTHORITY_LIFETIME_S = 10 * 365 * 86_400.0
 _CURVE = ec.SECP256R1()
 _RSA_BITS_MIN = 2_048
@@ -36,24 +35,24 @@ _CONSTRAINTS = x509.BasicConstraints.oid
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """A certificate that others trust, and its key."""
+    """A CA certificate and its private key."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
 
     @classmethod
     def create(cls, now: float) -> Authority:
-        """Make a new one; it is valid for ten years."""
+        """Create a CA that is valid for ten years."""
         key = new_key()
         return cls(root_certificate(COMMON_NAME, key.public_key(), key, now), key)
 
     @classmethod
     def load(cls, certificate_pem: bytes, key_pem: bytes) -> Authority:
-        """Read one that exists; raise `ValueError` with the reason if it cannot issue anything."""
+        """Load an existing CA. Raise `ValueError` if it cannot issue certificates."""
         certificate = x509.load_pem_x509_certificates(certificate_pem)[0]
         key = load_key(key_pem)
         if certificate.public_key() != key.public_key():
-            raise ValueError("the key does not belong to the first certificate")
+            raise ValueError("the key does not match the first certificate")
         try:
             can_sign = certificate.extensions.get_extension_for_class(
                 x509.BasicConstraints
@@ -61,22 +60,22 @@ class Authority:
         except x509.ExtensionNotFound:
             can_sign = False
         if not can_sign:
-            raise ValueError("the certificate is not an authority's (basicConstraints CA)")
+            raise ValueError("the certificate is not a CA certificate (basicConstraints CA)")
         return cls(certificate, key)
 
     @property
     def pem(self) -> bytes:
-        """Its certificate, for those who trust it."""
+        """The CA certificate in PEM."""
         return self.certificate.public_bytes(serialization.Encoding.PEM)
 
     @property
     def expires_at(self) -> float:
-        """When it ends, and with it all that it has issued."""
+        """When the CA expires, and with it every certificate that it has issued."""
         return self.certificate.not_valid_after_utc.timestamp()
 
     @property
     def key_pem(self) -> bytes:
-        """Its key: whoever has it can be anybody in the cluster."""
+        """The private key in PEM. Its holder can impersonate any member of the cluster."""
         return key_pem(self.key)
 
     def issue(
@@ -88,13 +87,14 @@ class Authority:
         *,
         lifetime_s: float = LIFETIME_S,
     ) -> bytes:
-        """Return a certificate for somebody, as PEM; raise `ValueError` if this has expired."""
+        """Issue a PEM certificate for a principal. Raise `ValueError` if the CA has expired."""
         if now >= self.expires_at:
             raise ValueError(
-                f"the authority has expired on {self.certificate.not_valid_after_utc:%Y-%m-%d}, if"
-                " this machine's clock is right. Make another one (conveyor authority FOLDER), and"
-                " restart all routers with it as security.ca and security.ca_key; sidecars and"
-                " people need new tokens then"
+                "the certificate authority expired on "
+                f"{self.certificate.not_valid_after_utc:%Y-%m-%d}; if this machine's clock is "
+                "correct, create a new one (conveyor authority FOLDER), restart all routers with "
+                "it as security.ca and security.ca_key, and give sidecars and users new join "
+                "tokens"
             )
         names = [x509.DNSName(name) for name in principal.dns_names(trust_domain)]
         uri = x509.UniformResourceIdentifier(principal.uri(trust_domain))
@@ -107,7 +107,7 @@ class Authority:
             .add_extension(x509.SubjectAlternativeName([uri, *names]), critical=False)
         )
         with contextlib.suppress(x509.ExtensionNotFound):
-            # Two authorities of one name, while one replaces the other, are told apart by this.
+            # The key identifier distinguishes two CAs with the same name during a rotation.
             own = self.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
             issuer = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own.value)
             builder = builder.add_extension(issuer, critical=False)
@@ -121,11 +121,11 @@ def root_certificate(
     now: float,
     lifetime_s: float = _AUTHORITY_LIFETIME_S,
 ) -> x509.Certificate:
-    """Return a certificate that says of a key that it may sign others.
+    """Return a CA certificate for a public key.
 
-    Whoever trusts it looks at its name and key alone, and at no signature. So it can be made from
-    both by somebody who does not have the private key; `signer` is any key then. Only who signs
-    for himself gives his key an identifier: others could not know it.
+    Verifiers use only the name and key of a trust anchor and ignore its signature. A party without
+    the private key can therefore build one by passing any key as `signer`. Only a self-signed
+    certificate gets a key identifier, because another party could not know the real one.
     """
     usage = x509.KeyUsage(
         digital_signature=False,
@@ -165,48 +165,52 @@ def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def load_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
-    """Read a private key; raise `ValueError` if it is none that can be used here."""
+    """Load a private key. Raise `ValueError` unless it is an unencrypted P-256 key."""
     key = _private_key(pem)
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.curve.name != _CURVE.name:
-        raise ValueError("the key is not one of P-256 (openssl ecparam -name prime256v1 -genkey)")
+        raise ValueError(
+            "the key is not a P-256 key; create one with `openssl ecparam -name prime256v1 -genkey`"
+        )
     return key
 
 
 def load_any_key(pem: bytes) -> ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey:
-    """Read the key of a certificate that may come from elsewhere; raise `ValueError` if it is none
-    with which gRPC connects.
+    """Load the key of a certificate that may be externally issued.
+
+    Raises:
+        ValueError: gRPC does not support the key.
     """
     key = _private_key(pem)
     if isinstance(key, rsa.RSAPrivateKey) and key.key_size >= _RSA_BITS_MIN:
         return key
     if isinstance(key, ec.EllipticCurvePrivateKey) and key.curve.name == _CURVE.name:
         return key
-    raise ValueError(f"it has to be one of P-256, or of RSA with at least {_RSA_BITS_MIN} bits")
+    raise ValueError(f"it must be a P-256 key, or an RSA key of at least {_RSA_BITS_MIN} bits")
 
 
 def _private_key(pem: bytes) -> object:
     try:
         return serialization.load_pem_private_key(pem, password=None)
     except TypeError as error:
-        raise ValueError("the key has a password") from error
+        raise ValueError("the key is protected by a password") from error
 
 
 def request_for(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """Return a request for a certificate, which proves that the sender has the key."""
+    """Return a certificate signing request, which proves possession of the key."""
     request = x509.CertificateSigningRequestBuilder().subject_name(_name("request"))
     return request.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.DER)
 
 
 def key_in(request: bytes) -> ec.EllipticCurvePublicKey:
-    """Return the key of a request for a certificate; raise `ValueError` if it proves nothing."""
+    """Return the public key of a certificate signing request, or raise `ValueError`."""
     try:
         parsed = x509.load_der_x509_csr(request)
         key = parsed.public_key()
         proved = parsed.is_signature_valid
     except (ValueError, TypeError, InvalidSignature) as error:
-        raise ValueError(f"it is no request for a certificate: {error}") from error
+        raise ValueError(f"invalid certificate signing request: {error}") from error
     if not isinstance(key, ec.EllipticCurvePublicKey) or key.curve.name != _CURVE.name:
-        raise ValueError("the request has another key than one of P-256")
+        raise ValueError("the request's key is not a P-256 key")
     if not proved:
         raise ValueError("the request is not signed by its own key")
     return key

@@ -1,8 +1,8 @@
-"""The certificate authority in a backup, encrypted with a passphrase.
+"""Encrypts the certificate authority with a passphrase, for inclusion in backups.
 
-A restored cluster needs its original authority: sidecars and logins trust no other. The key is
-derived with scrypt, and AES-256-GCM encrypts and authenticates the authority. Only the fingerprint
-of its public key is readable without the passphrase.
+A restored cluster needs its original CA, because sidecars and users trust no other. The encryption
+key is derived with scrypt, and the CA is encrypted and authenticated with AES-256-GCM. Only the
+fingerprint of its public key is readable without the passphrase.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 from conveyor_grpc.identity.authority import Authority
 
 ATTACHMENT = "authority"
-"""Its name among the attachments of a backup."""
+"""The name of the CA's attachment in a backup."""
 PASSPHRASE_MIN = 12
 _FORMAT = 1
 _SCRYPT = {"n": 2**16, "r": 8, "p": 2}
@@ -104,7 +104,7 @@ def fingerprints(authorities_pem: bytes) -> list[str]:
 
 
 def fingerprint_in(attachment: str) -> str:
-    """Return the fingerprint of the encrypted authority; raises `ValueError` as `decrypt`."""
+    """Return the fingerprint of the encrypted CA. Raises `ValueError` like `decrypt`."""
     return _fields(attachment)["fingerprint"]
 
 

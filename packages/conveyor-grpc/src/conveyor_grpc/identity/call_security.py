@@ -1,4 +1,4 @@
-"""How calls to one kind of server are secured: as whom, and whom the server must prove to be."""
+"""The TLS settings of a client: its own identity and the expected server name."""
 
 from __future__ import annotations
 
@@ -12,44 +12,44 @@ from conveyor_grpc.identity.principals import router_name, sidecar_name
 
 
 class Presented(NamedTuple):
-    """What a channel has, in the order in which gRPC takes it; all PEM."""
+    """A channel's PEM credentials, in the order that `grpc.ssl_channel_credentials` takes."""
 
     authorities: bytes
     key: bytes
     chain: bytes
 
     def __repr__(self) -> str:
-        return "Presented(...)"  # without the key
+        return "Presented(...)"  # Keep the key out of logs.
 
 
 @dataclass(frozen=True, slots=True)
 class CallSecurity:
-    """What a channel needs. It keeps what it was made with, so a renewal needs another channel."""
+    """The TLS settings for a channel. A renewed certificate requires a new channel."""
 
     server_name: str
-    """The DNS name in the server's certificate; it is never resolved."""
+    """The DNS name expected in the server's certificate. It is never resolved."""
     newest: Callable[[], Presented] = field(repr=False)
 
     @classmethod
     def to_routers(cls, credentials: Credentials) -> CallSecurity:
-        """Return what calls to routers need."""
+        """Return the settings for calls to routers."""
         return cls(router_name(credentials.trust_domain), _newest_of(credentials))
 
     @classmethod
     def to_sidecars(cls, credentials: Credentials, namespace: str = "") -> CallSecurity:
-        """Return what calls to sidecars need, or to those of one namespace."""
+        """Return the settings for calls to any sidecar, or to the sidecars of one namespace."""
         return cls(sidecar_name(credentials.trust_domain, namespace), _newest_of(credentials))
 
     @classmethod
     def to_join(cls, token: JoinToken, now: float) -> CallSecurity:
-        """Return what the holder of a join token needs to call the routers."""
+        """Return the settings for calling the routers with a join token."""
         chain, key = token.credentials(now)
         presented = Presented(token.authorities_pem(now), key, chain)
         return cls(router_name(token.trust_domain), lambda: presented)
 
     @property
     def options(self) -> Mapping[str, str]:
-        """What a channel has to be told besides."""
+        """The additional channel options."""
         return {"grpc.ssl_target_name_override": self.server_name}
 
 

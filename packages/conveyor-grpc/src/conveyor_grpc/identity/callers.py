@@ -1,8 +1,8 @@
-"""Lets nobody call a server who has not proved who he is, and tells its handlers who calls.
+"""Authenticates the callers of a server and exposes their identity to handlers.
 
-It stands inside of Conveyor's own interceptor, whose error table answers for it, and covers every
-kind of method, streams in both directions too. A router may say for which person it calls, as for
-somebody who uses its dashboard: then the call has his rights, and his name in the audit log.
+The interceptor runs inside the standard Conveyor interceptor, which maps its errors, and covers all
+kinds of methods, including bidirectional streams. A router may call on behalf of a user, as it does
+for the dashboard. The call then has that user's permissions, and the user's name in the audit log.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ from conveyor_grpc.identity.audit_log import audited
 from conveyor_grpc.identity.principals import Principal, Role
 from conveyor_grpc.interceptors import Context, WrappingInterceptor, abort
 
-if TYPE_CHECKING:  # who speaks in the clear needs no cryptography
+if TYPE_CHECKING:  # Plaintext servers should not have to import `cryptography`.
     from conveyor_grpc.identity.credentials import Caller, Credentials
 
 _caller: ContextVar[Principal | None] = ContextVar("conveyor caller", default=None)
 _IN_THE_CLEAR = [b"insecure"]
 FOR_KEY = "conveyor-for"
-"""Names in a router's call for whom it is made, by the path of his URI."""
+"""The metadata key with which a router names the user that it calls for, by URI path."""
 _PEOPLE = frozenset({Role.OPERATOR, Role.READER})
 
 
 def caller() -> Principal | None:
-    """Return who makes the call that is being answered; None where callers prove nothing."""
+    """Return the caller of the current call, or None if callers are not authenticated."""
     return _caller.get()
 
 
 def _who_asks(caller: Principal, context: Context) -> Principal:
-    """Return for whom a call is made: the caller, or the person for whom a router makes it.
+    """Return the effective principal: the caller, or the user that a router calls for.
 
     Raises:
-        ValueError: a router names no person.
+        ValueError: A router named a principal that is not a user.
     """
     if caller.role is not Role.ROUTER:
         return caller
@@ -49,18 +49,20 @@ def _who_asks(caller: Principal, context: Context) -> Principal:
         if key == FOR_KEY:
             named = Principal.of_path(str(value))
             if named is None or named.role not in _PEOPLE:
-                raise ValueError(f"{caller} speaks for people alone, not for {str(value)!r:.200}")
+                raise ValueError(
+                    f"{caller} may act only on behalf of users, not {str(value)!r:.200}"
+                )
             return named
     return caller
 
 
 class CallerInterceptor(WrappingInterceptor):
-    """Checks callers against `access`. A sidecar's server lets nobody of another namespace in.
+    """Authenticates callers and applies `access`. A sidecar also rejects other namespaces.
 
     Args:
-        credentials: Of this process.
-        loopback_is_open: The server listens there in the clear: whoever calls so is a process of
-            this machine, and proves nothing.
+        credentials: This process's credentials.
+        loopback_is_open: The server accepts plaintext on loopback. Such callers are local processes
+            and are not authenticated.
     """
 
     def __init__(self, credentials: Credentials, *, loopback_is_open: bool = False) -> None:
@@ -69,11 +71,11 @@ class CallerInterceptor(WrappingInterceptor):
         self._loopback_is_open = loopback_is_open
 
     def _check(self, method: str, context: Context) -> tuple[Caller, Principal] | None:
-        """Return who calls, and for whom; None: a process beside this one.
+        """Return the caller and the effective principal, or None for a local plaintext caller.
 
         Raises:
-            UnauthenticatedError: nobody of this cluster.
-            DeniedError: somebody who may not call this.
+            UnauthenticatedError: The caller does not belong to this cluster.
+            DeniedError: The caller may not call this method.
         """
         known = context.auth_context()
         if self._loopback_is_open and known.get("transport_security_type") == _IN_THE_CLEAR:
@@ -92,7 +94,7 @@ class CallerInterceptor(WrappingInterceptor):
 
     @asynccontextmanager
     async def _admitted(self, method: str, request: Any, context: Context) -> AsyncIterator[None]:
-        """Let a call in, or end it; end it too when its caller cannot prove who he is any more."""
+        """Admit or reject a call, and abort it later if its certificate becomes invalid."""
         try:
             checked = self._check(method, context)
             if checked is not None:
@@ -127,7 +129,7 @@ class CallerInterceptor(WrappingInterceptor):
     def wrap(
         self, method: str, handler: grpc.RpcMethodHandler[Any, Any]
     ) -> grpc.RpcMethodHandler[Any, Any]:
-        """Return the handler with the check before it."""
+        """Wrap a handler with the access check."""
         name = f"{'stream' if handler.request_streaming else 'unary'}_" + (
             "stream" if handler.response_streaming else "unary"
         )
@@ -138,7 +140,7 @@ class CallerInterceptor(WrappingInterceptor):
                 return await inner(request, context)
 
         async def stream(request: Any, context: Context) -> None:
-            # Written and not yielded: what ends the call has to find it here, never in gRPC, which
+            # Write instead of yielding. A timeout must be raised here and not inside gRPC, which
             # would leave the caller without a status.
             async with self._admitted(method, request, context):
                 async for message in inner(request, context):

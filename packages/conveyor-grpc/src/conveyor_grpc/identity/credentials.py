@@ -1,17 +1,17 @@
-"""`Credentials`: as whom a process speaks to the others of its cluster, and who speaks to it.
+"""The TLS identity of a process, and the verification of its peers.
 
-What for: one certificate serves everything between processes: calls, records over both carriers,
-and Raft, which reads the same files. It is renewed while the process runs.
+One certificate secures all traffic between processes: calls, records on both transports, and Raft,
+which reads the same files. It is renewed while the process runs.
 
-Rules kept:
+Invariants:
 
-* TLS 1.3, and a certificate of both ends.
-* Who issued a certificate is proved again for each caller, not by the handshake alone: that also
-  lets holders of join tokens in, who may do nothing but ask for a certificate.
-* New connections use the newest files, which are looked at once a second at most. Files that cannot
-  be used are reported once, and the old ones stay in use.
-* A connection does not outlive the trust that it began with: whoever answers one for long is told
-  when the other end is revoked, or its authority is not believed any more (`watched`).
+- Connections use mutual TLS 1.3.
+- Each caller's issuer is verified again after the handshake, because the handshake also admits
+  holders of join tokens, who may only request a certificate.
+- New connections use the newest files, which are checked at most once per second. Unusable files
+  are reported once, and the previous ones stay in use.
+- A connection does not outlive the trust in its peer. Handlers of long-lived connections are
+  notified through `watched` when a peer is revoked or its CA is removed.
 """
 
 from __future__ import annotations
@@ -46,41 +46,41 @@ _log = logging.getLogger(__name__)
 
 LOOK_S = 1.0
 WATCH_S = 2.0
-"""How often the files are looked at while calls or connections are under way."""
+"""The interval at which the files are checked while calls or connections are open."""
 RENEWED_AFTER = 1 / 3
-"""Of a certificate's life."""
+"""The fraction of its lifetime after which a certificate is renewed."""
 CALLERS_MAX = 4_096
-"""Certificates that are remembered with whom they prove."""
+"""The size of the cache of verified certificates."""
 
 
 class Newcomers(Protocol):
-    """The join tokens of a cluster that are valid at the moment. Any thread may ask."""
+    """The currently valid join tokens of a cluster. Implementations must be thread-safe."""
 
     def anchors_pem(self) -> bytes:
-        """Return what has to be trusted so that their holders can connect."""
+        """Return the trust anchors that let token holders connect."""
         ...
 
     def anchor(self, token_id: str) -> x509.Certificate | None:
-        """Return that of one token; None: there is no such token, or it has ended."""
+        """Return the trust anchor of a token, or None if the token is unknown or has expired."""
         ...
 
 
 class IdentityError(Exception):
-    """A certificate, a key or authorities cannot be used; the text says which, and what to do."""
+    """A certificate, key or CA file is unusable. The message names it and the remedy."""
 
 
 class Caller(NamedTuple):
-    """Somebody who has proved who he is."""
+    """An authenticated peer."""
 
     principal: Principal
     certificate: PeerCertificate
     authorities: Sequence[x509.Certificate]
-    """Those that were believed at that time."""
+    """The CAs that were trusted when the peer was verified."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What the files hold at one moment, checked."""
+    """A validated snapshot of the identity files."""
 
     principal: Principal
     certificate: PeerCertificate
@@ -91,10 +91,10 @@ class Identity:
 
     @classmethod
     def read(cls, files: IdentityFiles, trust_domain: str, now: float) -> Identity:
-        """Read the files and check that they belong together.
+        """Read the files and check that they match.
 
         Raises:
-            IdentityError: they cannot be used.
+            IdentityError: The files are unusable.
         """
         chain_pem, key_pem, authorities_pem = (
             _content(path) for path in (files.certificate, files.key, files.authorities)
@@ -103,19 +103,21 @@ class Identity:
             certificate = PeerCertificate.read(x509.load_pem_x509_certificates(chain_pem))
             principal = principal_in(certificate.uris, trust_domain)
         except ValueError as error:
-            raise IdentityError(f"the certificate {files.certificate}: {error}") from error
+            raise IdentityError(f"invalid certificate {files.certificate}: {error}") from error
         try:
             authorities = tuple(x509.load_pem_x509_certificates(authorities_pem))
         except ValueError as error:
-            raise IdentityError(f"{files.authorities} holds no certificates: {error}") from error
+            raise IdentityError(f"{files.authorities} contains no certificates: {error}") from error
         if reason := keep_private(files.key):
             raise IdentityError(reason)
         try:
             key = load_any_key(key_pem)
         except ValueError as error:
-            raise IdentityError(f"the key {files.key}: {error}") from error
+            raise IdentityError(f"invalid key {files.key}: {error}") from error
         if key.public_key() != certificate.chain[0].public_key():
-            raise IdentityError(f"the key {files.key} is not that of {files.certificate}")
+            raise IdentityError(
+                f"the key {files.key} does not match the certificate {files.certificate}"
+            )
         if reason := certificate.distrusted(authorities, now):
             raise IdentityError(f"the certificate {files.certificate} cannot be used: {reason}")
         chain_pem, key_pem, authorities_pem = map(plain_pem, (chain_pem, key_pem, authorities_pem))
@@ -123,11 +125,11 @@ class Identity:
 
 
 def own_key(files: IdentityFiles) -> ec.EllipticCurvePrivateKey:
-    """Return the private key of a process, which it makes once.
+    """Return the process's private key, and create it on first use.
 
     Raises:
-        ValueError: the file holds none that can be used.
-        OSError: the folder cannot be read or written.
+        ValueError: The file does not contain a usable key.
+        OSError: The directory cannot be read or written.
     """
     if files.key.is_file():
         return load_key(files.key.read_bytes())
@@ -137,13 +139,13 @@ def own_key(files: IdentityFiles) -> ec.EllipticCurvePrivateKey:
 
 
 class Credentials:
-    """The identity of this process, as its files have it. Any thread may ask.
+    """The identity of this process, kept in sync with its files. Thread-safe.
 
     Args:
-        files: Where it is.
+        files: The paths of the identity files.
         trust_domain: The cluster's name in certificates.
-        newcomers: Who may connect besides those who have a certificate; of routers only.
-        wall: The clock that certificates mean.
+        newcomers: On routers, the join tokens whose holders may also connect.
+        wall: The wall clock for validity checks.
     """
 
     def __init__(
@@ -157,7 +159,7 @@ class Credentials:
         """Read the files.
 
         Raises:
-            IdentityError: they cannot be used.
+            IdentityError: The files are unusable.
         """
         self.files = files
         self.trust_domain = trust_domain
@@ -169,48 +171,50 @@ class Credentials:
         self._identity = Identity.read(files, trust_domain, wall())
         self._callers: dict[bytes, Caller] = {}
         self._joining: dict[bytes, Caller] = {}
-        """Newcomers, apart: anybody may be one where pods join, and they must crowd nobody out."""
+        """A separate cache, because any client can pose as a joining pod and must not evict
+        members.
+        """
         self._revoked: Mapping[str, float] = {}
         self._watchers: set[Callable[[], None]] = set()
         self._watching: asyncio.TimerHandle | None = None
 
     @property
     def principal(self) -> Principal:
-        """Who this process is."""
+        """The principal of this process."""
         return self._identity.principal
 
     @property
     def is_old(self) -> bool:
-        """Whether it is time for the next certificate: a third of this one's life is over."""
+        """Whether the certificate is due for renewal, after a third of its lifetime."""
         certificate = self.newest().certificate
         life_s = certificate.expires_at - certificate.valid_from
         return self._wall() > certificate.valid_from + RENEWED_AFTER * life_s
 
     @property
     def has_expired(self) -> bool:
-        """Whether it is too late for a renewal: nobody takes this certificate any more."""
+        """Whether the certificate has expired and can no longer be renewed."""
         return self._wall() >= self.newest().certificate.expires_at
 
     def require(self, principal: Principal) -> None:
-        """Raise unless the files are those of a principal.
+        """Check that the files belong to `principal`.
 
         Raises:
-            IdentityError: naming whose they are.
+            IdentityError: They belong to another principal.
         """
         if self.principal != principal:
             raise IdentityError(
-                f"the certificate {self.files.certificate} is that of {self.principal}, and this is"
-                f" {principal}"
+                f"the certificate {self.files.certificate} was issued to {self.principal}, but "
+                f"this process is {principal}"
             )
 
     def newest(self) -> Identity:
-        """Return what new connections use, after a look at the files."""
+        """Return the identity for new connections, reloading the files if they have changed."""
         if time.monotonic() - self._looked_at >= LOOK_S:
             self.refresh()
         return self._identity
 
     def refresh(self) -> None:
-        """Look at the files now."""
+        """Reload the files now if they have changed."""
         self._looked_at = time.monotonic()
         stamps = self._stamped()
         if stamps == self._stamps:
@@ -218,31 +222,32 @@ class Credentials:
         try:
             identity = Identity.read(self.files, self.trust_domain, self._wall())
         except IdentityError as error:
-            if self._complaint != str(error):  # a moment of disagreement between files is normal
+            if self._complaint != str(error):  # The files can briefly mismatch during a renewal.
                 self._complaint = str(error)
-                _log.warning("the certificate that was there stays in use: %s", error)
+                _log.warning("keeping the current certificate: %s", error)
             return
         believed = self._identity.authorities
-        if identity.authorities == believed:  # so that callers need not be proved once more
+        # Reuse the object, so that callers are not verified again.
+        if identity.authorities == believed:
             identity = replace(identity, authorities=believed)
         self._stamps, self._complaint = stamps, ""
         self._identity, self._callers = identity, {}
 
-    # ---------------------------------------------------------------- what this process presents
+    # ---------------------------------------------------------------- own identity
 
     def server(self) -> grpc.ServerCredentials:
-        """Return what a gRPC server presents and demands; it follows every renewal."""
+        """Return gRPC server credentials that require client certificates and follow renewals."""
         return self_renewing(self._offered, _configuration)
 
     def _offered(self) -> tuple[Identity, bytes]:
-        """What a server presents now, and the newcomers whom it lets in."""
+        """Return the current identity and the trust anchors of the join tokens."""
         return self.newest(), b"" if self._newcomers is None else self._newcomers.anchors_pem()
 
     def socket_context(self, purpose: ssl.Purpose) -> ssl.SSLContext:
-        """Return what connections beside gRPC are secured with until the next renewal.
+        """Return a TLS context for non-gRPC connections, valid until the next renewal.
 
         Raises:
-            OSError: this machine cannot do it now.
+            OSError: The context cannot be created.
         """
         server, now = purpose is ssl.Purpose.CLIENT_AUTH, self.newest()
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
@@ -252,16 +257,16 @@ class Credentials:
         load_pair(context, now.chain_pem, now.key_pem)
         return context
 
-    # ---------------------------------------------------------------- who is at the other end
+    # ---------------------------------------------------------------- peer verification
 
     def caller(self, context: AuthContext) -> Caller:
-        """Return who is at the other end of a connection to a gRPC server of this process.
+        """Authenticate the peer of a connection to this process's gRPC server.
 
         Raises:
-            ValueError: nobody of this cluster, or not any more; the text says why.
+            ValueError: The peer is not, or no longer, a member of this cluster.
         """
         leaf = b"".join(context.get("x509_pem_cert", ()))
-        callers = self._callers  # gRPC's thread begins another one with new authorities
+        callers = self._callers  # gRPC's thread replaces the cache when the CAs change.
         known = callers.get(leaf) or self._joining.get(leaf) if leaf else None
         if known is None or not self._may_join(known):
             check_secured(context)
@@ -279,20 +284,20 @@ class Credentials:
         return tuple(self._callers.values())
 
     def _may_join(self, known: Caller) -> bool:
-        """Whether the token is still valid by which somebody was proved; true without one."""
+        """Return False if the caller used a join token that is no longer valid."""
         if known.principal.role is not Role.NEWCOMER:
             return True
         tokens = self._newcomers
         return tokens is not None and tokens.anchor(known.principal.name) is known.authorities[0]
 
     def proved(self, chain: Sequence[bytes]) -> Caller:
-        """Return who is at the other end of a connection beside gRPC.
+        """Authenticate the peer of a non-gRPC connection.
 
         Args:
-            chain: The certificates that he has shown, as DER, his own first.
+            chain: The peer's certificate chain in DER, leaf first.
 
         Raises:
-            ValueError: nobody of this cluster, or not any more; the text says why.
+            ValueError: The peer is not, or no longer, a member of this cluster.
         """
         found = self._proved([x509.load_der_x509_certificate(one) for one in chain])
         if reason := self.distrusted(found):
@@ -300,9 +305,9 @@ class Credentials:
         return found
 
     def distrusted(self, caller: Caller) -> str:
-        """Say why somebody who could prove who he is cannot any more; nothing if he can."""
+        """Return why an authenticated caller is no longer trusted, or "" if it still is."""
         if self._wall() >= caller.certificate.expires_at:
-            return "the certificate has expired; connect again with a new one"
+            return "the certificate has expired; reconnect with a new one"
         for path in caller.principal.revoked_with if self._revoked else ():
             if caller.certificate.valid_from < self._revoked.get(path, 0.0):
                 return f"the certificates of {Principal.of_path(path)} were revoked"
@@ -310,18 +315,21 @@ class Credentials:
         if caller.authorities is believed or caller.principal.role is Role.NEWCOMER:
             return ""
         reason = caller.certificate.distrusted(believed, self._wall())
-        return reason and f"the certificate is not to be trusted any more: {reason}"
+        return reason and f"the certificate is no longer trusted: {reason}"
 
     def left_s(self, caller: Caller) -> float:
-        """Return for how many seconds somebody's certificate is still good."""
+        """Return the seconds until the caller's certificate expires."""
         return caller.certificate.expires_at - self._wall()
 
     def revoke(self, identities: Mapping[str, float]) -> None:
-        """Believe no certificates of these, by the paths of their URIs, that are valid since before
-        a time. Those of Conveyor are valid since `SKEW_S` before they were issued, so they include
-        what a router still issues that has not heard of it, or has another time.
+        """Replace the revocation list, and abort the calls of newly revoked identities.
 
-        This replaces what was said before. Calls under way of those who are new there end.
+        Conveyor backdates its certificates by `SKEW_S`, so a revocation also covers certificates
+        from a router that has not learned of it yet or whose clock differs.
+
+        Args:
+            identities: Maps URI paths to times. Certificates whose validity starts before that time
+                are rejected.
         """
         if identities != self._revoked:
             self._revoked = dict(identities)
@@ -330,8 +338,9 @@ class Credentials:
 
     @contextmanager
     def watched(self, look: Callable[[], None]) -> Iterator[None]:
-        """Have `look` called whenever somebody is revoked, or other authorities are believed, for
-        as long as the context lasts. For the event loop of the process.
+        """Call `look` whenever the revocations or the trusted CAs change, within the context.
+
+        Use it only from the process's event loop.
         """
         self._watchers.add(look)
         if self._watching is None:
@@ -342,7 +351,7 @@ class Credentials:
             self._watchers.discard(look)
 
     def _watch(self, believed: Sequence[x509.Certificate]) -> None:
-        """Look at the files again and again, until nobody watches."""
+        """Poll the files for as long as there are watchers."""
         self._watching = None
         if not self._watchers:
             return
@@ -360,22 +369,22 @@ class Credentials:
             certificate = PeerCertificate.read(chain)
             principal = principal_in(certificate.uris, self.trust_domain)
         except ValueError as error:
-            raise ValueError(f"the certificate is nobody's: {error}") from None
+            raise ValueError(f"the certificate has no valid identity: {error}") from None
         if principal.role is Role.NEWCOMER:
             tokens = self._newcomers
             anchor = None if tokens is None else tokens.anchor(principal.name)
             if anchor is None:
                 raise ValueError(
-                    "the join token has been used as often as it may be, or has expired; ask for"
-                    " another one (conveyor token create)"
+                    "the join token is used up or has expired; create a new one with `conveyor "
+                    "token create`"
                 )
             authorities = [anchor]
         if reason := certificate.distrusted(authorities, self._wall()):
-            raise ValueError(f"the certificate is not to be trusted: {reason}")
+            raise ValueError(f"the certificate is not trusted: {reason}")
         return Caller(principal, certificate, authorities)
 
     def _stamped(self) -> tuple[tuple[int, int, int], ...]:
-        """What shows that a file was replaced or written."""
+        """Return the file metadata that changes when a file is replaced or written."""
         found = []
         for path in (self.files.certificate, self.files.key, self.files.authorities):
             try:
@@ -398,4 +407,4 @@ def _content(path: Path) -> bytes:
     try:
         return path.expanduser().read_bytes()
     except OSError as error:
-        raise IdentityError(f"{path} cannot be read: {error.strerror or error}") from error
+        raise IdentityError(f"cannot read {path}: {error.strerror or error}") from error

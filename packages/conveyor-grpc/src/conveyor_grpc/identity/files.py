@@ -1,16 +1,14 @@
-"""Where a process or a person keeps a certificate: PEM files in one folder.
+"""The identity directory of a process or user.
 
-| file | |
-|---|---|
-| `certificate.pem` | who this is; renewed often |
-| `key.pem` | its private key; stays |
-| `authorities.pem` | whom it believes |
-| `authority-key.pem` | routers only: the key that makes certificates |
-| `cluster.json` | the cluster's name in certificates, and where its routers are |
+- `certificate.pem`: the certificate, which is renewed often.
+- `key.pem`: its private key, which does not change.
+- `authorities.pem`: the trusted CAs.
+- `authority-key.pem`: the CA's private key, on routers only.
+- `cluster.json`: the trust domain and the routers' addresses.
 
-Rules kept: private keys are readable by their owner alone, from their first byte on; a file is
-replaced as a whole. The key is written before the certificate, so a crash in between leaves no
-certificate without its key.
+Private keys are readable only by their owner from the moment they are created, and files are
+replaced atomically. The key is written first, so a crash never leaves a certificate without its
+key.
 """
 
 from __future__ import annotations
@@ -31,7 +29,7 @@ _OF_OTHERS = stat.S_IRWXG | stat.S_IRWXO
 
 @dataclass(frozen=True, slots=True)
 class IdentityFiles:
-    """The paths; `authority_key` is None where nobody can issue certificates."""
+    """The paths of an identity. `authority_key` is None if it cannot issue certificates."""
 
     certificate: Path
     key: Path
@@ -40,7 +38,7 @@ class IdentityFiles:
 
     @classmethod
     def within(cls, folder: Path) -> IdentityFiles:
-        """Return the files as Conveyor names them."""
+        """Return the standard file names in a directory."""
         return cls(
             folder / "certificate.pem",
             folder / "key.pem",
@@ -50,25 +48,25 @@ class IdentityFiles:
 
     @property
     def complete(self) -> bool:
-        """Whether somebody has an identity here."""
+        """Whether the certificate, key and CA files all exist."""
         return all(path.is_file() for path in (self.certificate, self.key, self.authorities))
 
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """Which cluster an identity is for."""
+    """The cluster that an identity belongs to."""
 
     trust_domain: str
     routers: tuple[str, ...]
-    """Where clients reach them."""
+    """The routers' client addresses."""
 
     @classmethod
     def read(cls, folder: Path) -> Cluster:
-        """Read it from the folder of an identity.
+        """Read `cluster.json` from an identity directory.
 
         Raises:
-            OSError: there is none.
-            ValueError: the file is damaged.
+            OSError: The file cannot be read.
+            ValueError: The file is corrupt.
         """
         found = json.loads((folder / _CLUSTER).read_text())
         try:
@@ -77,22 +75,22 @@ class Cluster:
             raise ValueError(f"{folder / _CLUSTER} is damaged: {error!r}") from error
 
     def write(self, folder: Path) -> None:
-        """Keep it there.
+        """Write `cluster.json` to an identity directory.
 
         Raises:
-            OSError: the folder cannot be written.
+            OSError: The directory is not writable.
         """
         write_whole(folder / _CLUSTER, json.dumps(asdict(self), indent=2).encode() + b"\n")
 
 
 def keep_private(path: Path) -> str:
-    """See that nobody but its owner reads a key, or writes to a folder of keys.
+    """Ensure that other users cannot read a key or write to a key directory.
 
-    What belongs to this user is mended, with a warning. What does not, such as a volume that an
-    operator has made, may be read by this process's group, too.
+    If this user owns the path, its permissions are fixed with a warning. Otherwise, as on a mounted
+    volume, group access is tolerated.
 
     Returns:
-        Why it must not be used; nothing if it may, or if it is not there.
+        Why the path must not be used, or "" if it is safe or does not exist.
     """
     try:
         status = path.stat()
@@ -102,33 +100,35 @@ def keep_private(path: Path) -> str:
     if not mode & _OF_OTHERS:
         return ""
     if status.st_uid == os.geteuid():
-        with contextlib.suppress(OSError):  # a volume that cannot be written
+        with contextlib.suppress(OSError):  # The volume may be read-only.
             path.chmod(mode & ~_OF_OTHERS)
-            _log.warning("%s was open to others (mode %o), and is its owner's alone", path, mode)
+            _log.warning(
+                "%s was accessible to other users (mode %o); restricted it to its owner", path, mode
+            )
             return ""
     if mode & stat.S_IRWXO:
         return (
-            f"every user of this machine can use {path} (mode {mode:o}); make it its owner's alone"
-            f" (chmod go= {path}; for a Kubernetes volume defaultMode: 0440, and fsGroup)"
+            f"{path} is accessible to all users (mode {mode:o}); restrict it with `chmod go= "
+            f"{path}`, or for a Kubernetes volume set defaultMode: 0440 and fsGroup"
         )
     return ""
 
 
 def make_private(folder: Path) -> None:
-    """Make a folder and those above it that are missing, for their owner alone.
+    """Create a directory and any missing parents, accessible only to their owner.
 
     Raises:
-        OSError: it cannot be made.
+        OSError: A directory cannot be created.
     """
     for missing in reversed([one for one in (folder, *folder.parents) if not one.exists()]):
         missing.mkdir(mode=0o700, exist_ok=True)
 
 
 def write_whole(path: Path, content: bytes, *, private: bool = False) -> None:
-    """Replace a file, durably; a private one is for its owner alone.
+    """Replace a file atomically and durably. A `private` file is readable only by its owner.
 
     Raises:
-        OSError: the folder cannot be written.
+        OSError: The directory is not writable.
     """
     make_private(path.parent)
     temporary = path.with_name(f".{path.name}.new")

@@ -1,15 +1,13 @@
-"""A join token: what lets somebody without a certificate get one, and shows him the right cluster.
+"""Join tokens, with which a new member authenticates the cluster and gets a certificate.
 
     conveyor-join-1.conveyor.ApRGh…U2k@10.0.0.1:50051
 
-Its middle has the public key of the cluster's authority, the token's number, and a secret. From the
-secret both a private key and a certificate follow, with which the newcomer connects by mutual TLS;
-the routers know the public key that belongs to it. So one connection proves the cluster to the
-newcomer and the token to the cluster, and the secret never leaves whoever holds it: neither the
-routers' log nor a backup has anything that could be used to join.
+The middle part holds the CA's public key, the token ID and a secret. The holder derives a private
+key and a certificate from the secret and connects with mutual TLS; the routers store only the
+matching public key. One handshake therefore authenticates both sides. The secret is never sent, so
+neither the routers' log nor a backup can be used to join.
 
-Rules kept: a token says nothing about what it allows; that stands with the routers, who also count
-its uses.
+A token does not encode its permissions. The routers store them, and count the token's uses.
 """
 
 from __future__ import annotations
@@ -41,38 +39,38 @@ _FORM = re.compile(
 )
 _KEY_BYTES, _ID_BYTES, _SECRET_BYTES, _CHECK_BYTES = 33, 6, 16, 2
 _ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
-"""Of the curve P-256: private keys are numbers below it."""
+"""The order of the P-256 curve, which is the upper bound of private keys."""
 _CONNECTION_S = 3_600.0
-"""For so long the certificate is valid that a newcomer makes for himself."""
+"""The lifetime of the temporary certificate that a token holder creates."""
 
 
 @dataclass(frozen=True, slots=True)
 class JoinToken:
-    """A token as its holder has it."""
+    """A join token, including its secret."""
 
     trust_domain: str
     authority_key: bytes
-    """The public key of the authority, as a compressed point."""
+    """The CA's public key, as a compressed point."""
     token_id: str
     secret: bytes
     routers: tuple[str, ...] = ()
-    """Where routers answered when it was made."""
+    """The routers' addresses when the token was created."""
 
     @classmethod
     def create(
         cls, authority: x509.Certificate, trust_domain: str, routers: tuple[str, ...]
     ) -> JoinToken:
-        """Make a new token of a cluster.
+        """Create a token for a cluster.
 
         Raises:
-            ValueError: a token could not tell who the authority is.
+            ValueError: The CA's name or key type cannot be represented in a token.
         """
         subject, public_key = authority.subject.rfc4514_string(), authority.public_key()
         if subject != f"CN={COMMON_NAME}" or not isinstance(public_key, ec.EllipticCurvePublicKey):
             raise ValueError(
-                f"join tokens need an authority with the name CN={COMMON_NAME} and a key of P-256;"
-                f" this cluster's is {subject}: give newcomers certificates in files"
-                " (security.certificate)"
+                f"join tokens require a CA with the subject CN={COMMON_NAME} and a P-256 key, but "
+                f"this cluster's CA is {subject}; give new members certificate files instead "
+                "(security.certificate)"
             )
         key = _compressed(public_key)
         token_id = secrets.token_hex(_ID_BYTES)
@@ -80,11 +78,12 @@ class JoinToken:
 
     @classmethod
     def parse(cls, text: str) -> JoinToken:
-        """Read a token; raise `ValueError` with words for people if it is none."""
-        found = _FORM.fullmatch("".join(text.split()))  # a terminal may have broken the line
+        """Parse a token. Raise `ValueError` with a user-facing message if it is invalid."""
+        found = _FORM.fullmatch("".join(text.split()))  # A terminal may have wrapped the line.
         if found is None:
             raise ValueError(
-                f"it is no join token: one begins with {_KIND} (conveyor token create)"
+                f"not a join token: tokens start with {_KIND}; create one with `conveyor token "
+                "create`"
             )
         body = found["body"]
         try:
@@ -92,10 +91,10 @@ class JoinToken:
         except binascii.Error:
             data = b""
         if len(data) != _KEY_BYTES + _ID_BYTES + _SECRET_BYTES + _CHECK_BYTES:
-            raise ValueError("the join token is not whole; copy all of it")
+            raise ValueError("the join token is incomplete; copy all of it")
         content, check = data[:-_CHECK_BYTES], data[-_CHECK_BYTES:]
         if check != _check(content):
-            raise ValueError("the join token has a wrong character; copy it once more")
+            raise ValueError("the join token has an invalid checksum; copy it again")
         return cls(
             found["domain"],
             content[:_KEY_BYTES],
@@ -111,24 +110,24 @@ class JoinToken:
         return f"{_KIND}.{self.trust_domain}.{body}{where}"
 
     def __repr__(self) -> str:
-        return f"JoinToken({self.token_id})"  # without its secret
+        return f"JoinToken({self.token_id})"  # Keep the secret out of logs.
 
     def at(self, routers: tuple[str, ...]) -> JoinToken:
-        """Return the same token for a cluster that is reached elsewhere."""
+        """Return a copy of the token with different router addresses."""
         return replace(self, routers=routers)
 
     @property
     def public_key(self) -> bytes:
-        """What the routers know of it: a compressed point."""
+        """The public key that the routers store, as a compressed point."""
         return _compressed(self._key().public_key())
 
     def authorities_pem(self, now: float) -> bytes:
-        """Return what the routers must prove: a certificate with their authority's key."""
+        """Return the trust anchor for verifying the routers, built from the CA's public key."""
         key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), self.authority_key)
         return _pem(root_certificate(COMMON_NAME, key, new_key(), now))
 
     def credentials(self, now: float) -> tuple[bytes, bytes]:
-        """Return a certificate and its key, both PEM, which prove that somebody has the token."""
+        """Return a PEM certificate and key that prove possession of the token."""
         newcomer = Principal(Role.NEWCOMER, self.token_id)
         own, key = self._key(), new_key()
         issuer = Authority(anchor(self.token_id, own.public_key(), now), own)
@@ -144,28 +143,28 @@ class JoinToken:
 
 
 def read_token(text: str) -> JoinToken:
-    """Return the join token in a setting: itself, or `@FILE` that has it.
+    """Return the join token from a setting, which is either the token or `@FILE`.
 
     Raises:
-        ValueError: it is none.
-        OSError: the file cannot be read.
+        ValueError: The token is invalid.
+        OSError: The file cannot be read.
     """
     text = text.strip()
     return JoinToken.parse(Path(text[1:]).read_text("utf-8-sig") if text.startswith("@") else text)
 
 
 def anchor_pem(token_id: str, public_key: bytes, now: float) -> bytes:
-    """Return what a router must trust so that the holder of a token can connect.
+    """Return the trust anchor with which a router admits the holder of a token.
 
     Raises:
-        ValueError: it is no public key.
+        ValueError: The public key is invalid.
     """
     key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), public_key)
     return _pem(anchor(token_id, key, now))
 
 
 def anchor(token_id: str, key: ec.EllipticCurvePublicKey, now: float) -> x509.Certificate:
-    """Return the certificate under which the holder of a token makes his own."""
+    """Return the CA certificate under which a token holder issues its temporary one."""
     return root_certificate(f"join {token_id}", key, new_key(), now)
 
 
@@ -174,7 +173,7 @@ def _compressed(key: ec.EllipticCurvePublicKey) -> bytes:
 
 
 def _check(content: bytes) -> bytes:
-    """Return what shows that a character was lost or changed."""
+    """Return the checksum that detects a lost or changed character."""
     return hashlib.sha256(content).digest()[:_CHECK_BYTES]
 
 

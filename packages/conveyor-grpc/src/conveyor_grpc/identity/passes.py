@@ -1,11 +1,11 @@
-"""Passes: a browser shows one to a router, since it has no certificate of the cluster.
+"""Dashboard passes: signed bearer tokens for browsers, which have no client certificate.
 
-Whoever has a certificate signs a pass with its key. Every router can check it without having heard
-of it before, and lets its bearer see and do what the signer may: until it ends, the certificate
-does, or the signer is revoked.
+A user signs a pass with the key of their certificate. Any router can verify it without shared
+state, and grants the bearer the signer's permissions until the pass or the certificate expires, or
+the signer is revoked.
 
-Rules kept: what is signed begins with words that no other protocol has signed with these keys; a
-pass is shown to routers alone, because whoever has it can use it.
+The signed data starts with a prefix that no other protocol signs with these keys. Because any
+holder can use a pass, it is sent only to routers.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from conveyor_grpc.identity.authority import load_any_key
 from conveyor_grpc.identity.credentials import Caller, Credentials
 
 PASS_S = 12 * 3_600.0
-"""A working day."""
+"""The default lifetime of a pass."""
 PASS_CHARACTERS_MAX = 16_384
 _PURPOSE = b"conveyor dashboard pass\n"
 _SIGNED_WITH = ec.ECDSA(hashes.SHA256())
@@ -32,14 +32,14 @@ _RSA_SIGNED_WITH = (padding.PKCS1v15(), hashes.SHA256())
 
 
 class Bearer(NamedTuple):
-    """For whom a browser speaks, and until when, in Unix time."""
+    """The signer of a pass, and the pass's expiry in Unix time."""
 
     caller: Caller
     until: float
 
 
 def make_pass(credentials: Credentials, *, life_s: float = PASS_S) -> str:
-    """Return a pass of whoever has these credentials."""
+    """Return a pass signed with these credentials."""
     own = credentials.newest()
     chain = [one.public_bytes(serialization.Encoding.DER) for one in own.certificate.chain]
     said = json.dumps({"chain": [*map(_text, chain)], "until": round(time.time() + life_s)})
@@ -52,18 +52,19 @@ def make_pass(credentials: Credentials, *, life_s: float = PASS_S) -> str:
 
 
 def bearer_of(text: str, credentials: Credentials) -> Bearer:
-    """Return who has signed a pass.
+    """Verify a pass and return its signer.
 
     Args:
         text: The pass.
-        credentials: Of the router that is shown it.
+        credentials: The verifying router's credentials.
 
     Raises:
-        ValueError: it is none, has ended, or its signer is nobody of this cluster; with the reason.
+        ValueError: The pass is invalid or has expired, or its signer is not a member of this
+            cluster.
     """
     said, chain, until, signature = _parts(text)
     if time.time() >= until:
-        raise ValueError("the pass has ended")
+        raise ValueError("the pass has expired")
     caller = credentials.proved(chain)
     key = caller.certificate.chain[0].public_key()
     try:
@@ -72,14 +73,14 @@ def bearer_of(text: str, credentials: Credentials) -> Bearer:
         elif isinstance(key, rsa.RSAPublicKey):
             key.verify(signature, _PURPOSE + said, *_RSA_SIGNED_WITH)
         else:
-            raise ValueError("the pass was signed with a key of another kind")
+            raise ValueError("the pass was signed with an unsupported key type")
     except InvalidSignature:
-        raise ValueError("the pass was not signed by whom it names") from None
+        raise ValueError("the pass has an invalid signature") from None
     return Bearer(caller, min(until, caller.certificate.expires_at))
 
 
 def _parts(text: str) -> tuple[bytes, list[bytes], float, bytes]:
-    """Return what was said, the certificates and the end in it, and the signature."""
+    """Split a pass into its signed data, certificate chain, expiry and signature."""
     try:
         if len(text) > PASS_CHARACTERS_MAX:
             raise ValueError
@@ -88,7 +89,7 @@ def _parts(text: str) -> tuple[bytes, list[bytes], float, bytes]:
         held: Any = json.loads(said)
         return said, [_data(one) for one in held["chain"]], float(held["until"]), _data(signature)
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError, OverflowError):
-        raise ValueError("this is no pass") from None
+        raise ValueError("the pass is malformed") from None
 
 
 def _text(data: bytes) -> str:
@@ -96,7 +97,7 @@ def _text(data: bytes) -> str:
 
 
 def _data(text: str) -> bytes:
-    """Raise `ValueError` where `binascii.Error`, which is one, is not enough: for no text."""
+    """Decode unpadded URL-safe Base64, or raise `ValueError`."""
     try:
         return base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
     except binascii.Error as error:

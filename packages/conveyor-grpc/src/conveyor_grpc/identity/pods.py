@@ -1,7 +1,8 @@
-"""How the sidecar of a pod connects that has a service-account token, and no certificate yet.
+"""The TLS credentials of a pod that has a service account token but no certificate yet.
 
-A router wants a certificate of everybody. So here both sides know one key, which proves nothing:
-with it one may ask for a certificate, and show the token that does prove who one is.
+Routers require a client certificate on every connection. Pods therefore use a well-known key that
+authenticates nothing. It only lets them call Join, where the service account token proves their
+identity.
 """
 
 from __future__ import annotations
@@ -15,18 +16,18 @@ from conveyor_grpc.identity.principals import Principal, Role, router_name
 from conveyor_raft.transport.certificates import plain_pem
 
 POD_TOKEN = "kubernetes"  # noqa: S105 - a name
-"""In the place of a join token's number."""
+"""The token ID that joining pods use."""
 _LIFETIME_S = 3_600.0
 _KNOWN_KEY = ec.derive_private_key(int.from_bytes(b"known to everybody", "big"), ec.SECP256R1())
 
 
 def pod_anchor(now: float) -> x509.Certificate:
-    """Return what routers trust that take service-account tokens."""
+    """Return the trust anchor for routers that accept service account tokens."""
     return root_certificate(f"join {POD_TOKEN}", _KNOWN_KEY.public_key(), _KNOWN_KEY, now)
 
 
 def pod_security(authorities_pem: bytes, trust_domain: str, now: float) -> CallSecurity:
-    """Return what a pod needs to call the routers of these authorities."""
+    """Return the TLS settings with which a pod calls routers that use these CAs."""
     key = new_key()
     issuer = Authority(pod_anchor(now), _KNOWN_KEY)
     newcomer = Principal(Role.NEWCOMER, POD_TOKEN)

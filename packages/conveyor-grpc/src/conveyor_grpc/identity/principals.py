@@ -1,19 +1,17 @@
-"""`Principal`: whom a certificate names, in the one form that it may have.
+"""Principals, and the URIs that identify them in certificates.
 
-| who | URI |
-|---|---|
-| a router | `spiffe://DOMAIN/raft/node/3` |
-| a sidecar | `spiffe://DOMAIN/ns/NAMESPACE/sidecar/ID` |
-| a person who may change things | `spiffe://DOMAIN/operator/NAME` |
-| the same, in one namespace | `spiffe://DOMAIN/ns/NAMESPACE/operator/NAME` |
-| one who may look | both with `reader` |
-| somebody with a join token | `spiffe://DOMAIN/join/TOKEN` |
+- Router: `spiffe://DOMAIN/raft/node/3`
+- Sidecar: `spiffe://DOMAIN/ns/NAMESPACE/sidecar/ID`
+- Operator: `spiffe://DOMAIN/operator/NAME` or `spiffe://DOMAIN/ns/NAMESPACE/operator/NAME`
+- Reader: as for an operator, with `reader`
+- Holder of a join token: `spiffe://DOMAIN/join/TOKEN`
 
-gRPC's clients in Python can check a DNS name of whom they call, and nothing else. So servers have
-some besides: routers `router.DOMAIN`, sidecars `sidecar.DOMAIN`, and `NAMESPACE.sidecar.DOMAIN` for
-each other, since records stay in their namespace. No such name is ever resolved.
+Python gRPC clients can verify only a server's DNS name, so servers also have DNS names, which are
+never resolved. Routers have `router.DOMAIN`. Sidecars have `sidecar.DOMAIN`, and
+`NAMESPACE.sidecar.DOMAIN` for connections to each other, because records stay within their
+namespace.
 
-Rules kept: a URI is compared as a whole; nothing is decoded, normalised or cut.
+URIs are compared exactly, without decoding, normalization or truncation.
 """
 
 from __future__ import annotations
@@ -26,14 +24,14 @@ from enum import StrEnum
 
 
 class Role(StrEnum):
-    """What a principal is, and with it what it may ask for (`access`)."""
+    """The kind of a principal, which determines its permissions in `access`."""
 
     ROUTER = "router"
     SIDECAR = "sidecar"
     OPERATOR = "operator"
     READER = "reader"
     NEWCOMER = "newcomer"
-    """Has a join token, and wants a certificate for it."""
+    """The holder of a join token, who has no certificate yet."""
 
 
 _NAME = r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,61}[A-Za-z0-9])?"
@@ -47,36 +45,36 @@ _PATHS = {
 }
 
 WORKERS_MAX = 64
-"""Processes of one sidecar; further ones are called `a-2`, `a-3` and so on."""
+"""The maximum number of processes per sidecar. Workers of `a` are named `a-2`, `a-3` and so on."""
 _FURTHER = re.compile(r"(.+)-([1-9][0-9]?)")
 _POD_CHARACTERS = 43
-"""What a name of 63 has room for, before a digest and the number of a further process."""
+"""How much of a pod's name fits in 63 characters, next to a digest and a worker number."""
 
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """Somebody who can prove who he is. An empty namespace stands for all."""
+    """The identity of a process or user. An empty namespace means all namespaces."""
 
     role: Role
     name: str
     namespace: str = ""
 
     def __post_init__(self) -> None:
-        """Refuse what has no form as a URI.
+        """Check that the principal can be written as a URI.
 
         Raises:
-            ValueError: saying which part is wrong.
+            ValueError: The name or namespace is invalid.
         """
         if _PATHS[self.role].fullmatch(self.path) is None:
             where = f" in the namespace {self.namespace!r:.80}" if self.namespace else ""
             raise ValueError(
-                f"{self.name!r:.80}{where} is no name of a {self.role}: letters, digits, '.', '_'"
-                " and '-', at most 63; a router's is its number"
+                f"{self.name!r:.80}{where} is not a valid {self.role} name: use at most 63 "
+                "letters, digits, '.', '_' and '-'; a router's name is its node ID"
             )
 
     @property
     def path(self) -> str:
-        """What its URI has behind the trust domain."""
+        """The path of the principal's URI."""
         if self.role is Role.ROUTER:
             return f"/raft/node/{self.name}"
         if self.role is Role.NEWCOMER:
@@ -86,8 +84,10 @@ class Principal:
 
     @property
     def revoked_with(self) -> Iterator[str]:
-        """The paths of those with whom its certificates are revoked: its own, and of a sidecar
-        those on whose word it may have got them, as `a-2` on that of `a`.
+        """The paths whose revocation also revokes this principal.
+
+        These are its own path and, for a worker such as `a-2`, that of the sidecar `a`, which may
+        have requested its certificate.
         """
         path = self.path
         yield path
@@ -98,13 +98,13 @@ class Principal:
             yield path
 
     def uri(self, trust_domain: str) -> str:
-        """Return the URI that its certificate has, and no other."""
+        """Return the only URI in the principal's certificate."""
         return f"spiffe://{trust_domain}{self.path}"
 
     def dns_names(self, trust_domain: str) -> list[str]:
-        """Return the names by which clients check it; none for somebody who serves nothing."""
+        """Return the DNS names by which clients verify the principal, if it runs a server."""
         if self.role is Role.ROUTER:
-            # Who speaks in the clear needs no cryptography.
+            # Plaintext processes should not have to import `cryptography`.
             from conveyor_raft.transport.certificates import dns_name_of  # noqa: PLC0415
 
             return [router_name(trust_domain), dns_name_of(trust_domain, self.name)]
@@ -114,7 +114,7 @@ class Principal:
 
     @staticmethod
     def of_path(path: str) -> Principal | None:
-        """Return whom the path of a URI names; None: nobody."""
+        """Return the principal for a URI path, or None if the path is invalid."""
         for role, form in _PATHS.items():
             if found := form.fullmatch(path):
                 parts = found.groupdict()
@@ -127,7 +127,7 @@ class Principal:
 
 
 def principal_in(uris: tuple[str, ...], trust_domain: str) -> Principal:
-    """Return whom the URIs of a certificate name; raise `ValueError` with the reason if nobody."""
+    """Return the principal that a certificate's URIs identify, or raise `ValueError`."""
     if len(uris) != 1:
         raise ValueError(f"it has {len(uris)} URIs, and must have exactly one")
     start = f"spiffe://{trust_domain}"
@@ -135,14 +135,16 @@ def principal_in(uris: tuple[str, ...], trust_domain: str) -> Principal:
     found = None if path == uris[0] else Principal.of_path(path)
     if found is None:
         raise ValueError(
-            f"its URI {uris[0]!r:.200} names nobody in the trust domain {trust_domain}"
+            f"its URI {uris[0]!r:.200} is not a valid identity in the trust domain {trust_domain}"
         )
     return found
 
 
 def sidecar_of_pod(namespace: str, pod: str) -> str:
-    """Return the one id that the sidecar of a pod can get a certificate for: the pod's name, and a
-    digest that sets it apart from namesakes in other namespaces, and from further processes.
+    """Return the only sidecar ID for which a pod can get a certificate.
+
+    The ID is the pod's name plus a digest, which distinguishes it from pods of the same name in
+    other namespaces and from worker processes.
     """
     digest = hashlib.sha256(f"{namespace}/{pod}".encode()).hexdigest()
     return f"{pod[:_POD_CHARACTERS]}-{digest[:16]}"
@@ -154,5 +156,5 @@ def router_name(trust_domain: str) -> str:
 
 
 def sidecar_name(trust_domain: str, namespace: str = "") -> str:
-    """Return the DNS name that every sidecar's certificate has, or every one of a namespace."""
+    """Return the DNS name in the certificates of all sidecars, or of one namespace's."""
     return f"{namespace}.sidecar.{trust_domain}" if namespace else f"sidecar.{trust_domain}"

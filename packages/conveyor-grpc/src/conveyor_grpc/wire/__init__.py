@@ -1,6 +1,5 @@
-"""The messages and services of `conveyor.control.v1`, generated from `proto/conveyor_grpc/wire/`.
+"""The messages and services of `conveyor.control.v1`.
 
-`registry` (services, groups), `sidecar` and `table` (what sidecars report and are told),
-`checkpoint` (source positions), `admin` (what operators ask), `errors` (what a refusal carries).
-The `.proto` files are the contract and hold its documentation; regenerate with `nox -s proto`.
+The modules are generated from `proto/conveyor_grpc/wire/`, which documents the protocol. Regenerate
+them with `nox -s proto`.
 """
