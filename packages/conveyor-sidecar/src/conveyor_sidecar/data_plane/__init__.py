@@ -1,1 +1,1 @@
-"""Where records come in: lanes from other sidecars, pushes from the service next door."""
+"""The sidecar's servers: lanes from other sidecars, and pushes from applications."""

@@ -1,14 +1,15 @@
-"""`Ingress.Push`: applications hand records to the sidecar beside them.
+"""`Ingress.Push`, through which applications push records to their local sidecar.
 
-The answer to a request comes after its records have ended: written, filtered or dead-lettered, with
-everything made of them. Until then the application keeps them, and after a broken stream it repeats
-them by its sequences. That is all the custody there is: nothing is stored here.
+A request gets its response once its records, and all records derived from them, are acknowledged:
+written, filtered or dead-lettered. Until then the application retains them, and after a broken
+stream it resends them with the same sequence numbers. The sidecar stores nothing durably.
 
-What is remembered of an application is in `push_clients.py`. A sidecar that was restarted remembers
-nobody, and takes repeated records as new: at-least-once.
+`push_clients.py` holds the per-client state. A restarted sidecar has none and treats resent records
+as new, so delivery is at least once.
 
-Bounds: streams, credit for each of them (a share of `WINDOWS_BYTES`; what is with the engine has
-the engine's bounds), records in a request, applications that are remembered.
+The following are bounded: the number of streams, the credit of each stream (a share of
+`WINDOWS_BYTES`; records inside the engine count against its limits), the records per request, and
+the number of tracked clients.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ logger = logging.getLogger(__name__)
 
 INGRESS_SERVICE = "conveyor.service.v1.Ingress"
 RUNNING_WITHIN_S = 5.0
-"""How long an application waits for a pipeline that takes its records before it is told."""
+"""How long a push waits for a matching pipeline to run before it is rejected."""
 WINDOW_BYTES = 1024 * 1024
 WINDOWS_BYTES = 16 * 1024 * 1024
 REQUEST_RECORDS_MAX = 10_000
@@ -44,8 +45,8 @@ CLIENTS_REMEMBERED_MAX = 4_096
 CLIENT_ID_CHARACTERS_MAX = 128
 
 
-class PushRejected(Exception):  # noqa: N818 - it is the answer to a stream
-    """The stream ends with this status."""
+class PushRejected(Exception):  # noqa: N818
+    """Aborts a push stream with this status."""
 
     def __init__(self, code: grpc.StatusCode, text: str) -> None:
         super().__init__(text)
@@ -57,9 +58,9 @@ class Ingress:
     """Serves `Ingress.Push`.
 
     Args:
-        sources: Where the records go.
-        register: Called when the routers have to hear of a new pushed source.
-        streams_max: More are refused.
+        sources: Receives the records.
+        register: Called when a new pushed source must be registered with the routers.
+        streams_max: The maximum number of streams; further ones are rejected.
     """
 
     def __init__(
@@ -75,27 +76,27 @@ class Ingress:
 
     @property
     def streams(self) -> int:
-        """Applications that are connected."""
+        """The number of open push streams."""
         return self._streams
 
     @property
     def connected(self) -> set[str]:
-        """Names of the sources that applications are connected to."""
+        """The names of the sources that have open push streams."""
         return set(self._names.values())
 
     def leave(self) -> None:
-        """The sidecar drains: what it has still ends, and is answered; nothing new is taken."""
+        """Start draining: complete the records in flight, and accept no new ones."""
         self._leaving = True
         for stream in self._names:
             stream.wake()
 
     async def push(self, requests: object, context: Context) -> None:
-        """Serve one stream of an application."""
+        """Serve one push stream."""
         self._streams += 1
         try:
             await self._serve(context)
         except PushRejected as refusal:
-            logger.info("a push from %s is refused: %s", context.peer(), refusal.text)
+            logger.info("rejected a push from %s: %s", context.peer(), refusal.text)
             await context.abort(refusal.code, refusal.text)
         finally:
             self._streams -= 1
@@ -106,19 +107,19 @@ class Ingress:
         if self._streams > self.streams_max:
             raise PushRejected(
                 grpc.StatusCode.RESOURCE_EXHAUSTED,
-                f"{self.streams_max} applications push to this sidecar, which is its limit",
+                f"this sidecar already has the maximum of {self.streams_max} push streams",
             )
         first = _parsed(await context.read())
         if first is None:
             return
         source, pipeline = first.source, first.pipeline
         if not is_name(source) or not 0 < len(first.client_id) <= CLIENT_ID_CHARACTERS_MAX:
-            raise _invalid("the first request names the source, and a client_id of its sender")
+            raise _invalid("the first request must set a valid source and client_id")
         await self._until_running(source, pipeline)
         client = self._client(first)
         share = max(1, min(WINDOW_BYTES, WINDOWS_BYTES // self._streams))
         if client.stream is not None and not client.stream.broken.done():
-            text = f"client {first.client_id!r} has opened another stream, which goes on"
+            text = f"client {first.client_id!r} has opened another stream, which replaces this one"
             client.stream.broken.set_exception(PushRejected(grpc.StatusCode.ABORTED, text))
         client.stream = stream = ClientStream(share)
         self._names[stream] = source
@@ -136,10 +137,10 @@ class Ingress:
         client: PushingClient,
         stream: ClientStream,
     ) -> None:
-        """Read and answer side by side, until the application has said and heard everything.
+        """Read requests and write responses concurrently until both are complete.
 
         Raises:
-            PushRejected: The stream ends before that.
+            PushRejected: The stream is aborted before that.
         """
         source, pipeline = first.source, first.pipeline
 
@@ -181,21 +182,27 @@ class Ingress:
         source: str,
         pipeline: str,
     ) -> None:
-        """Hand a request's records on, unless they are with the engine or have ended already."""
+        """Queue a request's records, unless they are already in flight or acknowledged."""
         sequence, records = request.sequence, request.records
         if not sequence and not records:
             return
         if sequence <= stream.last:
-            raise _invalid(f"sequence {sequence} came after {stream.last}; they grow on a stream")
+            raise _invalid(
+                f"sequence {sequence} came after {stream.last}; sequences must increase within a "
+                "stream"
+            )
         if request.source not in ("", source) or request.pipeline not in ("", pipeline):
-            raise _invalid("one stream pushes to one source; open another one for another")
+            raise _invalid(
+                "a stream pushes to one source; open another stream for a different source or "
+                "pipeline"
+            )
         if len(records) > REQUEST_RECORDS_MAX:
-            raise _invalid(f"a request has at most {REQUEST_RECORDS_MAX} records")
+            raise _invalid(f"a request may have at most {REQUEST_RECORDS_MAX} records")
         if not stream.has_credit:
-            raise _invalid("a request came without credit; wait for more before sending")
+            raise _invalid("a request was sent without credit; wait for more credit before sending")
         stages = self._sources.stages(source, pipeline)
-        if not stages:  # it would wait for nobody, even if a pipeline comes back
-            text = f"nobody takes records of source {source!r} at the moment; push it again"
+        if not stages:  # A batch queued for no stage would never be delivered.
+            text = f"no pipeline reads source {source!r} at the moment; retry the push"
             raise PushRejected(grpc.StatusCode.UNAVAILABLE, text)
         stream.receive(sequence, len(records), sum(map(len, records)))
         if (known := client.open.get(sequence)) is not None:
@@ -229,24 +236,24 @@ class Ingress:
             wanted = f"pipeline {pipeline!r}" if pipeline else "a pipeline"
             raise PushRejected(
                 grpc.StatusCode.NOT_FOUND,
-                f"{wanted} that reads source {source!r} does not run here: apply one, or see what "
-                "it waits for with `conveyor describe pipeline`",
+                f"{wanted} that reads source {source!r} does not run here; apply one, or run "
+                "`conveyor describe pipeline` to see what it is waiting for",
             ) from None
 
     async def _watch(self, source: str, pipeline: str) -> None:
-        """See to it that somebody takes the records, as long as the stream is open.
+        """Check that a pipeline reads the source for as long as the stream is open.
 
         Raises:
-            PushRejected: Nobody does any more.
+            PushRejected: No pipeline reads it any more.
         """
         while True:
             await self._sources.until_running(source, pipeline, running=False)
             if self._leaving:
-                return  # what the engine has still ends
+                return  # Records in the engine still complete.
             await self._until_running(source, pipeline)
 
     def _client(self, first: closed_pb2.ClosedPushRequest) -> PushingClient:
-        """What is remembered of the application, made the latest; the oldest idle one goes."""
+        """Return a client's state, evicting the least recently used idle client if needed."""
         key = (first.client_id, first.source, first.pipeline)
         client = self._clients.pop(key, None) or PushingClient()
         self._clients[key] = client
@@ -257,7 +264,7 @@ class Ingress:
 
 
 def add_ingress(ingress: Ingress, server: grpc.aio.Server) -> None:
-    """Serve it with its messages as they are on the wire."""
+    """Register the service with a handler for serialized messages."""
     handler: grpc.RpcMethodHandler[bytes, bytes] = grpc.stream_stream_rpc_method_handler(
         ingress.push
     )
@@ -267,17 +274,17 @@ def add_ingress(ingress: Ingress, server: grpc.aio.Server) -> None:
 
 
 def _parsed(data: Any) -> closed_pb2.ClosedPushRequest | None:
-    """A request; None at the end of the stream."""
+    """Parse a request, or return None at the end of the stream."""
     if not isinstance(data, bytes):
         return None
     try:
         return closed_pb2.ClosedPushRequest.FromString(data)
     except DecodeError as error:
-        raise _invalid("a request cannot be parsed as a PushRequest") from error
+        raise _invalid("the request is not a valid PushRequest") from error
 
 
 def _refused(records: Sequence[bytes]) -> list[record_pb2.Failure]:
-    """The records that cannot be taken, each with the reason."""
+    """Return a failure for each record that is too large or malformed."""
     failures = []
     for index, record in enumerate(records):
         reason = ""
@@ -287,7 +294,7 @@ def _refused(records: Sequence[bytes]) -> list[record_pb2.Failure]:
             try:
                 record_pb2.Record.FromString(record)
             except DecodeError:
-                reason = "it cannot be parsed as a Record"
+                reason = "it is not a valid Record"
         if reason:
             kind = record_pb2.FAILURE_KIND_REJECT
             failures.append(record_pb2.Failure(index=index, kind=kind, reason=reason))
@@ -299,5 +306,5 @@ def _invalid(text: str) -> PushRejected:
 
 
 def _drained() -> PushRejected:
-    text = "this sidecar is about to stop; push what has no answer to the next one"
+    text = "this sidecar is stopping; resend unacknowledged records to its replacement"
     return PushRejected(grpc.StatusCode.UNAVAILABLE, text)

@@ -1,9 +1,9 @@
-"""Between the engine's bundles and the bytes that sidecars exchange.
+"""Converts between the engine's bundles and the bytes that sidecars exchange.
 
-The engine speaks plain objects (``core/messages.py``); on every carrier a bundle is a serialized
-``conveyor.service.v1.LaneMessage``. This is the one place that knows both. What comes from a peer
-is not trusted: bytes that are no bundle, a frame whose columns do not fit, an unknown status,
-ranges that run backwards, all are refused as a whole, and the stream they came on is given up.
+The engine uses plain objects (`core/messages.py`), and on every transport a bundle is a serialized
+`conveyor.service.v1.LaneMessage`. Input from peers is untrusted. Unparsable bytes, a frame with
+inconsistent columns, an unknown status or a reversed range causes the whole bundle to be rejected
+and its stream to be closed.
 """
 
 from __future__ import annotations
@@ -41,17 +41,17 @@ WATERMARK_STATUS = {
     Flow.IDLE: wire.WATERMARK_STATUS_IDLE,
     Flow.FINISHED: wire.WATERMARK_STATUS_FINISHED,
 }
-"""What a watermark's flow is called on the wire."""
+"""The wire value of each watermark status."""
 _FLOWS = {number: flow for flow, number in WATERMARK_STATUS.items()}
 
 
 def encode(message: core.LaneMessage) -> bytes:
-    """The bytes of a bundle."""
+    """Serialize a bundle."""
     return b"".join(encode_parts(message))
 
 
 def encode_parts(message: core.LaneMessage) -> list[bytes]:
-    """The bytes of a bundle in parts, the bodies of its frames as they are."""
+    """Serialize a bundle in parts, without copying the bodies of its frames."""
     control = message.hello or message.hello_ack or message.fenced or message.credits
     said = message.accounts or message.done or message.stable or message.watermarks
     if control or said or message.ends or message.nacks or message.taken or message.is_about_marks:
@@ -60,15 +60,15 @@ def encode_parts(message: core.LaneMessage) -> list[bytes]:
 
 
 def stands_alone(message: core.LaneMessage) -> bool:
-    """Whether the bundle must not be joined with its neighbours on the way."""
+    """Return whether the bundle must not be merged with adjacent bundles."""
     return message.hello is not None or message.hello_ack is not None or bool(message.ends)
 
 
 def decode(data: Received) -> core.LaneMessage:
-    """The bundle in these bytes, of which it keeps none.
+    """Parse a bundle. The result holds no reference to `data`.
 
     Raises:
-        ProtocolError: they are none; the peer is broken or not ours.
+        ProtocolError: The data is invalid; the peer is faulty or is not a sidecar.
     """
     try:
         frame = only_frame(data)
@@ -76,7 +76,7 @@ def decode(data: Received) -> core.LaneMessage:
             return core.LaneMessage(data=[frame])
         parsed, frames = split_lane_message(data)
     except DecodeError as error:
-        raise ProtocolError("a peer's message cannot be parsed as a LaneMessage") from error
+        raise ProtocolError("a peer's message is not a valid LaneMessage") from error
     except MalformedFrame as error:
         raise ProtocolError(f"a peer's frame is malformed: {error}") from error
     message = core.LaneMessage(data=frames)
@@ -126,7 +126,7 @@ def decode(data: Received) -> core.LaneMessage:
 
 
 def _control(message: core.LaneMessage) -> wire.LaneMessage:
-    """Everything of a bundle but its frames."""
+    """Convert everything in a bundle except its frames."""
     rare = message.hello or message.hello_ack or message.fenced or message.nacks
     if not (rare or message.taken or message.watermarks or message.ends or message.is_about_marks):
         return _answers(message)
@@ -175,7 +175,7 @@ def _control(message: core.LaneMessage) -> wire.LaneMessage:
 
 
 def _answers(message: core.LaneMessage) -> wire.LaneMessage:
-    """The same of a bundle that has nothing but what is said every few milliseconds."""
+    """Convert a bundle that has only the most frequent control fields."""
     control = wire.LaneMessage()
     if message.credits:
         control.credits.extend([_credit_out(item) for item in message.credits])
@@ -217,11 +217,13 @@ def _hello_out(hello: core.Hello) -> wire.Hello:
 def _hello(hello: wire.Hello) -> core.Hello:
     if hello.protocol_min > PROTOCOL or hello.protocol < PROTOCOL:
         raise ProtocolError(
-            f"sidecar {hello.sidecar!r} speaks lane protocol {hello.protocol_min} to "
-            f"{hello.protocol}; this one speaks {PROTOCOL}"
+            f"sidecar {hello.sidecar!r} supports lane protocol {hello.protocol_min} to "
+            f"{hello.protocol}; this sidecar supports {PROTOCOL}"
         )
     if len(hello.lanes) > _LANES_MAX:
-        raise ProtocolError(f"sidecar {hello.sidecar!r} opens {len(hello.lanes)} lanes at once")
+        raise ProtocolError(
+            f"sidecar {hello.sidecar!r} opens too many lanes at once: {len(hello.lanes)}"
+        )
     return core.Hello(
         sidecar=hello.sidecar,
         boot_id=hello.boot_id,
@@ -253,7 +255,7 @@ def _hello_ack_out(ack: core.HelloAck) -> wire.HelloAck:
             status=_STATUS[lane.status],
             next_sequence=lane.next_sequence,
             newer_term=lane.newer_term,
-            table_revision=max(0, lane.table_revision),  # -1: no table yet
+            table_revision=max(0, lane.table_revision),  # -1 means no table yet.
         )
         if lane.done is not None:
             accept.done.CopyFrom(_done_out(lane.done))
@@ -268,7 +270,9 @@ def _hello_ack_out(ack: core.HelloAck) -> wire.HelloAck:
 
 def _hello_ack(ack: wire.HelloAck) -> core.HelloAck:
     if ack.protocol != PROTOCOL:
-        raise ProtocolError(f"sidecar {ack.sidecar!r} chose lane protocol {ack.protocol}")
+        raise ProtocolError(
+            f"sidecar {ack.sidecar!r} chose unsupported lane protocol {ack.protocol}"
+        )
     return core.HelloAck(
         sidecar=ack.sidecar, boot_id=ack.boot_id, lanes=[_accept(lane) for lane in ack.lanes]
     )
@@ -277,7 +281,9 @@ def _hello_ack(ack: wire.HelloAck) -> core.HelloAck:
 def _accept(lane: wire.LaneAccept) -> core.LaneAccept:
     status = _STATUS_BACK.get(lane.status)
     if status is None:
-        raise ProtocolError(f"a peer answers lane {lane.lane} with unknown status {lane.status}")
+        raise ProtocolError(
+            f"a peer responded to lane {lane.lane} with unknown status {lane.status}"
+        )
     return core.LaneAccept(
         lane=lane.lane,
         status=status,
@@ -302,11 +308,13 @@ def _instance(instance: wire.StageInstance) -> core.StageInstance:
 def _watermark(said: wire.LaneWatermark) -> core.LaneWatermark:
     flow = _FLOWS.get(said.status)
     if flow is None:
-        raise ProtocolError(f"a peer's watermark of lane {said.lane} has status {said.status}")
+        raise ProtocolError(
+            f"a peer's watermark of lane {said.lane} has unknown status {said.status}"
+        )
     if not said.HasField("event_time_us"):
         return core.LaneWatermark(said.lane, Watermark(None, flow))
     if not _TIME_MIN_US <= said.event_time_us <= _TIME_MAX_US:
-        raise ProtocolError(f"a peer's watermark of lane {said.lane} has no date")
+        raise ProtocolError(f"a peer's watermark of lane {said.lane} is out of range")
     return core.LaneWatermark(said.lane, Watermark(said.event_time_us, flow))
 
 
@@ -374,7 +382,9 @@ def _report(report: wire.DeadLetterReport) -> core.DeadLetterReport:
 def _nack(nack: wire.Nack) -> core.Nack:
     places = nack.indexes[:]
     if not places or any(first >= second for first, second in pairwise(places)):
-        raise ProtocolError(f"a peer's nack of lane {nack.lane} does not name records in order")
+        raise ProtocolError(
+            f"a peer's nack of lane {nack.lane} does not list records in ascending order"
+        )
     return core.Nack(
         nack.lane, nack.number, nack.sequence, places, max(1, nack.attempt), nack.reason
     )
@@ -383,5 +393,5 @@ def _nack(nack: wire.Nack) -> core.Nack:
 def _ranges(edges: list[int], lane: int) -> list[tuple[int, int]]:
     pairs = list(zip(edges[::2], edges[1::2], strict=False))
     if len(edges) % 2 or any(first > last for first, last in pairs):
-        raise ProtocolError(f"a peer's done ranges of lane {lane} are no ranges")
+        raise ProtocolError(f"a peer's acknowledgement ranges of lane {lane} are invalid")
     return pairs

@@ -1,8 +1,9 @@
-"""Serialized `LaneMessage`s taken apart without copying bodies more than once.
+"""Parses `LaneMessage`s while copying each frame body only once.
 
-Protobuf copies everything that it parses, and once more whatever is read out of it. A large message
-is nearly all bodies of frames, each the last field of its frame: they are cut out where they stand,
-and protobuf parses what is left. What looks otherwise is left to it as a whole.
+Protobuf copies everything that it parses, and again whatever is read from the result. A large
+message consists mostly of frame bodies, each the last field of its frame. They are sliced out
+directly, and protobuf parses the rest. A message with any other layout is parsed entirely by
+protobuf.
 """
 
 from __future__ import annotations
@@ -16,15 +17,15 @@ from conveyor_sidecar.protobuf_fields import fields_of
 
 _LARGE = 32 * 1024
 _DATA, _BODY = 3, 15
-"""Numbers of the fields that are cut."""
+"""The numbers of the fields that are sliced out."""
 _DATA_TAG = _DATA << 3 | 2
 
 
 def only_frame(data: Received) -> Frame | None:
-    """Return the frame of a small message that is nothing but one; None if it may be another.
+    """Return the frame of a small message that contains only that frame, or None.
 
     Raises:
-        MalformedFrame: It is none.
+        MalformedFrame: The frame is invalid.
     """
     if not native.COMPILED or len(data) >= _LARGE or not isinstance(data, bytes):
         return None
@@ -33,19 +34,17 @@ def only_frame(data: Received) -> Frame | None:
 
 
 def split_lane_message(data: Received) -> tuple[frame_pb2.LaneMessage, list[Frame]]:
-    """Return what a message says, and its frames.
-
-    Nothing of `data` is in use afterwards.
+    """Return a message's control fields and its frames, with no reference to `data`.
 
     Raises:
-        DecodeError: It is no `LaneMessage`.
-        MalformedFrame: One of its frames is none.
+        DecodeError: The data is not a valid `LaneMessage`.
+        MalformedFrame: One of its frames is invalid.
     """
     if len(data) >= _LARGE:
         try:
             return _split(memoryview(data))
         except (DecodeError, ValueError):
-            pass  # protobuf says what it is, or that it is nothing
+            pass  # Let protobuf parse or reject it.
     message = frame_pb2.LaneMessage.FromString(bytes(data))
     frames = [Frame.from_wire(one) for one in message.data]
     message.ClearField("data")

@@ -1,8 +1,8 @@
-"""Wants the local token from whoever calls this sidecar without a certificate.
+"""Requires the local token from clients that call this sidecar without a certificate.
 
-Where the sidecar listens in the clear on a network that is trusted as a whole, callers from there
-need none: the token never leaves its machine. Everywhere else the address of a caller says nothing,
-for a process may call loopback from any address of its machine.
+If the sidecar listens in plaintext on a trusted network, remote clients are exempt, because the
+token never leaves its machine. In all other cases a client's address proves nothing, since a
+process can connect to loopback from any address of its machine.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ _OVER_TLS = [b"ssl"]
 
 
 class LocalCallers(WrappingInterceptor):
-    """Refuses callers without the token, but for probes of health and reflection.
+    """Rejects calls without the token, except health checks and reflection.
 
     Args:
-        token: Not empty.
-        network_is_open: The sidecar listens beyond loopback, and without certificates.
+        token: The local token; must not be empty.
+        network_is_open: Whether the sidecar listens beyond loopback in plaintext.
     """
 
     def __init__(self, token: str, *, network_is_open: bool) -> None:
@@ -36,10 +36,10 @@ class LocalCallers(WrappingInterceptor):
         self._network_is_open = network_is_open
 
     def admit(self, introduction: Introduction) -> None:
-        """Let a stream in that comes in the clear. On an open network its ticket is enough.
+        """Authorize a plaintext stream. On a trusted network its ticket is sufficient.
 
         Raises:
-            StreamRefused: It lacks the token.
+            StreamRefused: The stream lacks the token.
         """
         reason = refusal(self._token, introduction.token, "sidecar")
         if reason and not self._network_is_open:
@@ -48,7 +48,7 @@ class LocalCallers(WrappingInterceptor):
     def wrap(
         self, method: str, handler: grpc.RpcMethodHandler[Any, Any]
     ) -> grpc.RpcMethodHandler[Any, Any]:
-        """Return the handler with the check before it."""
+        """Wrap a handler with the token check."""
         if method in OPEN_METHODS:
             return handler
         sides = handler.request_streaming, handler.response_streaming
@@ -71,7 +71,7 @@ class LocalCallers(WrappingInterceptor):
         )
 
     async def _check(self, context: Context) -> None:
-        """End a call unless it has the token, or needs none."""
+        """Abort a call unless it has the token or is exempt."""
         if context.auth_context().get("transport_security_type") == _OVER_TLS:
             return
         if self._network_is_open and not is_beside(unquote(context.peer()).partition(":")[2]):

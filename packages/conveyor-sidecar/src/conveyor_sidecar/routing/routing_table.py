@@ -338,7 +338,7 @@ def _edge(edge: model.Edge, records: RecordInspector) -> routes.Edge:
         order=routes.Order(edge.order.value),
         slow=routes.Slow(edge.slow.value),
         spill_bytes=edge.spill_bytes_max,
-        timeout_ms=edge.patience_ms,
+        timeout_ms=edge.wait_timeout_ms,
         condition=None
         if edge.when is None
         else records.condition(model.parse_predicate(edge.when)),

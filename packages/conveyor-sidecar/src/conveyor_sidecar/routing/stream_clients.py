@@ -1,10 +1,10 @@
-"""Long streams to services and sidecars on this host: over HTTP/2 directly, or by `grpc.aio`.
+"""Chooses the built-in HTTP/2 client or `grpc.aio` for long-lived local streams.
 
-For large messages the gRPC library costs a sidecar more processor time than everything else that it
-does with them, so `conveyor_sidecar.http2` carries them where it can. The channel of `grpc.aio`
-stays beside it: it says whether the process lives, carries all other calls, and takes the streams
-as well of whatever the small client is not made for: another host, a server that greets otherwise,
-compresses, or allows no further stream.
+For large messages the gRPC library takes more CPU time than the rest of the sidecar together, so
+`conveyor_sidecar.http2` carries them where possible. The `grpc.aio` channel stays open alongside
+it. It shows whether the process is alive, carries all other calls, and takes the streams that the
+built-in client does not support: those to another host, or to a server that uses an unexpected
+handshake, compresses, or allows no more streams.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 
 class StreamCall(Protocol):
-    """What is used of a `grpc.aio.StreamStreamCall`."""
+    """The part of `grpc.aio.StreamStreamCall` that the sidecar uses."""
 
     async def write(self, request: bytes, /) -> None:
         """Send a message."""
@@ -34,17 +34,17 @@ class StreamCall(Protocol):
         """Return the next message, or `grpc.aio.EOF`."""
 
     async def done_writing(self) -> None:
-        """Say that no message follows."""
+        """Half-close the call."""
 
     def cancel(self) -> bool:
-        """End the call at once."""
+        """Cancel the call."""
 
 
 class StreamClients:
-    """The connections for streams, by endpoint.
+    """The built-in client's connections, by endpoint.
 
     Args:
-        message_bytes_max: The longest message that is accepted.
+        message_bytes_max: The maximum size of a received message.
         keepalive_s: See `Http2Client.connect`.
     """
 
@@ -59,13 +59,13 @@ class StreamClients:
     def call(
         self, endpoint: str, channel: grpc.aio.Channel, path: str, metadata: Metadata = ()
     ) -> StreamCall:
-        """Begin a call; what it travels over is chosen once the process can be reached.
+        """Start a call. Its client is chosen once the process is reachable.
 
         Args:
-            endpoint: Where the process is.
-            channel: To it.
-            path: Of the method.
-            metadata: What the channel sends with each of its calls.
+            endpoint: The process's address.
+            channel: The gRPC channel to it.
+            path: The method's path.
+            metadata: The metadata that the channel adds to each of its calls.
         """
         client = self._client(endpoint)
         if client is not None:
@@ -75,17 +75,17 @@ class StreamClients:
         return _PendingCall(self._choose(endpoint, channel, path, metadata))
 
     def in_use(self, endpoint: str) -> bool:
-        """Whether streams to an endpoint go on, and its server does not want them to end."""
+        """Return whether an endpoint has open streams and has not sent GOAWAY."""
         return any(
             client.calls and not client.leaving for client in self._clients.get(endpoint, ())
         )
 
     async def goaway(self, endpoint: str) -> None:
-        """Return when the endpoint's server next wants streams that are under way to end."""
+        """Wait for the endpoint's next GOAWAY that asks open streams to end."""
         await self._goaways.setdefault(endpoint, asyncio.Event()).wait()
 
     def close(self, endpoint: str) -> None:
-        """Close the connections to an endpoint; calls on them end as cancelled."""
+        """Close the connections to an endpoint, cancelling their calls."""
         self._left_to_grpc.discard(endpoint)
         self._connecting.pop(endpoint, None)
         self._goaways.pop(endpoint, None)
@@ -93,10 +93,14 @@ class StreamClients:
             client.close()
 
     def _client(self, endpoint: str) -> Http2Client | None:
-        """The connection that takes another call; forgets those that are closed."""
+        """Return a connection that accepts another call, discarding closed ones."""
         clients = self._clients.get(endpoint, [])
         if any(client.odd for client in clients):
-            logger.info("streams to %s go over grpc.aio: its server needs it", endpoint)
+            logger.info(
+                "using grpc.aio for streams to %s: the built-in client does not support this "
+                "server",
+                endpoint,
+            )
             self._left_to_grpc.add(endpoint)
         clients[:] = [client for client in clients if not client.closed]
         usable = clients and clients[-1].takes_call and endpoint not in self._left_to_grpc
@@ -115,7 +119,7 @@ class StreamClients:
     async def _connect(self, endpoint: str) -> Http2Client | None:
         clients = self._clients.setdefault(endpoint, [])
         if endpoint in self._left_to_grpc or any(not client.leaving for client in clients):
-            return None  # what there is takes no more: a second one would not be better
+            return None  # The existing connection is full, and a second would not help.
         try:
             client = await Http2Client.connect(
                 endpoint,
@@ -123,12 +127,12 @@ class StreamClients:
                 keepalive_s=self._keepalive_s,
             )
         except NotUsableError as error:
-            logger.info("streams to %s go over grpc.aio: %s", endpoint, error)
+            logger.info("using grpc.aio for streams to %s: %s", endpoint, error)
             self._left_to_grpc.add(endpoint)
             return None
-        except OSError:  # the channel hears more of it
+        except OSError:  # The gRPC channel reports the details.
             return None
-        if self._clients.get(endpoint) is not clients:  # closed meanwhile
+        if self._clients.get(endpoint) is not clients:  # Closed in the meantime.
             client.close()
             raise asyncio.CancelledError
         client.on_goaway = partial(self._heard_goaway, endpoint)
@@ -142,17 +146,17 @@ class StreamClients:
 
 
 async def chosen(call: StreamCall) -> StreamCall:
-    """Return a call as what it travels over, as soon as that is known."""
+    """Return the underlying call once its client has been chosen."""
     return await call.chosen() if isinstance(call, _PendingCall) else call
 
 
 async def read_all(call: StreamCall, take: Callable[[bytes], None]) -> None:
-    """Have `take` called with every message of a call, until that has ended well.
+    """Call `take` with each message of a call until the call ends.
 
-    Where the call allows it, that is in the very turn of the loop in which a message arrives.
+    With the built-in client, `take` runs in the event loop iteration in which the message arrives.
 
     Raises:
-        Exception: What `take` has raised, or why the call has failed.
+        Exception: The call's error, or an exception raised by `take`.
     """
     call = await chosen(call)
     if isinstance(call, Http2Call):
@@ -164,7 +168,7 @@ async def read_all(call: StreamCall, take: Callable[[bytes], None]) -> None:
 async def each_message(
     read: Callable[[], Awaitable[object]], take: Callable[[bytes], None]
 ) -> None:
-    """Have `take` called with everything that `read` returns, until that is no message."""
+    """Call `take` with each message that `read` returns, until the stream ends."""
     while isinstance(data := await read(), bytes):
         take(data)
 
@@ -192,23 +196,23 @@ class _PendingCall:
         return self._choice.result().cancel()
 
     async def chosen(self) -> StreamCall:
-        """Return the call as soon as it has begun."""
+        """Return the underlying call once it has started."""
         if self._choice.done():
             return self._choice.result()
         return await asyncio.shield(self._choice)
 
 
 def grpc_call(channel: grpc.aio.Channel, path: str) -> StreamCall:
-    """Begin a call over the gRPC library."""
+    """Start a call with the gRPC library."""
     method: grpc.aio.StreamStreamMultiCallable[bytes, bytes] = channel.stream_stream(path)
     return method()
 
 
 async def _is_reached(channel: grpc.aio.Channel) -> bool:
-    """Wait until a channel is connected; False if its first attempt fails.
+    """Wait until a channel is connected. Return False if the attempt fails.
 
     Raises:
-        asyncio.CancelledError: It was closed.
+        asyncio.CancelledError: The channel was closed.
     """
     while True:
         state = channel.get_state(try_to_connect=True)

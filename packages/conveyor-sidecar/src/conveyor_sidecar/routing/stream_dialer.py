@@ -1,10 +1,9 @@
-"""Whether a connection takes the stream carrier, and how it falls back to gRPC.
+"""Opens stream transport connections, and falls back to gRPC if they fail.
 
-Both kinds of other side (sidecars, and services that were written with our SDK) say over gRPC where
-they take streams. Here such an offer is asked for and taken up. What goes wrong costs nothing but
-speed: gRPC is used instead, which is logged and counted, and the stream is left alone for a while
-when it could not be opened, or broke again and again. The while doubles each time that follows soon
-after the last.
+Sidecars and SDK services advertise their stream transport address over gRPC. This module requests
+that offer and connects to it. A failure costs only speed: gRPC is used instead, and the fallback is
+logged and counted. A stream that cannot be opened, or that breaks repeatedly, is not retried during
+a cooldown. The cooldown doubles if the next failure follows soon after it.
 """
 
 from __future__ import annotations
@@ -29,43 +28,43 @@ from conveyor_sidecar.routing.token_channel import no_token
 logger = logging.getLogger(__name__)
 
 AVOIDED_S, AVOIDED_MAX_S = 60.0, 900.0
-"""How long a stream that does not work is left alone: the first time, and at most."""
+"""The first and the longest cooldown of a failing stream."""
 _BREAKS_MAX = 3
 
 Secure = Callable[[str], tuple[ssl.SSLContext, str] | None]
 
 
 def in_the_clear(_: str) -> None:
-    """Secure no stream."""
+    """Use plaintext for every stream."""
 
 
 Ask = Callable[[grpc.aio.Channel], Awaitable[Iterable[str]]]
-"""Asks the other side over gRPC for its offers."""
+"""Requests the other side's transport offers over gRPC."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Cooldown:
-    """A time in which a stream is left alone."""
+    """A period during which a stream is not retried."""
 
     until: float
     length_s: float
 
 
 class StreamDialer:
-    """Opens streams to those that offer one.
+    """Opens streams to endpoints that offer one.
 
     Args:
-        purpose: What the connections are for.
-        ask: How to ask for an offer.
-        limits: Bounds of each connection; None: everything goes over gRPC.
-        secure: Says how a stream to an endpoint is secured, and the name that the other side has to
-            prove; None: it is in the clear.
-        token: Returns what a stream to an endpoint presents; empty: nothing.
-        hosts: Returns the only addresses at which an endpoint may be connected to; None: its host.
+        purpose: The purpose that each connection announces.
+        ask: Requests an endpoint's offers.
+        limits: The limits of each connection, or None to use only gRPC.
+        secure: Returns the TLS context and server name for an endpoint, or None for plaintext.
+        token: Returns the token for an endpoint, or an empty string for none.
+        hosts: Returns the only addresses at which an endpoint may be dialled, or None for the
+            endpoint's own host.
         avoided_s: See `AVOIDED_S`.
 
     Attributes:
-        fallbacks_total: How often gRPC had to take over.
+        fallbacks_total: The number of fallbacks to gRPC.
     """
 
     def __init__(
@@ -94,13 +93,13 @@ class StreamDialer:
     async def dial(
         self, endpoint: str, channel: grpc.aio.Channel, receive: Receive, session: str = ""
     ) -> MessageStream | None:
-        """Return a stream to the process at `endpoint`, or None if gRPC is to be used.
+        """Return a stream to the process at `endpoint`, or None if gRPC must be used.
 
         Args:
-            endpoint: Address of its gRPC server.
-            channel: Connected to it.
-            receive: Takes what comes on the stream.
-            session: The name under which this side goes on after a break, if it does.
+            endpoint: The address of its gRPC server.
+            channel: A connected channel to it.
+            receive: Receives the stream's messages.
+            session: The ID with which this side resumes after a disconnect, if it does.
         """
         if self._limits is None or self.rest_s(endpoint) or self._hosts(endpoint) == ():
             return None
@@ -108,28 +107,30 @@ class StreamDialer:
             offers = [Offer.parse(text) for text in await self._ask(channel)]
         except grpc.aio.AioRpcError as error:
             if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                logger.info("%s does not say its carriers: %s", endpoint, error.details())
+                logger.info(
+                    "cannot ask %s which transports it supports: %s", endpoint, error.details()
+                )
             return None
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if task is None or task.cancelling():
                 raise
-            return None  # the channel was closed under the question
+            return None  # The channel was closed during the request.
         offer = next((offer for offer in offers if offer is not None), None)
         if offer is None:
             return None
         try:
             stream = await self._connect(endpoint, offer, receive, session)
         except (OSError, StreamRefused, ValueError, OverflowError) as error:
-            self._fall_back(endpoint, f"{offer.place} cannot be used: {error or 'no answer'}")
+            self._fall_back(endpoint, f"cannot use {offer.place}: {error or 'no response'}")
             return None
-        logger.info("%s is reached over the stream carrier, at %s", endpoint, offer.place)
+        logger.info("connected to %s over the stream transport, at %s", endpoint, offer.place)
         return stream
 
     async def again(
         self, former: MessageStream, receive: Receive, session: str
     ) -> MessageStream | None:
-        """Return another stream to the very process that a former one led to; None: it is gone."""
+        """Reconnect to the same process as an earlier stream. Return None if it is gone."""
         try:
             return await self._connect(*self._taken[former], receive, session)
         except (OSError, StreamRefused):
@@ -141,10 +142,10 @@ class StreamDialer:
         hosts = self._hosts(endpoint)
         if hosts is None:
             hosts = [endpoint.rpartition(":")[0].strip("[]")]
-        elif offer.place.startswith("unix:"):  # another machine has no say in this one's sockets
+        elif offer.place.startswith("unix:"):  # A remote host must not select a local socket.
             hosts = [host for host in hosts if ipaddress.ip_address(host).is_loopback]
         if not hosts:
-            raise StreamRefused("it is not where the service is")
+            raise StreamRefused("the offered address is not on the service's machine")
         for host in hosts[:-1]:
             with suppress(OSError):
                 return await self._connect_at(host, endpoint, offer, receive, session)
@@ -169,12 +170,12 @@ class StreamDialer:
         return stream
 
     def rest_s(self, endpoint: str) -> float:
-        """Return for how long a stream is still left alone; 0: it is not."""
+        """Return the remaining cooldown of an endpoint's stream, or 0 if there is none."""
         rest = self._rests.get(endpoint)
         return 0.0 if rest is None else max(0.0, rest.until - time.monotonic())
 
     def broke(self, endpoint: str, reason: str) -> None:
-        """Note that a stream has ended which this side still needed."""
+        """Note that a stream ended while this side still needed it."""
         if reason == LET_GO:
             return
         now = time.monotonic()
@@ -187,14 +188,14 @@ class StreamDialer:
         self.fallbacks_total += 1
         self._breaks.pop(endpoint, None)
         now = time.monotonic()
-        # One that ended long ago says nothing of the present.
+        # A cooldown that ended long ago does not lengthen the next one.
         recent = {k: rest for k, rest in self._rests.items() if now < rest.until + rest.length_s}
         length_s = self._avoided_s
         if endpoint in recent:
             length_s = min(2 * recent[endpoint].length_s, max(AVOIDED_MAX_S, self._avoided_s))
         self._rests = {**recent, endpoint: _Cooldown(now + length_s, length_s)}
         logger.warning(
-            "the stream carrier to %s is left alone for %g s, gRPC is used: %s",
+            "the stream transport to %s is disabled for %g s; falling back to gRPC: %s",
             endpoint,
             length_s,
             reason,

@@ -1,7 +1,7 @@
-"""A channel whose calls all present a token, so that no caller can forget it.
+"""A channel wrapper that adds a token to every call, so that no caller can omit it.
 
-gRPC sends the credentials of calls over TLS only, and its interceptors put a task and a queue into
-every stream. This adds the metadata, and leaves the calls as they are.
+gRPC sends call credentials only over TLS, and its interceptors add a task and a queue to every
+stream. This wrapper only adds metadata.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ _KINDS_OF_METHODS = frozenset({"unary_unary", "unary_stream", "stream_unary", "s
 
 
 def no_token(_: str) -> str:
-    """Present nothing to any endpoint."""
+    """Return no token for any endpoint."""
     return ""
 
 
 def with_token(channel: grpc.aio.Channel, token: Callable[[], str]) -> grpc.aio.Channel:
-    """Return the channel with `authorization: Bearer`; `token` is asked for each call."""
+    """Wrap a channel to send `authorization: Bearer`, calling `token` for each call."""
     return cast("grpc.aio.Channel", _TokenChannel(channel, token))
 
 
 class _TokenChannel:
-    """Passes everything on to a channel."""
+    """Delegates to a channel."""
 
     def __init__(self, channel: grpc.aio.Channel, token: Callable[[], str]) -> None:
         self._channel = channel

@@ -26,7 +26,7 @@ from conveyor_sidecar.routing.services.secret_files import NoSecretError, read_s
 
 logger = logging.getLogger(__name__)
 
-Place = tuple[str, str]
+StageKey = tuple[str, str]
 """A pipeline and a stage."""
 _Found = tuple[str | None, str]
 """A secret's value, or None and the reason why it has none."""
@@ -170,10 +170,10 @@ class Secrets:
         changed: Called with the stages whose secrets have changed.
     """
 
-    def __init__(self, folder: Path | None, changed: Callable[[set[Place]], None]) -> None:
+    def __init__(self, folder: Path | None, changed: Callable[[set[StageKey]], None]) -> None:
         self._folder = folder
         self._changed = changed
-        self._configs: dict[Place, SecretConfig] = {}
+        self._configs: dict[StageKey, SecretConfig] = {}
         self._known: dict[Reference, str | None] = {}
         self._reasons: dict[Reference, str] = {}
 
@@ -212,7 +212,7 @@ class Secrets:
             self._changed(changed)
 
     @property
-    def problems(self) -> dict[Place, str]:
+    def problems(self) -> dict[StageKey, str]:
         """The stages that are waiting for secrets, with a description of each."""
         return {
             place: waits_for(config.missing)

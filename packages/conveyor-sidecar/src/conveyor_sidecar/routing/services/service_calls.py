@@ -466,7 +466,7 @@ class ServiceCalls:
         return self._answered(effect, data, sink, traceparent)
 
     def key_hashes(self, pipeline: str, stage: str, body: bytes) -> bytes:
-        """The key column of a stage's outputs, where one of its out-edges is keyed."""
+        """Return the key hash column of a stage's outputs, if it has a keyed edge."""
         facts = self._table.routes.stages.get((pipeline, stage))
         if facts is None or not facts.keyed or not body:
             return b""
@@ -496,7 +496,7 @@ class ServiceCalls:
         return call
 
     def _request(self, effect: CallService, service: LocalService, lineage: bytes) -> list[bytes]:
-        """The request, in parts; the same on both carriers but for the lineage."""
+        """Build the request in parts. Only `lineage` differs between the transports."""
         frame = effect.frame
         turns = frame.key_hashes_column if service.kind is ServiceKind.SINK else b""
         header = self._header(effect, service)
@@ -508,7 +508,7 @@ class ServiceCalls:
         )
 
     def _header(self, effect: CallService, service: LocalService) -> bytes:
-        """The call as the first field of a request; the same until the watermark moves."""
+        """Return the request's encoded first field, cached until the watermark changes."""
         key = (effect.instance, effect.term, effect.attempt, service.name)
         known = self._headers.get(key)
         if known is not None and known[0] is effect.config and known[1] == effect.watermark_us:
@@ -526,7 +526,7 @@ class ServiceCalls:
         error: grpc.aio.AioRpcError,
         began: _CallStart,
     ) -> CallFailed:
-        """What the error that a call ended with is to the engine."""
+        """Convert a call's error to the engine's event."""
         if isinstance(error, ConnectionLost):
             return CallFailed(effect.call_id, CallFailureKind.LOST, error.details() or "")
         passed_s = self._loop.time() - began.at_s + _CLOCK_GRAIN_S
@@ -550,7 +550,7 @@ class ServiceCalls:
                     why = f"{service.name} does not implement {service.kind}: {status.details}"
                     self._withdraw(service.service_id, why)
             except (grpc.aio.AioRpcError, SecretMissing, NotPinnedError):
-                kind = CallFailureKind.UNREACHABLE  # it has gone: ask whoever comes next
+                kind = CallFailureKind.UNREACHABLE  # It is gone; retry with its successor.
         elif status.code is grpc.StatusCode.UNAUTHENTICATED:
             endpoint, path = service.endpoint, _METHODS[service.kind]
             try:
@@ -584,6 +584,6 @@ def _hide_secrets(failed: CallFailed | Failure, config: Mapping[str, str]) -> No
 
 
 def _is_cancelled() -> bool:
-    """Whether this task itself was cancelled, and not only the call that it awaits."""
+    """Return whether this task was cancelled, and not just the call that it awaits."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0

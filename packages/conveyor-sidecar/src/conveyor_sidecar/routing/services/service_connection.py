@@ -1,10 +1,9 @@
-"""The calls of this sidecar to one process of our SDK, over the stream carrier.
+"""The calls to one SDK service process over the stream transport.
 
-A call with one request and one answer outlives its connection: the process keeps what it has
-answered until it has heard that the answer came, and `resume` tells it on the next connection which
-calls are still waited for (`conveyor_sdk._runtime.streams.call_sessions` is the other end).
-So no handler runs twice
-because a connection broke. Streams of sources end with their connection.
+A unary call survives a broken connection. The process keeps each response until the sidecar
+confirms it, and on the next connection `resume` lists the calls that are still pending
+(`conveyor_sdk._runtime.streams.call_sessions` is the other end). A broken connection therefore
+never makes a handler run twice. Source streams end with their connection.
 """
 
 from __future__ import annotations
@@ -28,24 +27,24 @@ from conveyor_sdk.wire import frame_pb2
 from conveyor_sdk.wire.carrier_pb2 import Exchange, Resumption
 
 _HEARD_S = 1.0
-"""An answer that came is confirmed with the next call, or after this time."""
+"""A response is confirmed with the next call, or after this time."""
 
 
 class ConnectionLost(grpc.aio.AioRpcError):
-    """A call that ended with its connection, and the other side had ended that one."""
+    """A call failed because the other side closed its connection."""
 
 
 Answered = Callable[[Exchange, memoryview], None]
-"""Takes an answer, and at last one whose head says `end`."""
+"""Receives each response of a call; the last one has `end` set in its head."""
 
 
 class ServiceConnection:
-    """The calls to one process, on one connection after another.
+    """The calls to one process, across successive connections.
 
     Attributes:
-        session: The name under which the process knows them.
-        unused: Set while there are none.
-        answers: How many have come.
+        session: The ID by which the process recognizes these calls after a reconnect.
+        unused: Set while no call is pending.
+        answers: The number of calls that have received their final response.
     """
 
     def __init__(self) -> None:
@@ -63,20 +62,20 @@ class ServiceConnection:
         self._given_up = False
 
     def attach(self, stream: MessageStream) -> None:
-        """The connection stands."""
+        """Start using an established connection."""
         self._stream = stream
 
     def interrupt(self, reason: str) -> None:
-        """The connection broke: streams end, and calls wait for the next one (`resume`)."""
+        """Handle a broken connection: streams end, and unary calls wait for `resume`."""
         self._stream = None
         lost = Exchange(end=True, status=grpc.StatusCode.CANCELLED.value[0], details=reason)
         for number in [number for number in self._calls if number not in self._asked]:
             self._forget(number)(lost, memoryview(b""))
 
     def resume(self, stream: MessageStream) -> None:
-        """Go on over another connection to the same process."""
+        """Continue on a new connection to the same process."""
         self._stream = stream
-        self._heard.clear()  # what is not among the calls that are waited for has been heard
+        self._heard.clear()  # Any call not listed as pending counts as confirmed.
         stream.send(*exchange_parts(Exchange(resumption=Resumption(calls=self._asked))))
 
     def call(
@@ -87,9 +86,9 @@ class ServiceConnection:
         index: frame_pb2.Data | None = None,
         traceparent: str = "",
     ) -> int:
-        """Begin a call, with its first request in parts; return its number."""
+        """Start a call with its first request, given in parts, and return its number."""
         number = next(self._numbers)
-        if self._lost is not None:  # the connection ended before its caller came to this
+        if self._lost is not None:  # The connection ended before this call started.
             asyncio.get_running_loop().call_soon(answered, self._lost, memoryview(b""))
             return number
         self._calls[number] = answered
@@ -110,12 +109,12 @@ class ServiceConnection:
         return number
 
     def say(self, number: int, request: bytes) -> None:
-        """Send a further request on a call."""
+        """Send another request on a streaming call."""
         if number in self._calls:
             self._send(exchange_parts(Exchange(call=number), request))
 
     def give_up(self, number: int) -> None:
-        """End a call; nothing more is heard of it."""
+        """Cancel a call; its callback is not invoked again."""
         if number in self._calls:
             self._forget(number)
             cancelled = grpc.StatusCode.CANCELLED.value[0]
@@ -124,10 +123,10 @@ class ServiceConnection:
     async def ask(
         self, method: str, request: bytes, timeout_s: float, traceparent: str = ""
     ) -> bytes:
-        """Return the answer to one request.
+        """Make a unary call and return its response.
 
         Raises:
-            grpc.aio.AioRpcError: As over gRPC.
+            grpc.aio.AioRpcError: The call failed, as it would over gRPC.
         """
         answer: asyncio.Future[tuple[Exchange, memoryview]] = (
             asyncio.get_running_loop().create_future()
@@ -151,13 +150,13 @@ class ServiceConnection:
         return bytes(payload)
 
     def error_of(self, head: Exchange) -> grpc.aio.AioRpcError:
-        """What gRPC would have raised where a call ended with a status."""
+        """Return the error that gRPC would raise for a call's status."""
         return status_error(head, lost=head is self._lost and not self._given_up)
 
     def receive(self, message: Received) -> None:
-        """Hand an answer to whoever waits for it."""
+        """Dispatch a response to its call."""
         head, payload = split_exchange(message)
-        for number in head.resumption.calls:  # they never reached the process
+        for number in head.resumption.calls:  # Resend requests that the process never received.
             if number in self._asked:
                 self._send(self._asked[number])
         answered = self._calls.get(head.call)
@@ -171,9 +170,9 @@ class ServiceConnection:
         answered(head, payload)
 
     def over(self, reason: str, *, given_up: bool) -> None:
-        """There is no connection and will be none: every call ends.
+        """Fail all calls because the connection is permanently closed.
 
-        If this side has `given_up` the connection, the process lives: nothing killed it.
+        `given_up` means that this side closed it, so the process is alive and no record crashed it.
         """
         self._stream = None
         if self._confirming is not None:
@@ -185,7 +184,7 @@ class ServiceConnection:
             self._forget(number)(lost, memoryview(b""))
 
     def _forget(self, number: int) -> Answered:
-        """A call is over; return who waited for it."""
+        """Remove a finished call and return its callback."""
         self._asked.pop(number, None)
         answered = self._calls.pop(number)
         if not self._calls:
@@ -205,13 +204,13 @@ class ServiceConnection:
             self._heard.clear()
 
     def _send(self, message: tuple[bytes, ...]) -> None:
-        # A connection that is over or given up says so to all its calls.
+        # A send on a closed connection needs no error, because closing notifies every call.
         if self._stream is not None:
             self._stream.send(*message)
 
 
 def status_error(head: Exchange, *, lost: bool = False) -> grpc.aio.AioRpcError:
-    """A status as gRPC would have raised it; `lost`: nobody said it, the connection has ended."""
+    """Convert a status to a gRPC error. `lost` marks one caused by a closed connection."""
     code = next((c for c in grpc.StatusCode if c.value[0] == head.status), grpc.StatusCode.UNKNOWN)
     nothing = grpc.aio.Metadata()
     kind = ConnectionLost if lost else grpc.aio.AioRpcError

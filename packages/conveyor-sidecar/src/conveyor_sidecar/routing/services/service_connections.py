@@ -1,12 +1,12 @@
-"""Streams to services that were written with our SDK: one connection per process, many calls on it.
+"""Stream transport connections ("lines") to SDK services, one per process.
 
-When a service comes up, its process is asked by ``Describe`` whether it takes the stream carrier; a
-service in another language leaves that field out and never sees more of this than the question.
-While a line stands, calls and source streams go over it; without one they go over gRPC.
+When a service comes up, `Describe` reveals whether its process supports the stream transport. A
+service in another language omits that field and is unaffected. Calls and source streams use the
+line while it is open, and gRPC otherwise.
 
-A connection that breaks says nothing of the process. So the same process is connected once more,
-for the calls that it still has to answer and for no new ones. Only if it cannot be reached it is
-gone, and they are lost.
+A broken connection does not mean that the process has died. The sidecar reconnects to the same
+process to collect the responses to pending calls, and sends no new calls on that connection. Those
+calls are lost only if the process is unreachable.
 """
 
 from __future__ import annotations
@@ -28,20 +28,20 @@ from conveyor_sidecar.routing.services.service_connection import ServiceConnecti
 from conveyor_sidecar.routing.stream_dialer import StreamDialer
 
 _DESCRIBE_TIMEOUT_S = 20.0
-"""Long enough for a throttled process, which would otherwise be called over gRPC for good."""
+"""Long enough for a throttled process, which would otherwise stay on gRPC permanently."""
 _AGAIN_S = 1.0
 _HEARD_S = 1.0
-"""The processes have so long to hear that this sidecar ends."""
+"""How long the processes have to receive the notice that this sidecar is stopping."""
 _VAIN_MAX = 5
-"""So many connections in a row may break without an answer before their calls have failed."""
+"""Pending calls fail after this many consecutive connections break without a response."""
 
 
 class ServiceConnections:
-    """The lines of this sidecar, by the endpoint of the process.
+    """This sidecar's lines, by the endpoint of the process.
 
     Args:
-        pool: Channels to services.
-        limits: Bounds of a line, but for its silence; None: everything goes over gRPC.
+        pool: The channels to services.
+        limits: The limits of a line, except its silence timeout. None uses gRPC for everything.
     """
 
     def __init__(self, pool: ClientPool, limits: StreamLimits | None) -> None:
@@ -57,13 +57,14 @@ class ServiceConnections:
         self._tasks = OwnedTasks()
 
     def line(self, endpoint: str) -> ServiceConnection | None:
-        """The line to a process, or None: use gRPC."""
+        """Return the line to a process, or None if gRPC must be used."""
         return self._lines.get(endpoint)
 
     async def open(self, endpoint: str) -> None:
-        """Open a line if the process takes one and there is none.
+        """Open a line if the process supports one and none is open.
 
-        One from before the process was connected anew may lead to nobody, even if it stands.
+        A line from before the gRPC channel reconnected is replaced, because it may lead to a dead
+        process even though it is still open.
         """
         if endpoint in self._doubted:
             former = self._streams[endpoint]
@@ -76,7 +77,7 @@ class ServiceConnections:
         stream = await self._dialer.dial(endpoint, channel, line.receive, line.session)
         if stream is None:
             return
-        if endpoint in self._lines:  # another service of the process was quicker
+        if endpoint in self._lines:  # Another service of the process opened one first.
             stream.finish()
             return
         line.attach(stream)
@@ -85,32 +86,32 @@ class ServiceConnections:
         stream.when_closed(lambda reason: self._over(endpoint, line, reason))
 
     def doubt(self, endpoint: str) -> None:
-        """The connection beside the line broke: the process is gone, or ends what it has begun."""
+        """Note that the gRPC channel broke: the process has died or is shutting down."""
         if endpoint in self._lines:
             self._doubted.add(endpoint)
 
     def end(self, endpoint: str) -> None:
-        """The process is gone, whatever its connection looks like: so are the calls on its line."""
+        """Fail the calls on a dead process's line, even if its connection is still open."""
         stream = self._streams.get(endpoint)
         if stream is not None:
             self._dead.add(endpoint)
             stream.abort("another connection to the process broke")
 
     async def close(self) -> None:
-        """End all lines, and have the processes cancel what they were asked for."""
+        """Close all lines, which makes the processes cancel their pending calls."""
         streams = list(self._streams.values())
         for stream in streams:
-            stream.finish("the sidecar ends")
+            stream.finish("the sidecar is stopping")
         if streams:
             heard = [asyncio.ensure_future(stream.closed()) for stream in streams]
             await asyncio.wait(heard, timeout=_HEARD_S)
             for stream in streams:
-                stream.abort("the sidecar ends")
+                stream.abort("the sidecar is stopping")
             await asyncio.wait(heard)
         await self._tasks.close()
 
     def statistics(self) -> dict[str, float]:
-        """Under the names of their metrics."""
+        """Return the metrics of lines by name."""
         return {
             "services_streamed": len(self._lines),
             "services_fallbacks_total": self._dialer.fallbacks_total,
@@ -139,10 +140,10 @@ class ServiceConnections:
         *,
         alone: bool,
     ) -> None:
-        """Have the calls of a line whose connection broke answered, if their process lives.
+        """Collect the responses to a broken line's pending calls, if the process is alive.
 
-        If it does not, its other connections end as well, unless this one was left `alone`: then
-        they lead to the next process.
+        If it is dead, its gRPC channel is closed too, unless `alone` is set: the channel has then
+        already broken and now leads to the next process.
         """
         stream: MessageStream | None = broken
         vain = 0
@@ -168,7 +169,7 @@ class ServiceConnections:
             await self._pool.discard(endpoint)
 
     async def _again(self, endpoint: str, reason: str) -> None:
-        """Open a line that broke again, for as long as its process is there without one."""
+        """Keep trying to reopen a broken line while its process is connected."""
         await asyncio.sleep(_AGAIN_S)
         if self._pool.connected(endpoint):
             self._dialer.broke(endpoint, reason)
@@ -178,7 +179,7 @@ class ServiceConnections:
 
 
 async def _unused_before_closed(line: ServiceConnection, stream: MessageStream) -> bool:
-    """Wait until a line has no calls any more; False if its connection has ended before."""
+    """Wait until a line has no pending calls. Return False if it closes first."""
     unused = asyncio.create_task(line.unused.wait())
     closed = asyncio.create_task(stream.closed())
     try:
@@ -190,12 +191,12 @@ async def _unused_before_closed(line: ServiceConnection, stream: MessageStream) 
 
 
 async def _describe(channel: grpc.aio.Channel) -> Iterable[str]:
-    """Ask a process for the carriers that it takes."""
+    """Ask a process which transports it supports."""
     return (await describe(channel)).carriers
 
 
 async def describe(channel: grpc.aio.Channel) -> info_pb2.DescribeResponse:
-    """Ask a process what it offers."""
+    """Call `Describe` on a process."""
     method: grpc.aio.UnaryUnaryMultiCallable[info_pb2.DescribeRequest, info_pb2.DescribeResponse]
     method = channel.unary_unary(
         DESCRIBE_METHOD,

@@ -1,8 +1,8 @@
-"""What services answer, checked against the contract and turned into the engine's words.
+"""Validates service responses and converts them to the engine's types.
 
-A service is a stranger's program. An answer that breaks the contract is refused as a whole
-(``GARBAGE``), because nothing in it can be relied on: the records are tried again and become dead
-letters in the end, with the sentence written here as their reason. Texts are bounded.
+Services are untrusted. A response that violates the contract is rejected as a whole (`GARBAGE`),
+because no part of it is reliable. Its records are retried and eventually dead-lettered, with the
+message from this module as the reason. Texts from services are truncated.
 """
 
 from __future__ import annotations
@@ -36,50 +36,54 @@ FAILURE_KINDS = {
 
 
 def transform_answer(answer: TransformAnswer, count: int) -> tuple[Failure, ...]:
-    """The inputs that failed, of ``count``, in a transform's answer that fits the contract.
+    """Validate a transform's response to `count` inputs and return its failures.
 
     Raises:
-        ProtocolError: it breaks the contract; the text says where.
+        ProtocolError: The response violates the contract.
     """
     outputs = len(answer.lengths) // 4
     parents = answer.parents
     if len(parents) != outputs:
-        raise ProtocolError(f"{outputs} records came with {len(parents)} parents")
+        raise ProtocolError(f"the response has {outputs} records but {len(parents)} parents")
     if outputs and parents != range(count) and max(parents) >= count:
-        raise ProtocolError(f"a record names input {max(parents)}; the call had {count}")
+        raise ProtocolError(
+            f"an output refers to input {max(parents)}, but the call had {count} inputs"
+        )
     if answer.routes and len(answer.routes) != outputs:
-        raise ProtocolError(f"{outputs} records came with {len(answer.routes)} routes")
+        raise ProtocolError(f"the response has {outputs} records but {len(answer.routes)} routes")
     failures = record_failures(answer.failures, count)
     both = {failure.index for failure in failures}.intersection(parents) if failures else None
     if both:
-        raise ProtocolError(f"input {min(both)} has an output and a failure")
+        raise ProtocolError(f"input {min(both)} has both an output and a failure")
     return failures
 
 
 def sink_answer(data: bytes, count: int) -> tuple[Failure, ...]:
-    """The records that a sink did not write, of ``count``.
+    """Validate a sink's response to `count` records and return its failures.
 
     Raises:
-        ProtocolError: it breaks the contract; the text says where.
+        ProtocolError: The response violates the contract.
     """
     try:
         answer = sink_pb2.SinkResponse.FromString(data)
     except DecodeError as error:
-        raise ProtocolError("the answer cannot be parsed as a SinkResponse") from error
+        raise ProtocolError("the response is not a valid SinkResponse") from error
     return record_failures(answer.failures, count)
 
 
 def record_failures(failures: Iterable[record_pb2.Failure], count: int) -> tuple[Failure, ...]:
-    """The failures of single records, one per record at most.
+    """Convert per-record failures, keeping the first for each record.
 
     Raises:
-        ProtocolError: a failure names a record that the call did not have.
+        ProtocolError: A failure refers to a record that the call did not have.
     """
     found: dict[int, Failure] = {}
     for failure in failures:
         index = failure.index
         if index >= count:
-            raise ProtocolError(f"a failure names record {index}; the call had {count}")
+            raise ProtocolError(
+                f"a failure refers to record {index}, but the call had {count} records"
+            )
         found.setdefault(
             index,
             Failure(
@@ -95,37 +99,37 @@ def record_failures(failures: Iterable[record_pb2.Failure], count: int) -> tuple
 
 
 def retry_after_ms(message: record_pb2.Failure) -> int:
-    """The wish for a pause, bounded to an hour; 0 without one."""
+    """Return the requested retry delay, capped at an hour, or 0 if there is none."""
     if not message.HasField("retry_after"):
         return 0
     return max(0, min(message.retry_after.ToMilliseconds(), _RETRY_AFTER_MS_MAX))
 
 
 def source_position(batch: SourceRecords, *, stable: bool) -> bytes:
-    """Where reading resumes after the whole batch, tombstones included.
+    """Return the position at which reading resumes after a batch and its tombstones.
 
     Args:
-        batch: Not empty.
-        stable: The source has declared stable offsets.
+        batch: A non-empty batch.
+        stable: Whether the source declares stable offsets.
 
     Raises:
-        ProtocolError: positions or offsets break the contract.
+        ProtocolError: The positions or offsets violate the contract.
     """
     count = len(batch.lengths) // 4
     oversize = batch.oversize
     if oversize and any(item.before > count for item in oversize):
-        raise ProtocolError("a tombstone stands beyond the end of its batch")
+        raise ProtocolError("a tombstone's index is beyond the end of its batch")
     if stable:
         return _next_offset(batch.offsets, oversize, count)
     if batch.offsets:
         raise ProtocolError("a batch has offsets, but the source does not declare stable_offsets")
     if len(batch.positions) != count:
-        raise ProtocolError(f"{count} records came with {len(batch.positions)} positions")
+        raise ProtocolError(f"the batch has {count} records but {len(batch.positions)} positions")
     sizes = {*map(len, batch.positions), *[len(item.position) for item in oversize]}
     for size in sizes:
         if not 0 < size <= _POSITION_BYTES_MAX:
             raise ProtocolError(
-                f"a position has {size} bytes; between 1 and {_POSITION_BYTES_MAX} are possible"
+                f"a position has {size} bytes; it must have between 1 and {_POSITION_BYTES_MAX}"
             )
     if oversize and oversize[-1].before == count:
         return oversize[-1].position
@@ -133,22 +137,22 @@ def source_position(batch: SourceRecords, *, stable: bool) -> bytes:
 
 
 def _next_offset(offsets: Sequence[int], oversize: Sequence[WireOversize], count: int) -> bytes:
-    """The offset after the last one, 8 bytes big-endian."""
+    """Return the offset after the last record as 8 big-endian bytes."""
     if len(offsets) != count:
-        raise ProtocolError(f"{count} records came with {len(offsets)} offsets")
+        raise ProtocolError(f"the batch has {count} records but {len(offsets)} offsets")
     last = max([*offsets[-1:], *[item.offset for item in oversize]]) if oversize else offsets[-1]
     if last > OFFSET_MAX:
-        raise ProtocolError(f"a record has offset {last}; the highest possible is {OFFSET_MAX}")
+        raise ProtocolError(f"a record has offset {last}; the maximum is {OFFSET_MAX}")
     return (last + 1).to_bytes(8, "big")
 
 
 def offsets_column(batch: SourceRecords) -> bytes:
-    """The u64 column of a batch with stable offsets; empty otherwise."""
+    """Return a batch's u64 offset column; empty without stable offsets."""
     return write_u64(batch.offsets) if batch.offsets else b""
 
 
 def tombstones(batch: SourceRecords, stable: bool) -> tuple[tuple[Oversize, ...], tuple[int, ...]]:
-    """The records that the source named instead of sending, and with stable offsets their own."""
+    """Return the records that the source could not send, and their offsets if stable."""
     if not batch.oversize:
         return (), ()
     named = tuple(

@@ -1,16 +1,17 @@
-"""Whether a local service answers: seen by its connection, and by what it says of its health.
+"""Tracks whether local services are up, from their connections and health status.
 
-For every service that the table assigns work to, its channel is kept connected. A connection that
-stands means up; one that breaks means down, at once, and it is mended in the background with a
-bounded back-off, so a service that comes back is used again without waiting for the next scan.
-Where a process serves ``grpc.health.v1``, NOT_SERVING means down as well: it is about to stop, or
-cannot work now. Calls that it has are left to end, and a source of our SDK ends its streams itself,
-once it has sent what it had read; until then it counts as up. A health stream that ends is opened
-again, for its last word need not hold for ever.
+The channel to every service with assigned work is kept connected. A service is up while it is
+connected, and down as soon as the connection breaks. The channel reconnects in the background with
+bounded backoff, so a restarted service is used again without waiting for the next scan.
 
-A server that asks for a new connection (GOAWAY) may be about to stop, or only limit their age. The
-service is down in either case, so that its streams end in order and leave the old connection. Only
-if there is no new one at once is that worth a warning.
+If a process serves `grpc.health.v1`, `NOT_SERVING` also means down: it is stopping or temporarily
+unable to work. Its running calls may finish. An SDK source closes its streams itself after sending
+what it has read, and counts as up until then. A health stream that ends is reopened, because its
+last status may not stay true.
+
+A server that sends GOAWAY may be stopping or only limiting the age of connections. The service is
+marked down in both cases, so that its streams close cleanly and leave the old connection. A warning
+is logged only if it does not accept a new connection immediately.
 """
 
 from __future__ import annotations
@@ -34,24 +35,24 @@ logger = logging.getLogger(__name__)
 _HEALTH_METHOD = "/grpc.health.v1.Health/Watch"
 _HEALTH_AGAIN_S = 1.0
 _SOURCE_ENDS_S = 30.0
-"""How long a source that is about to stop may take over its streams."""
+"""How long a stopping source may take to close its streams."""
 
-_NOT_SERVING = "it says that it is not serving"
+_NOT_SERVING = "it reports that it is not serving"
 _BROKE = "its connection broke"
 
 Post = Callable[[Event], None]
 
 
 class ServiceWatch:
-    """Reports ``ServiceUp`` and ``ServiceDown`` for the services it is given.
+    """Posts `ServiceUp` and `ServiceDown` for the services that it watches.
 
     Args:
-        pool: Channels to services.
-        post: Takes the events.
-        lines: Opened when a service comes up.
-        is_read: Whether a source has open streams.
-        connect: Returns when a static endpoint is connected; nobody else may connect to one.
-        on_down: Told of the endpoint of a service that takes nothing new.
+        pool: The channels to services.
+        post: Receives the events.
+        lines: The stream transport connections, opened when a service comes up.
+        is_read: Returns whether a source has open streams.
+        connect: Connects a static endpoint. It is the only permitted way to connect one.
+        on_down: Called with the endpoint of a service that accepts no new work.
     """
 
     def __init__(
@@ -77,10 +78,10 @@ class ServiceWatch:
         self._stopping: dict[str, tuple[LocalService, asyncio.TimerHandle]] = {}
 
     def update(self, services: Mapping[str, LocalService]) -> None:
-        """Watch exactly these from now on; those that changed are reported anew."""
+        """Watch exactly these services, restarting the watch of any that changed."""
         for service_id, (known, _) in list(self._watched.items()):
             if services.get(service_id) != known:
-                self._drop(service_id, "the table no longer names it so")
+                self._drop(service_id, "it was changed or removed in the routing table")
         for service_id, service in services.items():
             if service_id not in self._watched and self._withdrawn.get(service_id) != service:
                 self._withdrawn.pop(service_id, None)
@@ -88,26 +89,26 @@ class ServiceWatch:
                 self._watched[service_id] = (service, task)
 
     def withdraw(self, service_id: str, reason: str) -> None:
-        """Count a service as down until the table says something else of it."""
+        """Treat a service as down until its entry in the routing table changes."""
         entry = self._watched.get(service_id)
         if entry is not None:
             self._withdrawn[service_id] = entry[0]
             self._drop(service_id, reason)
 
     def restore(self, service_id: str) -> None:
-        """Give a withdrawn service another chance: its process was replaced."""
+        """Watch a withdrawn service again because its process was replaced."""
         service = self._withdrawn.pop(service_id, None)
         if service is not None:
             task = asyncio.create_task(self._watch(service), name=f"watch {service_id}")
             self._watched[service_id] = (service, task)
 
     def stream_over(self, service_id: str) -> None:
-        """A source has ended a stream: if it was to stop, it is down with the last one."""
+        """Note that a source closed a stream. A stopping source is down after its last."""
         if service_id in self._stopping and not self._is_read(service_id):
             self._is_down(self._stopping[service_id][0], _NOT_SERVING)
 
     async def close(self) -> None:
-        """Stop watching, without events."""
+        """Stop watching, without posting events."""
         for _, timer in self._stopping.values():
             timer.cancel()
         tasks = [task for _, task in self._watched.values()]
@@ -119,7 +120,7 @@ class ServiceWatch:
 
     @property
     def up(self) -> frozenset[str]:
-        """Services that answer now."""
+        """The IDs of the services that are up."""
         return frozenset(self._up)
 
     def _drop(self, service_id: str, reason: str) -> None:
@@ -136,7 +137,7 @@ class ServiceWatch:
             self._on_down(service.endpoint)
 
     def _let_finish(self, service: LocalService) -> None:
-        """A source is about to stop: it ends its streams itself, which `stream_over` hears."""
+        """Give a stopping source time to close its streams, which `stream_over` reports."""
         if service.service_id not in self._stopping:
             loop = asyncio.get_running_loop()
             timer = loop.call_later(_SOURCE_ENDS_S, self._is_down, service, _NOT_SERVING)
@@ -155,7 +156,7 @@ class ServiceWatch:
             channel = self._pool.channel(service.endpoint)
             state = channel.get_state(try_to_connect=True)
             if state is grpc.ChannelConnectivity.SHUTDOWN:
-                # The pool closed it under us: take the one it opens instead.
+                # The pool closed this channel; get its replacement.
                 await asyncio.sleep(0)
                 continue
             if state is grpc.ChannelConnectivity.READY:
@@ -166,7 +167,7 @@ class ServiceWatch:
                 await channel.wait_for_state_change(state)
 
     async def _follow_connection(self, service: LocalService, channel: grpc.aio.Channel) -> None:
-        """Follow a connection that stands until it has broken, or its server wants another one."""
+        """Watch a connection until it breaks or the server sends GOAWAY."""
         endpoint = service.endpoint
         health = asyncio.create_task(self._follow_health(service, channel))
         try:
@@ -179,12 +180,12 @@ class ServiceWatch:
         was_up = service.service_id in self._up
         self._report(service, _BROKE)
         self._lines.doubt(endpoint)
-        # Of a static endpoint `connect` says it, if there is no new connection.
+        # For a static endpoint, `connect` logs a failure to reconnect.
         if service.static is None and not await self._pool.reconnects(endpoint) and was_up:
             _say_down(service, _BROKE)
 
     async def _follow_health(self, service: LocalService, channel: grpc.aio.Channel) -> None:
-        """Believe what the process says of itself, if it says anything."""
+        """Follow the process's health status, or assume that it is up if it reports none."""
         await self._lines.open(service.endpoint)
         if service.transactional:
             self._commit_marks[service.service_id] = await _reads_commit_marks(service, channel)
@@ -196,7 +197,7 @@ class ServiceWatch:
             await asyncio.sleep(_HEALTH_AGAIN_S)
 
     async def _hear_health(self, service: LocalService, channel: grpc.aio.Channel) -> bool:
-        """Follow one stream to its end; False if the process has not said anything on it."""
+        """Read one health stream to its end. Return False if it carried no status."""
         method: grpc.aio.UnaryStreamMultiCallable[bytes, bytes] = channel.unary_stream(
             _HEALTH_METHOD
         )
@@ -244,9 +245,10 @@ class ServiceWatch:
 
 
 async def _reads_commit_marks(service: LocalService, channel: grpc.aio.Channel) -> bool:
-    """Ask the process behind this connection: an upgrade does not change the routing table.
+    """Ask the connected process whether it supports commit marks.
 
-    In doubt the answer is no, because every transactional service understands the older marks.
+    The routing table cannot tell, because upgrading a service does not change it. On an error this
+    returns False, since every transactional service understands the older marks.
     """
     try:
         described = await describe(channel)

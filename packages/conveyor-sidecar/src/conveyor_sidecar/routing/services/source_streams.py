@@ -1,14 +1,14 @@
-"""Streams to local sources: ``Source.Read``, driven by credit and by the partitions asked for.
+"""`Source.Read` streams to local sources, driven by credit and partition requests.
 
-The engine numbers streams and says what to open, revoke and grant; here each stream is a task with
-an outgoing queue and a reader that turns answers into events. The queue is bounded: what cannot be
-queued breaks the stream; of what has ended in a partition only the newest word waits. Requests that
-come before the stream stands wait in the queue. A stream ends in exactly one ``SourceFailed``,
-unless the engine closed it; the engine opens the next one.
+The engine numbers the streams and decides what to open, revoke and grant. Here each stream is a
+task with a bounded outgoing queue and a reader that converts responses to events. A full queue
+fails the stream. Only the latest `Ended` request of each partition is queued, and requests made
+before the stream is open wait in the queue. Unless the engine closed it, a stream ends with exactly
+one `SourceFailed`, after which the engine opens a new one.
 
-Records stay closed: a batch's body goes on as it came. What breaks the contract (positions that do
-not match the records, offsets that do not increase) breaks the stream, because nothing after it
-could be trusted either.
+Records are not decoded: a batch's body is passed on unchanged. A contract violation, such as
+positions that do not match the records or offsets that do not increase, fails the stream, because
+later batches could not be trusted either.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ from conveyor_sidecar.tracing import batch_span, is_traced, traceparent_of
 logger = logging.getLogger(__name__)
 
 _QUEUE_MAX = 65_536
-"""More than a source has partitions, which may all be opened at once."""
+"""Exceeds the number of a source's partitions, which may all be opened at once."""
 _CONNECT_TIMEOUT_S = 5.0
 _RETRY_AFTER_MS_MAX = 3_600_000
 
@@ -114,7 +114,7 @@ class SourceStreams:
         self._ending: set[asyncio.Task[None]] = set()
 
     def open(self, effect: OpenSource) -> None:
-        """Begin to connect; ``SourceOpened`` or ``SourceFailed`` follows."""
+        """Start connecting; `SourceOpened` or `SourceFailed` follows."""
         stream = _Stream(effect, self)
         self._streams[effect.source, effect.stream] = stream
         stream.task = asyncio.create_task(
@@ -122,7 +122,7 @@ class SourceStreams:
         )
 
     def send(self, source: InstanceKey, stream: int, request: source_pb2.ReadRequest) -> None:
-        """Queue a request on a stream; nothing happens if the stream is over."""
+        """Queue a request on a stream. Does nothing if the stream has ended."""
         entry = self._streams.get((source, stream))
         if entry is not None:
             entry.put(request)
@@ -134,7 +134,7 @@ class SourceStreams:
             self._cancel(entry.task)
 
     def forget_secrets(self, stages: Container[tuple[str, str]]) -> None:
-        """Have the streams of these stages opened again, with the secrets of now."""
+        """Fail the streams of these stages, so that they reopen with the current secrets."""
         for stream in list(self._streams.values()):
             source = stream.effect.source
             if (source.pipeline, source.stage) in stages:
@@ -143,7 +143,7 @@ class SourceStreams:
                     self._cancel(stream.task)
 
     async def close(self) -> None:
-        """Close all streams and wait until they are gone."""
+        """Close all streams and wait for their tasks to finish."""
         for source, number in list(self._streams):
             self.close_source(source, number)
         if self._ending:
@@ -151,7 +151,7 @@ class SourceStreams:
 
     @property
     def open_streams(self) -> int:
-        """Streams that stand or are being opened."""
+        """The number of streams that are open or being opened."""
         return len(self._streams)
 
     def is_read(self, service_id: str) -> bool:
@@ -172,7 +172,7 @@ class SourceStreams:
 
 
 def _separate_log_identity(request: source_pb2.ReadRequest) -> None:
-    """Leave only the offset in a position, which is all that earlier sources accept."""
+    """Reduce a position to its offset, which is all that older sources accept."""
     if request.open.resume.startswith(LOG_MARKER, 8):
         request.open.log_identity = log_identity(request.open.resume)
         request.open.resume = request.open.resume[:8]
@@ -181,7 +181,7 @@ def _separate_log_identity(request: source_pb2.ReadRequest) -> None:
 
 
 class _Stream:
-    """One life of the connection between a source stage's instance and its service."""
+    """One stream between a source instance and its service."""
 
     def __init__(self, effect: OpenSource, owner: SourceStreams) -> None:
         self.effect = effect
@@ -196,7 +196,7 @@ class _Stream:
         self._stable = facts is not None and facts.stable_offsets
         self._gathered = GatheredBatches(self._deliver)
         self._logs: dict[str, bytes] = {}
-        """By partition: what follows the offset in its positions."""
+        """The suffix that follows the offset in each partition's positions."""
 
     def put(self, request: source_pb2.ReadRequest) -> None:
         if self._stable:
@@ -206,13 +206,13 @@ class _Stream:
             self._wake.set()
             return
         if len(self._queue) >= _QUEUE_MAX:
-            self._owner._over(self.effect, "the source no longer reads what it is sent")
+            self._owner._over(self.effect, "the source has stopped reading its requests")
             if self.task is not None:
                 self._owner._cancel(self.task)
             return
         last = self._queue[-1] if self._queue else None
         if request.HasField("credit") and last is not None and last.HasField("credit"):
-            self._queue.pop()  # absolute totals: the newer grant says all
+            self._queue.pop()  # Credit is cumulative, so the newer grant replaces it.
         self._queue.append(request)
         self._wake.set()
 
@@ -220,7 +220,7 @@ class _Stream:
         effect, owner = self.effect, self._owner
         service = owner._table.routes.services.get(effect.service_id)
         if service is None:
-            owner._over(effect, f"service {effect.service_id} is not beside this sidecar")
+            owner._over(effect, f"service {effect.service_id} does not run at this sidecar")
             return
         try:
             reason = await self._carry(service, self._header(service))
@@ -236,9 +236,9 @@ class _Stream:
         except NotPinnedError as error:
             reason = str(error)
         except SecretMissing:
-            await asyncio.Event().wait()  # `forget_secrets` has it opened again
+            await asyncio.Event().wait()  # `forget_secrets` restarts the stream.
         except (ProtocolError, MalformedMessage) as error:
-            reason = f"the source breaks its contract: {error}"
+            reason = f"the source violates its contract: {error}"
             logger.warning("source %s: %s", service.name, error)
         except (asyncio.InvalidStateError, grpc.aio.UsageError) as error:
             reason = f"the stream has ended: {error}"
@@ -254,13 +254,13 @@ class _Stream:
         owner._over(effect, reason)
 
     async def _lacks_read(self, service: LocalService, status: Status) -> bool:
-        """Whether the stream ended because the service has no such method."""
+        """Return whether the stream failed because the service lacks `Source.Read`."""
         try:
             channel = self._owner._pool.channel(service.endpoint)
             request = source_pb2.ReadRequest(call=self._header(service)).SerializeToString()
             return await lacks_method(channel, READ_METHOD, request, status, stream=True)
         except (grpc.aio.AioRpcError, SecretMissing, NotPinnedError):
-            return False  # it has gone: the next stream will show
+            return False  # The service is gone; the next stream will tell.
 
     def _header(self, service: LocalService) -> record_pb2.Call:
         effect = self.effect
@@ -286,7 +286,7 @@ class _Stream:
             async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                 await channel.channel_ready()
         except TimeoutError:
-            return f"no connection to {service.endpoint} within {_CONNECT_TIMEOUT_S} s"
+            return f"cannot connect to {service.endpoint}: timed out after {_CONNECT_TIMEOUT_S} s"
         call = self._owner._pool.stream(service.endpoint, READ_METHOD)
         writer = asyncio.create_task(self._write_all(call.write, header))
         reader = asyncio.create_task(read_all(call, self._receive))
@@ -307,7 +307,7 @@ class _Stream:
             call.cancel()
 
     async def _ride(self, line: ServiceConnection, header: record_pb2.Call) -> str:
-        """The same over a line: answers come without a task, and with their index."""
+        """Run the stream over a line, where responses arrive indexed and need no task."""
         over: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         number = 0
 
@@ -342,7 +342,7 @@ class _Stream:
     async def _write_all(
         self, write: Callable[[bytes], Awaitable[None]], header: record_pb2.Call | None
     ) -> None:
-        """Send what is queued, the first time with the header."""
+        """Send the queued requests, adding the call header to the first."""
         effect = self.effect
         while True:
             while self._queue or self._ended:
@@ -362,18 +362,18 @@ class _Stream:
             await self._wake.wait()
 
     def _receive(self, data: bytes) -> None:
-        """Take a message of the source."""
+        """Handle a response received over gRPC."""
         if not self._take_plain(data, bare=False):
             self._take(split_read_response(data))
 
     def _receive_indexed(self, head: Exchange, payload: memoryview) -> None:
-        """Take one that has come over a line."""
+        """Handle a response received over a line."""
         short = head.records_at and len(payload) <= SHORT_BYTES
         if not (short and self._take_plain(bytes(payload), bare=True)):
             self._take(source_answer_of(head, payload))
 
     def _take_plain(self, data: bytes, *, bare: bool) -> bool:
-        """Take a batch that says no more than it has to, in fewer steps; False: it is none."""
+        """Handle a batch without optional fields quickly. Return False for anything else."""
         plain = plain_batch(data, bare=bare) if self._stable else None
         if plain is None:
             return False

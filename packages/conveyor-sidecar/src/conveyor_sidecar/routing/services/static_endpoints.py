@@ -1,15 +1,17 @@
-"""The way to services that only a document names (`spec.endpoint`): address, TLS and token.
+"""Connects to services declared by `spec.endpoint` in a manifest, with TLS and token.
 
-Rules kept here:
+Invariants:
 
-* A name is resolved here and nowhere else. Addresses that could not be registered are left out
-  (`conveyor_registry.model.addresses`), and gRPC is given those that are left, so that no later
-  answer of a name server can lead elsewhere. A name that has led to other machines may not lead to
-  this one's loopback.
-* Nothing is connected to before all secrets of the document are known.
-* While there is no connection, name and secrets are looked up anew; one that stands is left alone.
-  If the name server does not answer, the last addresses hold. A new token is used at once.
-* The local token is never shown: whoever may apply a document could have it sent anywhere.
+- Host names are resolved only here. Addresses that could not be registered are filtered out
+  (`conveyor_registry.model.addresses`), and gRPC gets the remaining IP addresses, so a later DNS
+  response cannot redirect the connection. A name that has resolved to other machines may not later
+  resolve to this machine's loopback.
+- No connection is made until all of the manifest's secrets have values.
+- The name and the secrets are looked up again while there is no connection; an established
+  connection is left alone. If DNS fails, the last addresses are used. A new token takes effect
+  immediately.
+- The local token is never sent, because any user who may apply a manifest could direct it to any
+  address.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ _HEALTH_METHOD = "/grpc.health.v1.Health/Check"
 
 @dataclass(frozen=True, slots=True)
 class StaticEndpoint:
-    """What a document says of the way to its service; secrets are references here."""
+    """A manifest's connection settings for its service, with unresolved secrets."""
 
     address: str
     tls: ServiceTls | None = None
@@ -54,7 +56,7 @@ class StaticEndpoint:
 
     @property
     def name(self) -> str:
-        """What its connection is known by: only those share one that are made alike."""
+        """The pool's key for this endpoint; only identical settings share a connection."""
         if self.tls is None and self.token is None:
             return f"{self.address} (static)" if self.on_loopback else self.address
         digest = hashlib.sha256(repr((self.tls, self.token)).encode()).hexdigest()[:12]
@@ -62,22 +64,22 @@ class StaticEndpoint:
 
     @property
     def host(self) -> str:
-        """A name, or an address without brackets."""
+        """The host name, or the IP address without brackets."""
         return self.address.rpartition(":")[0].strip("[]")
 
     @property
     def on_loopback(self) -> bool:
-        """Whether its text says that it is on the sidecar's machine."""
+        """Whether the address as written is on the sidecar's machine."""
         return is_loopback(self.address)
 
 
 class _EndpointUnusableError(Exception):
-    """A service must not be connected to at present; the text says why."""
+    """The endpoint must not be dialled at the moment; the message gives the reason."""
 
 
 @dataclass(slots=True)
 class _EndpointState:
-    """What is known of one static endpoint."""
+    """The current state of one static endpoint."""
 
     static: StaticEndpoint
     token: str = field(default="", repr=False)
@@ -87,21 +89,21 @@ class _EndpointState:
 
 
 async def _resolve(host: str) -> Sequence[str]:
-    """Return the addresses of a name, the best first.
+    """Return a host name's addresses in order of preference.
 
     Raises:
-        OSError: It has none.
+        OSError: The name cannot be resolved.
     """
     found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     return [str(address[0]) for *_, address in found]
 
 
 class StaticEndpoints:
-    """Tells a pool how static endpoints are reached.
+    """Pins the addresses and credentials of static endpoints in a pool.
 
     Args:
-        pool: Channels to services.
-        secret: Returns the value of a reference, in any thread, or raises `NoSecretError`.
+        pool: The channels to services.
+        secret: Returns a reference's value or raises `NoSecretError`. Must be thread-safe.
     """
 
     def __init__(self, pool: ClientPool, secret: Callable[[Reference], str]) -> None:
@@ -110,7 +112,7 @@ class StaticEndpoints:
         self._ways: dict[str, _EndpointState] = {}
 
     def update(self, wanted: Iterable[StaticEndpoint]) -> None:
-        """Take over those of a new table. None of them is connected to before `connect`."""
+        """Adopt the endpoints of a new table. New ones are not dialled before `connect`."""
         known, self._ways = self._ways, {}
         for name, static in {one.name: one for one in wanted}.items():
             if name in known:
@@ -120,18 +122,18 @@ class StaticEndpoints:
             self._pool.pin(name, None)
             if static.tls is None and not static.on_loopback:
                 logger.warning(
-                    "records and secrets go to the service at %s in the clear; give its document "
-                    "`tls`",
+                    "records and secrets are sent to the service at %s in plaintext; add `tls` "
+                    "to its manifest",
                     static.address,
                 )
 
     def problem(self, name: str) -> str:
-        """Return why there is no connection to an endpoint; empty if nothing is known."""
+        """Return why an endpoint is not connected, or an empty string if unknown."""
         way = self._ways.get(name)
         return "" if way is None else way.problem
 
     async def connect(self, name: str) -> None:
-        """Return when the pool's channel to an endpoint is connected, however long that takes."""
+        """Connect the pool's channel to an endpoint, retrying indefinitely."""
         way = self._ways[name]
         delays = backoff_delays(_PAUSE_MIN_S, _PAUSE_MAX_S)
         async with way.looking:
@@ -150,7 +152,7 @@ class StaticEndpoints:
             way.problem = ""
 
     async def look_again(self) -> None:
-        """Read the tokens again; one that is missing for the moment stays as it was."""
+        """Reload the tokens, keeping the old value of any that is temporarily missing."""
         for way in list(self._ways.values()):
             if way.token:
                 try:
@@ -159,7 +161,7 @@ class StaticEndpoints:
                     continue
 
     async def _pinned(self, way: _EndpointState) -> Pinned:
-        """Look up everything that a connection needs."""
+        """Resolve the addresses and secrets that a connection needs."""
         static, tls = way.static, way.static.tls
         way.token = await self._token(static)
         pems = None
@@ -176,7 +178,7 @@ class StaticEndpoints:
         )
 
     async def _hosts(self, way: _EndpointState) -> tuple[str, ...]:
-        """The addresses that may be connected to, the best first."""
+        """Return the permitted addresses in order of preference."""
         host = way.static.host
         try:
             found: Sequence[str] = [str(ipaddress.ip_address(host))]
@@ -188,15 +190,15 @@ class StaticEndpoints:
                 if way.hosts:
                     return way.hosts
                 raise _EndpointUnusableError(
-                    f"{host} cannot be resolved: {str(error) or 'no answer'}"
+                    f"cannot resolve {host}: {str(error) or 'timed out'}"
                 ) from None
         reasons = {one: _reason_against(one, way) for one in found}
         allowed = [one for one, reason in reasons.items() if not reason]
         if not allowed:
             refused = "; ".join(f"{one}: {reason}" for one, reason in sorted(reasons.items()))
             raise _EndpointUnusableError(
-                f"{host} is not connected to, for it leads to {refused}. Mend the name, or "
-                "`endpoint` in the service's document"
+                f"not connecting to {host}, because it resolves to {refused}. Fix the DNS record, "
+                "or `endpoint` in the service's manifest"
             )
         return way.hosts if set(allowed) == set(way.hosts) else tuple(allowed[:_ADDRESSES_MAX])
 
@@ -204,12 +206,12 @@ class StaticEndpoints:
         token = (await self._value(static.token)).strip()
         if static.token is not None and not fits_metadata(token):
             raise _EndpointUnusableError(
-                f"{static.token} is no token: that is ASCII without spaces"
+                f"{static.token} is not a valid token: it must be ASCII without spaces"
             )
         return token
 
     async def _value(self, written: str | None) -> str:
-        """The value of a reference; empty without one."""
+        """Return a reference's value, or an empty string if there is no reference."""
         if written is None:
             return ""
         (reference,) = split(written)
@@ -222,7 +224,7 @@ class StaticEndpoints:
             raise _EndpointUnusableError(waits_for((reference,))) from error
 
     async def _reached(self, name: str, way: _EndpointState) -> bool:
-        """Connect by a call, since only the status of a call says why there is no connection."""
+        """Connect by making a call, since only a call's status explains a failure."""
         method: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes]
         method = self._pool.channel(name).unary_unary(_HEALTH_METHOD)
         try:
@@ -231,15 +233,18 @@ class StaticEndpoints:
             if not self._pool.connected(name):
                 cause = (error.details() or "").rpartition("last error: ")[2][:512]
                 if "Failed to create security handshaker" in cause:
-                    cause = "`ca`, `certificate` or `key` is no PEM, or the key is another one's"
-                self._note(way, f"no connection to {way.static.address}: {cause}")
+                    cause = (
+                        "`ca`, `certificate` or `key` is not valid PEM, or the key does not "
+                        "match the certificate"
+                    )
+                self._note(way, f"cannot connect to {way.static.address}: {cause}")
         except asyncio.CancelledError:
             if cancellations():
-                raise  # else the channel was closed under the call
+                raise  # Otherwise the channel was closed during the call.
         return self._pool.connected(name)
 
     def _note(self, way: _EndpointState, problem: str, cause: BaseException | None = None) -> None:
-        """Say it once, until there is something else to say."""
+        """Record a problem, and log it unless it is the same as before."""
         if problem != way.problem:
             because = "" if cause is None else f": {cause}"
             logger.warning("service at %s: %s%s", way.static.address, problem, because)
@@ -247,11 +252,15 @@ class StaticEndpoints:
 
 
 def _reason_against(address: str, way: _EndpointState) -> str:
-    """Why an address of an endpoint must not be connected to; empty if it may."""
+    """Return why an address must not be dialled, or an empty string if it may be."""
     if reason := reason_against(address):
         return reason
     on_loopback = ipaddress.ip_address(address).is_loopback
     if way.static.on_loopback:
         return "" if on_loopback else "it is not on this machine"
     was_elsewhere = way.hosts and not any(ipaddress.ip_address(a).is_loopback for a in way.hosts)
-    return "it is this machine, and was another one" if on_loopback and was_elsewhere else ""
+    return (
+        "it is this machine, but the name previously resolved to another"
+        if on_loopback and was_elsewhere
+        else ""
+    )

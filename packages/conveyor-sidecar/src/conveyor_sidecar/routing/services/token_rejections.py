@@ -1,8 +1,8 @@
-"""Whether a server refuses this sidecar, or its handler said UNAUTHENTICATED of a record.
+"""Distinguishes a rejected token from a handler that returned `UNAUTHENTICATED`.
 
-A handler passes on what a call of its own ended with, and that concerns the record. A server that
-wants another token says it of every call, and then no record is to blame: all of them wait. As in
-`missing_method.py`, the method is called once more without any record to tell the two apart.
+A handler may pass on that status from its own call, which concerns one record. A server that
+requires a different token returns it for every call; no record is at fault, so all records wait. As
+in `missing_method.py`, the method is called again without records to tell these apart.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from conveyor_sidecar.routing.routing_table import LocalService
 from conveyor_sidecar.routing.services.call_failures import Status
 from conveyor_sidecar.routing.services.missing_method import ASK_TIMEOUT_S
 
-_OF_DOCUMENTS = "give the service's document the `token` that it wants"
+_OF_DOCUMENTS = "set `token` in the service's manifest to the token that it requires"
 _NOT_LET_IN = frozenset(
     {
         grpc.StatusCode.UNAUTHENTICATED,
@@ -30,21 +30,23 @@ _NOT_LET_IN = frozenset(
 
 
 class TokenRejections:
-    """Finds out which servers refuse this sidecar's token."""
+    """Determines which servers reject this sidecar's token."""
 
     def __init__(self, pool: ClientPool) -> None:
         self._pool = pool
         self._refused_until_s: dict[str, float] = {}
-        """By endpoint. The token may be put right between a call and the question about it."""
+        """By endpoint. A time is needed because the token may be fixed between a call and its
+        check.
+        """
 
     async def is_refused(self, endpoint: str, path: str, request: bytes, began_s: float) -> bool:
-        """Return whether a call that ended as UNAUTHENTICATED may have been refused for its token.
+        """Return whether an `UNAUTHENTICATED` call may have been rejected for its token.
 
         Args:
-            endpoint: Of the server.
-            path: Of the method.
-            request: A request without records; it says which service is meant.
-            began_s: When the call began, by the loop's clock.
+            endpoint: The server's address.
+            path: The method's path.
+            request: A request without records that names the service.
+            began_s: When the call started, on the event loop's clock.
         """
         known = self._refused_until_s
         method: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes]
@@ -61,7 +63,7 @@ class TokenRejections:
 
 
 def refusal_reason(status: Status, service: LocalService, token: str) -> str:
-    """Return what people are told of such a call; without the `token`, if the server tells it."""
+    """Describe a rejected call for operators, redacting `token` if the server echoed it."""
     details = status.details.removesuffix(f"; {ADVICE}")
     said = Status(status.code, (details.replace(token, "***") if token else details)[:120])
     return f"{said}; {ADVICE if service.static is None else _OF_DOCUMENTS}"
