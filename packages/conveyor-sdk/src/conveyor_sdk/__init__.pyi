@@ -1,4 +1,4 @@
-"""Write Conveyor services in Python: sources, transforms, lookups and sinks, in ten lines each."""
+"""Write Conveyor services in Python: sources, transforms, lookups and sinks."""
 
 from ._runtime.server import Server, run, serve
 from .context import Context

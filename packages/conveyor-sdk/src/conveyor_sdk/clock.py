@@ -1,17 +1,4 @@
-"""A source of ticks: records that come with the time alone, whatever else comes.
-
-What for: windows close with the next record, so the last ones of a source that falls silent would
-stay open. A clock beside it brings that record, and moves event time on.
-
-    ticks = clock("10s")
-
-
-    @per_hour.at_tick
-    def totals(state: State) -> Iterator[dict]: ...
-
-A tick is a record like any other: its offset names its moment, and what a transform makes of it
-comes once. Those of a time in which nobody ran are left out.
-"""
+"""A source that emits tick records at a regular interval."""
 
 from __future__ import annotations
 
@@ -25,26 +12,40 @@ from conveyor_sdk.record import Record
 from conveyor_sdk.state.window_kinds import microseconds, time_of
 
 TICK = "conveyor.tick"
-"""The type of such a record. Its value is the moment."""
+"""The type of a tick record. The record's value is the time of the tick."""
 
 
 def clock(every: str | timedelta = "10s", *, name: str = "clock") -> Source:
-    """Declare a source that ticks at regular moments.
+    """Declare a source that emits a tick record at a regular interval.
+
+    Windows close only when a later record arrives, so the last windows of an idle source would stay
+    open. A clock in the same pipeline supplies that record and advances event time.
+
+    ```python
+    ticks = clock("10s")
+
+
+    @per_hour.at_tick
+    def totals(state: State) -> Iterator[dict]: ...
+    ```
+
+    A tick is an ordinary record whose offset is its time, so a stateful transform processes it
+    exactly once. Ticks that fall due while the clock is not running are skipped.
 
     Args:
-        every: The time between two ticks, such as `"10s"`.
-        name: What manifests refer to.
+        every: The interval between ticks, such as `"10s"`. At least one millisecond.
+        name: The service name that manifests refer to.
 
     Raises:
-        ValueError: `every` is no duration.
+        ValueError: `every` is not a duration, or is too short.
     """
     between_us = microseconds(every)
     if between_us < 1000:
-        raise ValueError(f"{every}: a clock ticks each millisecond at most")
+        raise ValueError(f"clock interval {every} is too short; the minimum is 1ms")
 
     @source(name=name, stable_offsets=True)
     async def ticks(resume: int | None) -> AsyncGenerator[tuple[Record[object], int], None]:
-        following_us = (resume or 0) * 1000  # offsets are milliseconds, whatever the interval
+        following_us = (resume or 0) * 1000  # Offsets are milliseconds, for any interval.
         while True:
             now_us = time.time_ns() // 1000
             tick_us = now_us - now_us % between_us

@@ -1,4 +1,4 @@
-"""What a handler may know about the call that it is in: its parameter `ctx`."""
+"""The `Context` that a handler receives in its `ctx` parameter."""
 
 from __future__ import annotations
 
@@ -14,20 +14,25 @@ _log = logging.getLogger("conveyor_sdk.user")
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """Facts about a call.
+    """Information about the current call. Add a `ctx` parameter to a handler to receive it.
+
+    ```python
+    @sink(idempotent=True)
+    def save(order: dict, ctx: Context) -> None:
+        store.put(ctx.record_id.hex(), order)
+    ```
 
     Attributes:
-        pipeline: Name of the pipeline.
-        stage: Id of the stage that the service runs for.
-        attempt: 1 for the first delivery of these records to this stage.
-        config: From the manifest: the document's, overridden by the stage's.
-        sidecar: Id of the sidecar that calls.
-        assignment_term: The owner number of the stage; grows when it moves.
-        lineages: For each record of the call 16 bytes that are the same whenever it is delivered
-            again: the key by which a sink can be idempotent. Empty for sources.
-        traceparent: W3C trace context of the call, or empty.
-        watermark: Every record with an earlier event time has ended in the pipeline, but for late
-            ones; None while that is not known, and for sources.
+        pipeline: The name of the pipeline.
+        stage: The ID of the stage that the service is running for.
+        attempt: The delivery attempt for these records at this stage, starting at 1.
+        config: The pipeline's `config` from the manifest, overridden by the stage's.
+        sidecar: The ID of the calling sidecar.
+        assignment_term: A number that increases each time the stage is reassigned.
+        lineages: The former name of `record_ids`.
+        traceparent: The W3C trace context of the call, or an empty string.
+        watermark: The pipeline's watermark: every record with an earlier event time has been
+            acknowledged, except late records. None until it is known, and in sources.
     """
 
     pipeline: str
@@ -51,15 +56,16 @@ class Context:
 
     @property
     def record_id(self) -> bytes:
-        """The lineage of the record, for handlers of single records.
+        """The ID of the current record, in a handler that takes single records.
 
         Raises:
-            AttributeError: The handler takes batches, or is a source.
+            AttributeError: The call does not have exactly one record, as in a batch handler or a
+                source.
         """
         if len(self.lineages) != 1:
             raise AttributeError(
-                f"ctx.lineage is that of one record; this call has {len(self.lineages)}: use "
-                "ctx.lineages"
+                "ctx.record_id needs a call with one record, but this call has "
+                f"{len(self.lineages)}; use ctx.record_ids"
             )
         return self.lineages[0]
 
@@ -70,7 +76,7 @@ class Context:
 
     @property
     def log(self) -> logging.LoggerAdapter[logging.Logger]:
-        """A logger whose records carry pipeline, stage and trace id."""
+        """A logger that adds `pipeline`, `stage` and `trace_id` to each log record."""
         trace = self.traceparent.split("-")
         extra = {
             "pipeline": self.pipeline,
@@ -98,7 +104,7 @@ def context_of(
 
 
 def with_lineages(context: Context, lineages: Sequence[bytes]) -> Context:
-    """Return the context of other records of the same call."""
+    """Return a copy of `context` for other records of the same call."""
     return Context(
         context.pipeline,
         context.stage,

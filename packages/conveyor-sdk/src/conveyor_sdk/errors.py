@@ -1,9 +1,9 @@
-"""What user code raises to say what shall happen to a record, and what the SDK raises at the user.
+"""Exceptions that handlers raise, and exceptions that the SDK raises.
 
-Two branches. `Outcome` is control flow by exception: a handler raises `Retry`, `Reject`, `Busy` or
-`Partial`, and the sidecar acts on it. Any other exception that leaves a handler counts as a retry
-with the stack trace as its detail; no record is skipped because of one. `SdkError` says that the
-program is wrong before any record has moved.
+A handler raises an `Outcome` (`Retry`, `Reject`, `Busy` or `Partial`) to tell the sidecar what to
+do with a record. Any other exception from a handler counts as a retry, with the stack trace as its
+detail, so an exception never skips a record. The SDK raises `SdkError` when it cannot do what the
+program asks.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from collections.abc import Mapping
 from typing import SupportsIndex
 
 
-class Outcome(Exception):  # noqa: N818 - not an error but an answer
-    """What a handler says about a record instead of a result."""
+class Outcome(Exception):  # noqa: N818 - control flow, not an error
+    """Base class of the exceptions with which a handler decides what happens to a record."""
 
 
 class Retry(Outcome):
-    """Try again later; counts as an attempt.
+    """Raise to retry the record later. The delivery counts as a failed attempt.
 
     Args:
-        reason: For people.
-        after: Seconds to wait at least; None leaves it to the stage's retry policy.
+        reason: A human-readable explanation.
+        after: The minimum delay in seconds. If None, the stage's retry policy decides.
     """
 
     def __init__(self, reason: str = "", *, after: float | None = None) -> None:
@@ -31,7 +31,7 @@ class Retry(Outcome):
 
 
 class Reject(Outcome):
-    """Never again: the record goes to the dead letters with this reason."""
+    """Raise to dead-letter the record with the given reason, without retrying it."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -39,11 +39,13 @@ class Reject(Outcome):
 
 
 class Busy(Outcome):
-    """The target is busy: try again later, and do not count it as an attempt.
+    """Raise to retry the record later without using up an attempt.
+
+    Use it when an external system is overloaded or unavailable and the record is not at fault.
 
     Args:
-        reason: For people.
-        after: Seconds to wait at least; None leaves it to the stage's retry policy.
+        reason: A human-readable explanation.
+        after: The minimum delay in seconds. If None, the stage's retry policy decides.
     """
 
     def __init__(self, reason: str = "", *, after: float | None = None) -> None:
@@ -53,24 +55,27 @@ class Busy(Outcome):
 
 
 class Partial(Outcome):
-    """Some records of a batch failed; the others are done.
+    """Raise from a batch sink when some records failed and all others were written.
 
-    Only a batched sink can say this, because the others must really be written. A batched transform
-    puts the exceptions into the list that it returns.
+    A batch transform does not raise `Partial`. It puts the exceptions in the list that it returns.
+
+    ```python
+    raise Partial({2: Reject("duplicate"), 5: Retry("timeout")})
+    ```
 
     Args:
-        failures: For each failed record its place in the batch and the exception.
+        failures: The exception for each failed record, by its index in the batch.
 
     Raises:
-        TypeError: A place is no integer, or what stands for it no exception.
+        TypeError: A key is not an integer, or a value is not an exception.
     """
 
     def __init__(self, failures: Mapping[int, Exception]) -> None:
         for place, error in failures.items():
             if not isinstance(place, SupportsIndex) or not isinstance(error, BaseException):
                 raise TypeError(
-                    f"Partial({{{place!r:.100}: {error!r:.100}}}): give the place of each failed "
-                    'record and an exception, as in Partial({2: Reject("duplicate")})'
+                    f"Partial({{{place!r:.100}: {error!r:.100}}}): map the index of each failed "
+                    'record to an exception, as in Partial({2: Reject("duplicate")})'
                 )
         super().__init__(f"{len(failures)} records of the batch failed")
         self.failures = dict(failures)
@@ -78,32 +83,32 @@ class Partial(Outcome):
 
 def _seconds(after: float | None) -> float | None:
     if after is not None and not 0 <= after < float("inf"):
-        raise ValueError(f"after={after!r}: give the seconds to wait, 0 or more")
+        raise ValueError(f"after={after!r}: expected a finite number of seconds, 0 or more")
     return after
 
 
 class SdkError(Exception):
-    """The SDK cannot do what the program asks."""
+    """Base class of the errors that the SDK raises."""
 
 
 class DefinitionError(SdkError, TypeError):
-    """A handler is declared in a way that cannot work; raised at the decorator."""
+    """A service or destination is declared incorrectly. Raised at the declaration."""
 
 
 class ServeError(SdkError):
-    """The process cannot serve: the port is taken, or there is nothing to serve."""
+    """The server cannot start, for example because its port is in use."""
 
 
 class CodecError(SdkError, ValueError):
-    """A value cannot become a payload, or a payload not the value that the handler asks for."""
+    """A value cannot be encoded, or a payload cannot be decoded to the handler's type."""
 
 
 class PushError(SdkError):
-    """A pushed record has not ended in time.
+    """A pushed record was not acknowledged before the timeout, or before the client closed.
 
     Attributes:
-        sent: The sidecar may have it, and it may still be written. If not, it never will be, and
-            pushing it again writes it once.
+        sent: If True, the sidecar may have received the record, and it may still be written. If
+            False, the record was never sent, and pushing it again cannot duplicate it.
     """
 
     def __init__(self, reason: str, *, sent: bool = True) -> None:
@@ -117,8 +122,8 @@ def both_names(function: str, new: str, old: str) -> str:
 
 
 def text_of(value: object) -> str:
-    """Return the text of an exception or a reason, even if it fails to say one."""
+    """Return `str(value)`, or a placeholder if the value's `__str__` raises."""
     try:
         return str(value)
     except Exception as error:
-        return f"its text cannot be had: str() raised {type(error).__name__}"
+        return f"no message available: str() raised {type(error).__name__}"

@@ -1,16 +1,17 @@
-"""Lines on their way to standard error, whoever reads it, or does not.
+"""Non-blocking logging to standard error.
 
-What for: a log collector that hangs fills its pipe, and the next write waits until somebody reads.
-On an event loop that wait stops everything: calls, heartbeats, the signal that should end the
-process. So lines are put into a bounded queue, and a thread of its own writes them. What finds the
-queue full is dropped and counted, and a line says how many as soon as the collector reads again.
+If a log collector hangs, its pipe fills and the next write blocks. On an event loop, that would
+stall calls, heartbeats and signal handling. Lines therefore go into a bounded queue that a
+dedicated thread writes out. When the queue is full, lines are dropped and counted, and the count is
+logged once the collector resumes.
 
-Rules kept:
+Invariants:
 
-- Nobody who logs ever waits. Only `flush` does, for a bounded time, and only while somebody reads.
-- The thread writes to the descriptor itself. A thread that is stuck within a file object of Python
-  holds its lock, and the interpreter aborts at its end when it cannot have it.
-- A forked child has no such thread, and may end at any moment: it writes its lines at once.
+- Logging never blocks. Only `flush` does, for a bounded time and only while the reader makes
+  progress.
+- The thread writes directly to the descriptor. A thread blocked inside a Python file object would
+  hold its lock, and the interpreter aborts at exit if it cannot acquire that lock.
+- A forked child has no writer thread and may exit at any time, so it writes synchronously.
 """
 
 from __future__ import annotations
@@ -27,31 +28,32 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 BYTES_MAX = 4 * 1024 * 1024
-"""What may wait: some 10,000 lines."""
+"""The capacity of the queue: about 10,000 lines."""
 LINE_OVERHEAD = 64
-"""What a waiting line takes besides its text."""
+"""The bytes that a queued line occupies in addition to its text."""
 LINE_TIMEOUT_S = 1.0
-"""A reader that takes nothing for so long is not waited for."""
+"""A flush is abandoned if the reader accepts no line for this long."""
 FLUSH_S = 3.0
-"""How long the end of a process waits for a slow reader."""
+"""How long an exiting process waits for a slow reader."""
 
 
 def dropped_text(count: int) -> str:
-    """Say how many lines are missing here."""
-    return f"{count} {'line was' if count == 1 else 'lines were'} dropped: nobody read the log"
+    """Return the notice that replaces `count` dropped lines."""
+    return (
+        f"{count} {'line was' if count == 1 else 'lines were'} dropped: the log was not being read"
+    )
 
 
 class LineQueue:
-    """Lines for one descriptor, written by a thread of its own; safe to use from any thread.
+    """A thread-safe queue of lines that a dedicated thread writes to one descriptor.
 
     Args:
-        descriptor: Where to write; it stays open and as it is.
-        notice: Makes the line that stands where lines are missing, from their number; called on the
-            writing thread.
-        bytes_max: How much may wait.
+        descriptor: The descriptor to write to. The queue neither closes nor reconfigures it.
+        notice: Formats the notice for a number of dropped lines. Called on the writer thread.
+        bytes_max: The capacity of the queue.
 
     Attributes:
-        dropped: Lines that were not written, since the start.
+        dropped: The total number of lines that were not written.
     """
 
     def __init__(
@@ -71,9 +73,9 @@ class LineQueue:
 
     def _begin(self) -> None:
         self._changed = threading.Condition()
-        self._waiting: deque[bytes | int] = deque()  # a number stands for so many missing lines
+        self._waiting: deque[bytes | int] = deque()  # An integer is a count of dropped lines.
         self._bytes = 0
-        self._missing = 0  # at the end of the queue
+        self._missing = 0  # Lines dropped after the last queued line.
         self._busy = False
         self._broken = False
         self._taken = 0
@@ -84,14 +86,15 @@ class LineQueue:
         self._child = True
 
     def put(self, line: str) -> None:
-        """Have a line written, without its end; or drop and count it. Never waits."""
+        """Queue a line, given without its newline, or drop it if the queue is full."""
         data = line.encode(errors="backslashreplace") + b"\n"
         if self._child:
             self._send(data)
             return
         size = len(data) + LINE_OVERHEAD
         with self._changed:
-            # Once a line is missing, all are until there is room for many: one gap, not a hundred.
+            # After a drop, keep dropping until the queue is half empty, so that the log has one gap
+            # instead of many.
             full = self._bytes + size > self._bytes_max
             if full or (self._missing and self._bytes > self._bytes_max // 2):
                 self.dropped += 1
@@ -105,11 +108,11 @@ class LineQueue:
             self._changed.notify_all()
 
     def flush(self, timeout_s: float = FLUSH_S, line_timeout_s: float = LINE_TIMEOUT_S) -> bool:
-        """Wait until everything is written; tell whether it is.
+        """Wait for the queue to be written, and return whether it was.
 
         Args:
-            timeout_s: How long at most.
-            line_timeout_s: How long at most for one line: a reader that takes none has hung.
+            timeout_s: The total time limit.
+            line_timeout_s: The time limit for one line, after which the reader counts as stuck.
         """
         end = time.monotonic() + timeout_s
         with self._changed:
@@ -147,11 +150,11 @@ class LineQueue:
         return self.notice(count).encode(errors="backslashreplace") + b"\n"
 
     def _send(self, data: bytes) -> bool:
-        """Write it all, however long it takes; False if the reader is gone or the disk full."""
+        """Write all of `data`, blocking as needed. Return False if the write fails."""
         while data:
             try:
                 data = data[os.write(self.descriptor, data) :]
-            except BlockingIOError:  # somebody who shares the descriptor has made it so
+            except BlockingIOError:  # Another user of the descriptor has made it non-blocking.
                 ready = select.poll()
                 ready.register(self.descriptor, select.POLLOUT)
                 ready.poll()
@@ -161,9 +164,9 @@ class LineQueue:
 
 
 class LineHandler(logging.Handler):
-    """A logging handler that writes to a `LineQueue`: whoever logs does not wait for the reader.
+    """A non-blocking logging handler that writes to a `LineQueue`.
 
-    The lines that say what is missing have its format.
+    Notices about dropped lines use this handler's format.
     """
 
     def __init__(self, queue: LineQueue) -> None:
@@ -176,7 +179,7 @@ class LineHandler(logging.Handler):
         return self.format(logging.makeLogRecord({**said, "msg": dropped_text(count)}))
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Format the record here, for only here its context is known; have it written."""
+        """Format the record in the calling thread, which has its context, and queue it."""
         try:
             self.queue.put(self.format(record))
         except Exception:
@@ -187,10 +190,10 @@ _queues: dict[int, LineQueue] = {}
 
 
 def standard_error() -> LineQueue | None:
-    """Return the queue of this process's standard error, which is written out at its end.
+    """Return the queue for this process's standard error. It is flushed at exit.
 
-    None if the process has no standard error, or `sys.stderr` is something else (a test's buffer):
-    then nobody can hang, or whoever has put it there answers for it.
+    Returns None if the process has no standard error, or if `sys.stderr` has been replaced, for
+    example by a test's buffer.
     """
     own = sys.__stderr__
     if own is None or sys.stderr is not own:
@@ -206,18 +209,18 @@ def standard_error() -> LineQueue | None:
 
 
 def flush_standard_error(timeout_s: float = FLUSH_S) -> None:
-    """Let the last lines leave, for a bounded time, before a process ends without cleaning up."""
+    """Flush queued lines, with a timeout. Call it before exiting without cleanup."""
     for queue in _queues.values():
         queue.flush(timeout_s)
 
 
 def dropped_lines() -> int:
-    """Return how many lines nobody has read, since the start of the process."""
+    """Return the number of lines that this process has dropped."""
     return sum(queue.dropped for queue in _queues.values())
 
 
 class _LastResort(logging.Handler):
-    """What `logging.lastResort` does, without waiting for the reader."""
+    """A non-blocking replacement for `logging.lastResort`."""
 
     def emit(self, record: logging.LogRecord) -> None:
         queue = standard_error()
@@ -229,10 +232,10 @@ class _LastResort(logging.Handler):
 
 @contextmanager
 def patient_last_resort() -> Iterator[None]:
-    """Let the warnings of a program that configures no logging appear as ever, but never wait.
+    """Make `logging.lastResort` non-blocking for the duration of the block.
 
-    Nothing that the program configures is touched, before or meanwhile: Python asks the handler of
-    last resort when there is no other.
+    This affects only programs that configure no logging, because Python uses that handler only when
+    there is no other.
     """
     before = logging.lastResort
     if before is not None:
@@ -244,6 +247,14 @@ def patient_last_resort() -> Iterator[None]:
 
 
 def standard_error_handler() -> logging.Handler:
-    """Return a handler for standard error that never waits for its reader."""
+    """Return a logging handler for standard error that never blocks.
+
+    Use it when you configure logging yourself, so that a stuck log collector cannot stall the
+    service. Lines are dropped and counted when its queue is full.
+
+    ```python
+    logging.basicConfig(level=logging.INFO, handlers=[standard_error_handler()])
+    ```
+    """
     queue = standard_error()
     return logging.StreamHandler() if queue is None else LineHandler(queue)

@@ -1,19 +1,8 @@
-"""Pushing: an application hands records to the sidecar beside it and hears when they have ended.
+"""`PushClient`, with which an application pushes records to its local sidecar.
 
-    async with PushClient("orders") as orders:
-        outcome = await orders.push({"id": 17, "qty": 3})  # written, or dead-lettered
-
-Records that are pushed side by side travel in batches. The client keeps each until the sidecar says
-that it has ended (written, filtered, or a dead letter, with everything made of it). When the
-connection breaks it repeats what has no answer, by client and sequence, so that a sidecar that has
-it still does not process it twice. A sidecar that was restarted knows nothing of before: then a
-record may be written twice, and is never lost, as long as this process lives.
-
-A sidecar that is not there, drains, or runs no pipeline for the source is tried again. Only when a
-record has found no end for `patience` seconds does `push` give up, and says why and what is known.
-
-The client sends no more than what ends well within that time. So when a pipeline is slow, most of
-what is given up has never been sent (`PushError.sent`), and can be pushed again without harm.
+The client limits the records in flight to what the pipeline acknowledges well within the timeout.
+When a pipeline is slow, most records that time out were therefore never sent (`PushError.sent`) and
+can safely be pushed again.
 """
 
 from __future__ import annotations
@@ -52,9 +41,9 @@ RETRY_MIN_S, RETRY_MAX_S = 0.05, 2.0
 PUSH_METHOD = "/conveyor.service.v1.Ingress/Push"
 
 FIRST_RECORDS = 16
-"""So many records are under way at most, until it is known how quickly they end."""
+"""The limit on records in flight until the client has measured the acknowledgement latency."""
 QUICK, SLOW = 1 / 60, 1 / 8
-"""Shares of the patience: what ends in the first one may be twice as much, in the other half."""
+"""Fractions of the timeout. A latency below `QUICK` doubles the window; above `SLOW` halves it."""
 
 _OPTIONS = {
     "grpc.enable_retries": 0,
@@ -69,13 +58,13 @@ Stream = grpc.aio.StreamStreamCall[ingress_pb2.PushRequest, ingress_pb2.PushResp
 
 
 def sidecar_address(environ: Mapping[str, str]) -> str:
-    """Return where the sidecar beside this process listens: `SIDECAR_ENDPOINT`, or `GRPC_PORT`."""
+    """Return the local sidecar's address, from `SIDECAR_ENDPOINT` or `GRPC_PORT`."""
     port = port_or_default(environ.get("GRPC_PORT"), SIDECAR_PORT)
     return environ.get("SIDECAR_ENDPOINT") or f"127.0.0.1:{port}"
 
 
 class _Item:
-    """One record and whoever waits for its end."""
+    """A pushed record and the future that receives its outcome."""
 
     __slots__ = ("ended", "record", "sent", "size")
 
@@ -87,18 +76,36 @@ class _Item:
 
 
 class PushClient:
-    """Hands records to the sidecar; an async context manager, which waits for them at its end.
+    """Pushes records into a pipeline through a sidecar and waits for their acknowledgement.
+
+    Use it as an async context manager. Leaving the block waits for outstanding records.
+
+    ```python
+    async with PushClient("orders") as orders:
+        outcome = await orders.push({"id": 17, "qty": 3})
+    ```
+
+    Concurrent pushes are sent in batches. The client retains each record until it is acknowledged
+    and resends it after a reconnect. The sidecar recognizes resent records unless it has restarted;
+    in that case a record may be written twice. No record is lost while this process is running.
+
+    If the sidecar is unavailable, is draining, or runs no pipeline for the source, the client
+    retries until the timeout.
 
     Args:
-        source: The name that the pipeline's source stage refers to.
-        pipeline: Only to this one, of those that read the source.
-        sidecar: `host:port`; by default `SIDECAR_ENDPOINT`, or port `GRPC_PORT` (9091) of this
-            machine. A function is asked before each connection.
-        patience: Seconds after which `push` gives up.
-        token: Shown to a sidecar on this machine; by default that of `CONVEYOR_LOCAL_TOKEN`.
+        source: The service name that the pipeline's source stage refers to.
+        pipeline: Push only to this pipeline. By default, records go to every pipeline that reads
+            the source.
+        sidecar: The sidecar's `host:port`, or a function that returns it before each connection.
+            Defaults to `SIDECAR_ENDPOINT`, or else port `GRPC_PORT` (9091) on this machine.
+        timeout: The seconds that `push` waits for an acknowledgement. Defaults to 60.
+        token: The token for a sidecar on this machine. Defaults to the one configured by
+            `CONVEYOR_LOCAL_TOKEN`.
+        patience: The former name of `timeout`.
 
     Raises:
-        SdkError: The source has an impossible name, or `CONVEYOR_LOCAL_TOKEN` gives no token.
+        SdkError: The source name or `CONVEYOR_LOCAL_TOKEN` is invalid.
+        TypeError: Both `timeout` and `patience` were passed.
     """
 
     def __init__(
@@ -111,10 +118,11 @@ class PushClient:
         token: str | None = None,
         patience: float = TIMEOUT_S,
     ) -> None:
-        if timeout is not None and patience is not TIMEOUT_S:  # Identity detects any given value.
+        # `patience` is compared by identity, to detect an explicit value that equals the default.
+        if timeout is not None and patience is not TIMEOUT_S:
             raise TypeError(both_names("PushClient", "timeout", "patience"))
         if not NAME_PATTERN.fullmatch(source):
-            raise SdkError(f"{source!r} is not the name of a source: use a-z, 0-9 and -")
+            raise SdkError(f"{source!r} is not a valid source name; use a-z, 0-9 and -")
         self.source = source
         self.client_id = uuid.uuid4().hex
         self._pipeline = pipeline
@@ -129,12 +137,12 @@ class PushClient:
         self._kept_records = self._kept_bytes = 0
         self._sequence = 0
         self._credit = record_pb2.Credit()
-        self._trouble = "the sidecar has not answered"
+        self._trouble = "the sidecar has not responded"
         self._changed = asyncio.Event()
         self._running: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> PushClient:
-        """Begin to connect; the sidecar need not be there yet."""
+        """Start connecting in the background. The sidecar need not be running yet."""
         self._running = asyncio.create_task(self._run(), name=f"push to {self.source}")
         return self
 
@@ -144,7 +152,7 @@ class PushClient:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Wait for what was pushed and has no answer, unless an exception ends the block."""
+        """Wait for outstanding records, unless the block raised, and then disconnect."""
         assert self._running is not None
         try:
             while kind is None and self._kept_records and not self._running.done():
@@ -154,8 +162,10 @@ class PushClient:
             await asyncio.wait({self._running})
             for item in [*self._waiting, *(item for sent in self._sent.values() for item in sent)]:
                 if not item.ended.done():
-                    item.ended.set_exception(PushError("the client was closed before its end"))
-                    item.ended.exception()  # seen, if nobody waits for it
+                    item.ended.set_exception(
+                        PushError("the client was closed before the record was acknowledged")
+                    )
+                    item.ended.exception()  # Mark it as retrieved, in case no caller is waiting.
 
     async def push(self, value: object) -> PushOutcome:
         """Push a value or a `Record`, and wait until it is acknowledged.
@@ -164,12 +174,12 @@ class PushClient:
             Whether the record was written or dead-lettered, at any stage of any pipeline.
 
         Raises:
-            Reject: The sidecar refuses the record, for instance because it is too large.
-            CodecError: The value has no payload form.
-            PushError: It has not ended in time. It may still be written.
+            Reject: The record was rejected, for example because it is too large.
+            CodecError: The value cannot be encoded.
+            PushError: The record was not acknowledged in time. It may still be written.
         """
         if self._running is None:
-            raise SdkError("use the client in `async with`")
+            raise SdkError("the client is not open; use it in `async with`")
         record = to_wire(value)
         size = record.ByteSize()
         if size > RECORD_BYTES_MAX:
@@ -187,7 +197,7 @@ class PushClient:
         except TimeoutError:
             sent = item is not None and item.sent
             raise PushError(
-                f"a record for {self.source!r} has not ended within {self._timeout_s:g} s: "
+                f"a record for {self.source!r} was not acknowledged within {self._timeout_s:g} s: "
                 f"{self._trouble}{'' if sent else '; it was never sent'}",
                 sent=sent,
             ) from None
@@ -199,7 +209,7 @@ class PushClient:
         return item
 
     def _leave(self, item: _Item) -> None:
-        """Nobody waits for it any more: if it was not sent yet, it never will be."""
+        """Drop a record whose caller has stopped waiting, unless it was already sent."""
         if not item.sent and item in self._waiting:
             self._waiting.remove(item)
             self._keep(item, -1)
@@ -214,32 +224,33 @@ class PushClient:
         self._changed = asyncio.Event()
 
     async def _run(self) -> None:
-        """Connect, again and again."""
+        """Keep a connection open, reconnecting with exponential backoff."""
         pause = RETRY_MIN_S
         while True:
             self._credit.Clear()
-            trouble, address = "the sidecar ended the stream", "an unknown address"
+            trouble, address = "the sidecar closed the stream", "an unknown address"
             try:
                 address = self._sidecar if isinstance(self._sidecar, str) else self._sidecar()
                 with own_connection(address):
                     await self._converse(address)
             except grpc.aio.AioRpcError as error:
                 trouble = f"{error.code().name}: {error.details()}"
-            except handler_errors() as error:  # of the function that says where the sidecar is, too
+            # This includes errors from the user's `sidecar` function.
+            except handler_errors() as error:
                 if cancellations():
                     raise
                 trouble = kind_of(error)[1]
             if trouble != self._trouble:
-                _log.warning("cannot push to %s at %s now: %s", self.source, address, trouble)
+                _log.warning("cannot push to %s at %s, retrying: %s", self.source, address, trouble)
             self._trouble = trouble
             pause = RETRY_MIN_S if self._credit.records_limit else min(2 * pause, RETRY_MAX_S)
             await asyncio.sleep(pause * random.uniform(0.75, 1.25))
 
     async def _converse(self, address: str) -> None:
-        """Push over one connection for as long as it lasts.
+        """Push records over one connection until it ends.
 
         Raises:
-            grpc.aio.AioRpcError: It broke, or the sidecar refuses.
+            grpc.aio.AioRpcError: The connection broke, or the sidecar rejected the call.
         """
         async with open_channel(address, _OPTIONS) as channel:
             push: Method = channel.stream_stream(
@@ -258,7 +269,7 @@ class PushClient:
                 await asyncio.wait({writing})
 
     async def _write_all(self, call: Stream) -> None:
-        """Say who pushes, repeat what has no answer, and go on with what is new."""
+        """Identify the client, resend unacknowledged batches, then send new ones."""
         await call.write(
             ingress_pb2.PushRequest(
                 pipeline=self._pipeline, source=self.source, client_id=self.client_id
@@ -276,7 +287,7 @@ class PushClient:
             sequence = unanswered.popleft() if unanswered else self._next_batch()
             items = self._sent.get(sequence)
             if items is None:
-                continue  # it ended meanwhile, and this connection has brought the answer
+                continue  # The batch was acknowledged on this connection in the meantime.
             records += len(items)
             size += sum([item.size for item in items])
             batch = [item.record for item in items]
@@ -291,7 +302,7 @@ class PushClient:
             )
 
     def _next_batch(self) -> int:
-        """Make a batch of what waits; return its sequence."""
+        """Form a batch from the queued records and return its sequence number."""
         items: list[_Item] = []
         size = 0
         records_max = min(FRAME_RECORDS_MAX, self._window - self._under_way)
@@ -309,7 +320,7 @@ class PushClient:
         return self._sequence
 
     def _take(self, response: ingress_pb2.PushResponse) -> None:
-        """Take credit, and let everybody know whose records have ended."""
+        """Update the credit and resolve the futures of the acknowledged records."""
         if response.HasField("credit"):
             self._credit = response.credit
         failures = {failure.index: failure.reason for failure in response.failures}
@@ -328,7 +339,7 @@ class PushClient:
         self._notify()
 
     def _learn(self, records: int, took_s: float) -> None:
-        """Have more or less under way, by how long it took until a batch had ended."""
+        """Adjust the window of records in flight to a batch's acknowledgement latency."""
         full = self._under_way >= self._window
         self._under_way -= records
         if took_s > SLOW * self._timeout_s:
@@ -338,8 +349,8 @@ class PushClient:
 
 
 def _end_without_writer(call: Stream, writing: asyncio.Task[None]) -> None:
-    """End a call whose writer has failed, or its reader would wait for ever."""
+    """Cancel a call whose writer has failed; otherwise its reader would wait forever."""
     error = None if writing.cancelled() else writing.exception()
-    if error is not None and not call.done():  # of a broken stream the reader tells
-        _log.error("a batch could not be pushed; it comes again", exc_info=error)
+    if error is not None and not call.done():  # The reader reports a broken stream.
+        _log.error("cannot push a batch; it will be resent", exc_info=error)
         call.cancel()

@@ -1,9 +1,4 @@
-"""A record as user code sees it.
-
-Most handlers take and return plain values. `Record` is for those that need what stands beside the
-payload: the key by which keyed edges route and order, the type and headers that conditions read,
-the event time. A transform's plain result keeps these from its input; a `Record` says them itself.
-"""
+"""The `Record` class, and its conversion to and from protobuf."""
 
 from __future__ import annotations
 
@@ -24,32 +19,42 @@ from conveyor_sdk.wire import record_pb2
 T = TypeVar("T")
 
 PAYLOAD_BYTES_MAX = RECORD_BYTES_MAX - 8
-"""A payload of so many bytes fits into a record, whatever is written before it."""
+"""The largest payload that fits in a record, allowing for the field's tag and length."""
 _NO_KEY = b""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 
 in_source: ContextVar[bool] = ContextVar("in_source", default=False)
-"""Whether the generator of a source is running."""
+"""True while a source's generator is running."""
 
 
 @dataclass(frozen=True, slots=True, init=False)
 class Record(Generic[T]):
-    """A value with its metadata.
+    """A value with its metadata: key, type, headers and event time.
+
+    Most handlers take and return plain values. Use `Record` to read or set metadata. When a
+    transform returns a plain value, the output inherits the input's metadata. When it returns a
+    `Record`, the output has only the metadata of that `Record`.
+
+    ```python
+    @transform
+    def by_customer(order: dict) -> Record:
+        return Record(order, key=order["customer"])
+    ```
 
     Attributes:
-        value: `bytes` and `str` become the payload as they are, everything else as JSON.
-        key: Keyed edges route and order by it. Text is given as its UTF-8 bytes.
-        type: The user's name for what the payload is.
-        headers: Conditions see these; names and values are text.
-        event_time: With a time zone; None is the time of ingestion.
-        route: Id of the stage that the out-edge leads to; "" is every edge whose condition holds.
-            Only for results of transforms.
+        value: The payload. `bytes` and `str` are sent unchanged; other values are encoded as JSON.
+        key: The key by which keyed edges route and order records. A string is encoded as UTF-8.
+        type: An application-defined name for the kind of payload.
+        headers: String names and values that edge conditions can read.
+        event_time: A timezone-aware time. If None, the ingestion time is used.
+        route: The ID of the downstream stage to send the record to. If empty, the record follows
+            every edge whose condition holds. Applies only to the outputs of transforms.
 
     Raises:
-        CodecError: Something beside the value cannot be sent; the text says what to give instead.
-            In the generator of a source nothing is raised, for it could not go on behind it: the
-            record becomes a dead letter with the same words when it is yielded.
+        CodecError: The metadata is invalid. Inside a source's generator nothing is raised, because
+            the generator could not continue. The record is dead-lettered with the same message when
+            it is yielded.
     """
 
     value: T
@@ -59,7 +64,7 @@ class Record(Generic[T]):
     event_time: datetime | None = None
     route: str = ""
 
-    def __init__(  # noqa: PLR0917 - they are the fields
+    def __init__(  # noqa: PLR0917 - one for each field
         self,
         value: T,
         key: bytes | str | None = b"",
@@ -84,15 +89,15 @@ class Record(Generic[T]):
         assign(self, "route", metadata[4])
 
     def to(self, stage: str) -> Record[T]:
-        """Return the same record, meant for `stage` alone."""
+        """Return a copy of the record that is routed only to the downstream stage `stage`."""
         return replace(self, route=stage)
 
 
 def to_wire(value: object) -> record_pb2.Record:
-    """Return the protobuf record of a value or a `Record`.
+    """Convert a value or a `Record` to a protobuf record.
 
     Raises:
-        CodecError: The value has no payload form.
+        CodecError: The value cannot be encoded.
     """
     if not isinstance(value, Record):
         return record_pb2.Record(payload=encode(value))
@@ -103,10 +108,10 @@ def to_wire(value: object) -> record_pb2.Record:
 
 
 def other_fields(record: Record[Any]) -> bytes:
-    """Return what a serialized record has beside its payload.
+    """Serialize every field of a record except its payload.
 
     Raises:
-        CodecError: It cannot be sent.
+        CodecError: The metadata is invalid.
     """
     if record.key == b"" and not (record.type or record.headers or record.event_time):
         return b""
@@ -114,16 +119,16 @@ def other_fields(record: Record[Any]) -> bytes:
 
 
 def record_of(payload: bytes, others: bytes, codec: Codec) -> Record[object]:
-    """Return the record with a payload, which `codec` decodes, and these other fields.
+    """Build a `Record` from a payload and its serialized metadata fields, `others`.
 
     Raises:
-        CodecError: The payload is not what the codec reads.
+        CodecError: `codec` cannot decode the payload.
     """
     if not others:
         return Record(codec(payload))
     message = record_pb2.Record.FromString(others)
     record: Record[object] = Record(codec(payload))
-    assign = object.__setattr__  # what was sent need not be checked again
+    assign = object.__setattr__  # The sender has already validated the metadata.
     assign(record, "key", message.key)
     assign(record, "type", message.type)
     if message.headers:
@@ -140,16 +145,16 @@ def _metadata(record: Record[Any]) -> record_pb2.Record:
             message.event_time.CopyFrom(_timestamp(record.event_time))
     except (TypeError, ValueError, AttributeError, OverflowError) as error:
         checked_metadata(record.key, record.type, record.headers, record.event_time, record.route)
-        raise CodecError(f"the record's metadata cannot be sent: {error}") from error
+        raise CodecError(f"invalid record metadata: {error}") from error
     return message
 
 
-# What protobuf has for this takes four times as long.
+# Protobuf's own conversion takes four times as long.
 
 
 def _timestamp(moment: datetime) -> Timestamp:
     if moment.utcoffset() is None:
-        raise ValueError("it has no time zone")
+        raise ValueError("the event time has no time zone")
     seconds, microseconds = divmod((moment - _EPOCH) // _MICROSECOND, 1_000_000)
     return Timestamp(seconds=seconds, nanos=microseconds * 1_000)
 

@@ -1,14 +1,12 @@
-"""A process that serves: port, health, reflection, `Describe`, signals.
+"""The service process: its port, health checks, reflection, `Describe` and shutdown.
 
-`run()` is the last line of a program: it serves every service that was declared, until SIGTERM or
-SIGINT. Then health says NOT_SERVING, generators of sources are closed and what they had yielded is
-sent, and every call that was begun is answered, within the drain time. Only then the port closes,
-because a sidecar takes a service without a port for gone; and the process ends with status 0.
-Ctrl-C a second time, or SIGTERM more than a second after the first signal, ends it at once.
+On shutdown, health checks report NOT_SERVING, source generators are closed and their pending
+records are sent, and calls in flight are completed within the drain time. The port closes last,
+because a sidecar treats a closed port as a lost service.
 
-It binds loopback unless it is told otherwise: the sidecar is in the same pod. `grpc.so_reuseport`
-is off, since with it two processes would share a port in silence. With `CONVEYOR_LOCAL_TOKEN` it
-serves only those who have that token (`local_token.py`).
+The server binds to loopback by default, since the sidecar runs in the same pod. `grpc.so_reuseport`
+is off, because it would let two processes share a port silently. If `CONVEYOR_LOCAL_TOKEN` is set,
+callers must present that token (`local_token.py`).
 """
 
 from __future__ import annotations
@@ -46,11 +44,11 @@ from conveyor_sdk.wire import info_pb2, info_pb2_grpc
 
 DRAIN_S = 25.0
 HEARD_S = 0.1
-"""Between saying that nothing new is taken and refusing it: sidecars hear it, and send no more."""
+"""The delay between reporting NOT_SERVING and rejecting calls, so that sidecars stop sending."""
 ANSWERS_SENT_S = 2.0
-"""How long the last answers may take to leave, once their handlers have returned."""
+"""How long to wait for the last responses to be sent after their handlers return."""
 LAST_WORDS_S = 3.0
-"""How long a process that leaves running handlers behind waits for who reads its output."""
+"""How long to wait for output to be flushed when exiting with handlers still running."""
 MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 CONCURRENT_RPCS_MAX = 1024
 LOOPBACK = "127.0.0.1"
@@ -67,17 +65,26 @@ _OPTIONS = (
 
 
 class Server:
-    """Serves services; an async context manager.
+    """An async context manager that serves services, without installing signal handlers.
+
+    Use it in tests, or to embed services in an application. Most programs call `run` instead.
+
+    ```python
+    async with Server([priced, save]) as server:
+        print(server.port)
+    ```
 
     Args:
-        services: What to serve; at least one, no two of the same kind and name.
-        host: Address to listen on; or a socket, `unix:/path`, which needs no port.
-        ports: Ports to try in order; 0 is any free one.
-        drain: Seconds that calls in flight have when it closes.
-        environ: Has the token, and says where the sidecar is; by default the process's environment.
+        services: At least one service. No two may have the same kind and name.
+        host: The address to listen on, or a Unix socket as `unix:/path`.
+        ports: The ports to try, in order. 0 selects any free port.
+        drain: The seconds that calls in flight have to finish when the server closes.
+        environ: The environment from which to read the token and the sidecar's address. Defaults to
+            `os.environ`.
 
     Raises:
-        ServeError: There is nothing to serve, or `CONVEYOR_LOCAL_TOKEN` gives no token.
+        ServeError: There are no services, two have the same name, or `CONVEYOR_LOCAL_TOKEN` is
+            invalid.
     """
 
     def __init__(
@@ -106,7 +113,7 @@ class Server:
         self._stalls = StallWatch()
 
     async def __aenter__(self) -> Server:
-        """Listen and serve.
+        """Bind a port and start serving.
 
         Raises:
             ServeError: No port is free.
@@ -127,7 +134,7 @@ class Server:
         health_pb2_grpc.add_HealthServicer_to_server(self._health, self._server)
         info = info_pb2.DESCRIPTOR.services_by_name["ServiceInfo"].full_name
         if any(isinstance(one, DatabaseService) for one in self._services):
-            from conveyor_sdk._runtime.state_service import add_stage_states  # noqa: PLC0415 - few need it
+            from conveyor_sdk._runtime.state_service import add_stage_states  # noqa: PLC0415
 
             add_stage_states(self._services, self._server)
         names = (*implemented, info, health.SERVICE_NAME, reflection.SERVICE_NAME)
@@ -153,11 +160,12 @@ class Server:
         await self.close(self._drain)
 
     async def close(self, drain: float) -> None:
-        """Say that nothing new is taken, let calls in flight end within `drain` seconds, close."""
+        """Stop accepting calls, wait up to `drain` seconds for those in flight, and close."""
         time = asyncio.get_running_loop().time
         end = time() + drain
         self._stalls.stop()
-        await self._pushing.stop(drain)  # first: what it emits may end in a sink of this process
+        # Push sources stop first, because their records may need a sink in this process.
+        await self._pushing.stop(drain)
         await self._health.enter_graceful_shutdown()
         await asyncio.sleep(max(0.0, min(end - time(), HEARD_S)))
         self._handlers.stopping.set()
@@ -182,13 +190,13 @@ class Server:
                 _log.info("port %s was taken between probe and bind: %s", port, error)
         if len(self._ports) == 1:
             raise ServeError(
-                f"port {self._ports[0]} of {self.host} is taken by another process; stop it or "
-                "set PORT to a free one"
+                f"port {self._ports[0]} of {self.host} is in use by another process; stop that "
+                "process or set PORT to a free port"
             )
         raise ServeError(
-            f"all ports from {self._ports[0]} to {self._ports[-1]} of {self.host} are taken; "
-            "stop a process, set PORT, or widen DISCOVERY_START_PORT to DISCOVERY_END_PORT for "
-            "service and sidecar"
+            f"all ports from {self._ports[0]} to {self._ports[-1]} of {self.host} are in use; "
+            "stop a process, set PORT, or widen the range DISCOVERY_START_PORT to "
+            "DISCOVERY_END_PORT for both the service and the sidecar"
         )
 
     def _bind_socket(self) -> int:
@@ -223,17 +231,21 @@ async def serve(
     drain: float = DRAIN_S,
     environ: Mapping[str, str] | None = None,
 ) -> Server:
-    """Serve until SIGTERM or SIGINT; return the closed server.
+    """Serve on the running event loop until SIGTERM or SIGINT. The async form of `run`.
 
     Args:
-        *services: What to serve; by default all that were declared.
-        host: Address to listen on; or a socket, `unix:/path`, which needs no port.
-        port: Port to listen on; by default `PORT`, or the first free one of the discovery range.
-        drain: Seconds that calls in flight have at the end.
-        environ: Environment; by default the process's.
+        *services: The services to serve. Defaults to all declared services.
+        host: The address to listen on, or a Unix socket as `unix:/path`.
+        port: The port to listen on. Defaults to `PORT`, or else the first free port in the
+            discovery range.
+        drain: The seconds that calls in flight have to finish at shutdown.
+        environ: The environment to read settings from. Defaults to `os.environ`.
+
+    Returns:
+        The closed server.
 
     Raises:
-        ServeError: No port is free, or there is nothing to serve.
+        ServeError: No port is free, or there are no services.
     """
     ports = candidate_ports(os.environ if environ is None else environ) if port is None else [port]
     server = Server(
@@ -253,7 +265,7 @@ async def _until_stopped(server: Server, drain: float, *, until_exit: bool) -> N
             names = ", ".join(f"{s.word} {s.name}" for s in server._services)
             _log.info("serving %s on %s:%s", names, server.host, server.port)
             await wish.asked.wait()
-            _log.info("draining; at most %s s", drain)
+            _log.info("draining for at most %s s", drain)
             closing = asyncio.create_task(server.close(drain))
             insisted = asyncio.create_task(wish.insisted.wait())
             await asyncio.wait({closing, insisted}, return_when=asyncio.FIRST_COMPLETED)
@@ -266,9 +278,23 @@ async def _until_stopped(server: Server, drain: float, *, until_exit: bool) -> N
 def run(
     *services: Service, host: str = LOOPBACK, port: int | None = None, drain: float = DRAIN_S
 ) -> None:
-    """Serve until SIGTERM or SIGINT: the last line of a program. See `serve` for the arguments.
+    """Serve until SIGTERM or SIGINT, then shut down gracefully. Call it last in a program.
 
-    Ends the process with status 1 and one line if it cannot serve.
+    ```python
+    if __name__ == "__main__":
+        run()
+    ```
+
+    A second Ctrl-C, or a SIGTERM more than a second after the first signal, skips the drain. If the
+    server cannot start, the process prints the error and exits with status 1. Logging to standard
+    error is set up unless the program has configured logging itself.
+
+    Args:
+        *services: The services to serve. Defaults to all declared services.
+        host: The address to listen on, or a Unix socket as `unix:/path`.
+        port: The port to listen on. Defaults to `PORT`, or else the first free port in the
+            discovery range.
+        drain: The seconds that calls in flight have to finish at shutdown.
     """
     if not logging.getLogger().handlers:
         logging.basicConfig(
@@ -283,16 +309,18 @@ def run(
         asyncio.run(_until_stopped(server, drain, until_exit=True))
     except ServeError as error:
         sys.exit(f"error: {error}")
-    finally:  # what Python says of an exception comes after what was logged before it
+    finally:  # Queued log lines must appear before a traceback.
         flush_standard_error()
     if server.workers.busy:
-        _log.warning("%s handlers have not returned; leaving without them", server.workers.busy)
+        _log.warning(
+            "%s handlers have not returned; exiting without waiting for them", server.workers.busy
+        )
         _last_words()
         os._exit(1)
 
 
 def _last_words() -> None:
-    """Write out what the program has said, as long as somebody reads it."""
+    """Flush logs and standard output, with a timeout in case their reader is stuck."""
 
     def write_out() -> None:
         logging.shutdown()

@@ -46,24 +46,45 @@ def transform(
     concurrency: int = 1,
     database: Database | None = None,
 ) -> Transform | Callable[[Callable[..., Any]], Transform]:
-    """Declare a transform; see the module for what the function may be.
+    """Declare a transform, which turns each input record into zero or more outputs.
+
+    ```python
+    @transform
+    def priced(order: dict) -> dict | None:
+        if order["qty"] == 0:
+            return None  # Filter the record.
+        return {**order, "total": order["qty"] * order["price"]}
+    ```
+
+    The handler's signature selects how it is called:
+
+    - A plain or async function returns one output, or None to filter the record.
+    - A plain or async generator yields any number of outputs.
+    - A function whose parameter is annotated `list[...]` receives a batch. It returns one entry per
+      input, in order: an output, None, or an exception for that input.
+
+    The handler may also take `ctx` (a `Context`), and `state` (a `conveyor_sdk.state.State`) or
+    `db` (a connection inside a transaction).
+
+    Plain functions and generators run in a worker thread. Async handlers run on the event loop and
+    must not block. If an input fails, none of its outputs is emitted.
 
     Args:
         function: The handler, when the decorator is used without parentheses.
-        name: What manifests refer to; by default the function's name with `-` for `_`.
-        version: For display.
-        labels: For matching and display.
-        timeout: Seconds that one call may take; None leaves it to the stage.
-        batch: Records in one call at most; 0 leaves it to the sidecar.
-        batch_bytes: Bytes in one call at most; 0 leaves it to the sidecar.
-        concurrency: Calls of the handler at the same time.
-        database: Where the handler keeps what it remembers, with a second parameter `state`
-            (`conveyor_sdk.state`) or `db`: a connection within a transaction
-            (`conveyor_sdk.databases`). Each record changes it once. Without one a `state` is kept
-            where the variable `CONVEYOR_STATE` says, by default in the working directory.
+        name: The service name that manifests refer to. Defaults to the function's name with `_`
+            replaced by `-`.
+        version: A version string, for display.
+        labels: Labels for matching and display.
+        timeout: The time limit for one call, in seconds. If None, the stage's setting applies.
+        batch: The maximum number of records per call. If 0, the sidecar decides.
+        batch_bytes: The maximum number of bytes per call. If 0, the sidecar decides.
+        concurrency: The maximum number of concurrent calls to the handler.
+        database: The `SqliteDatabase` or `PostgresDatabase` behind `state` and `db`. Each record
+            changes it exactly once. If None, `state` is stored at the location in `CONVEYOR_STATE`,
+            by default in the working directory.
 
     Raises:
-        DefinitionError: The function cannot be a transform.
+        DefinitionError: The function cannot be used as a transform.
     """
     options = Options(name, version, labels or {}, timeout)
     limits = Limits(batch, batch_bytes, concurrency)
@@ -109,25 +130,49 @@ def sink(
     destination: Database | None = None,
     database: Database | None = None,
 ) -> Sink | Callable[[Callable[..., Any]], Sink]:
-    """Declare a sink; see the module for what the function may be.
+    """Declare a sink, which writes records to an external system.
+
+    ```python
+    @sink(destination=SqliteDatabase("shop.db"))
+    def save(order: dict, db) -> None:
+        db.execute("INSERT INTO orders VALUES (?, ?)", (order["id"], order["total"]))
+    ```
+
+    The handler is a plain or async function. It takes one value, or a batch if its parameter is
+    annotated `list[...]`, and optionally `ctx`. When it returns, its records are acknowledged, so
+    they must be durably written by then.
+
+    Without a `destination`, delivery is at least once. A redelivered record has the same
+    `ctx.record_id`, which a sink can use as an idempotency key.
+
+    A batch handler raises `Partial` if only some records failed. Any other exception fails the
+    whole batch. After an unexpected exception the batch is redelivered in smaller parts until the
+    failing record is isolated.
+
+    After an edge with `order: key` or `order: partition`, a record that must be retried holds back
+    later records with the same key or partition. A batch handler must enforce this itself or write
+    the batch atomically; records that it wrote too early are redelivered.
 
     Args:
         function: The handler, when the decorator is used without parentheses.
-        name: What manifests refer to; by default the function's name with `-` for `_`.
-        version: For display.
-        labels: For matching and display.
-        timeout: Seconds that one call may take; None leaves it to the stage.
-        batch: Records in one call at most; 0 leaves it to the sidecar.
-        batch_bytes: Bytes in one call at most; 0 leaves it to the sidecar.
-        concurrency: Calls of the handler at the same time.
-        idempotent: A record written twice with the same lineage has one effect.
+        name: The service name that manifests refer to. Defaults to the function's name with `_`
+            replaced by `-`.
+        version: A version string, for display.
+        labels: Labels for matching and display.
+        timeout: The time limit for one call, in seconds. If None, the stage's setting applies.
+        batch: The maximum number of records per call. If 0, the sidecar decides.
+        batch_bytes: The maximum number of bytes per call. If 0, the sidecar decides.
+        concurrency: The maximum number of concurrent calls to the handler.
+        idempotent: Declares that writing a record twice has the same effect as writing it once.
+            Implied by `destination`.
+        destination: A destination from `conveyor_sdk.destinations`. The handler writes to it
+            through a `db` parameter, inside a transaction, and each record takes effect exactly
+            once.
         database: The former name of `destination`.
-        destination: Where the handler writes, with a second parameter `db`: a connection within a
-            transaction (`conveyor_sdk.databases`). Each record has its effect once, whatever the
-            handler does, so `idempotent` need not be said.
 
     Raises:
-        DefinitionError: The function cannot be a sink.
+        DefinitionError: The function cannot be used as a sink, or both `destination` and `database`
+            were passed.
     """
     if destination is None:
         destination = database

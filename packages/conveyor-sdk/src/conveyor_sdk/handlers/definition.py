@@ -1,9 +1,8 @@
-"""What a decorated function is: a service with a name, a kind and a shape that its signature
-decides.
+"""The base class of declared services, and the inspection of handler signatures.
 
-One decorator per kind serves plain functions, coroutine functions and generators, of single records
-or of batches. The signature says which; whatever cannot work is refused at the decorator, with the
-function's name and file, not when the first record comes.
+Each decorator accepts plain functions, coroutine functions and generators, for single records or
+batches. The signature selects the variant. An unusable handler is rejected at the decorator, with
+its name and file, rather than when the first record arrives.
 """
 
 from __future__ import annotations
@@ -23,13 +22,13 @@ from conveyor_sdk.values.codec import Codec, codec_for
 from conveyor_sdk.wire import info_pb2
 
 NAME_PATTERN = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
-"""The grammar of names."""
+"""The pattern that service names must match."""
 LABELS_MAX = 64
 LABEL_BYTES_MAX = 256
 
 
 class Shape(enum.Enum):
-    """How a function answers."""
+    """The kind of Python function that a handler is."""
 
     PLAIN = "a plain function"
     COROUTINE = "an async function"
@@ -38,19 +37,20 @@ class Shape(enum.Enum):
 
     @property
     def on_loop(self) -> bool:
-        """Whether it runs on the event loop; the others run in a thread."""
+        """Whether the handler runs on the event loop rather than in a thread."""
         return self in (Shape.COROUTINE, Shape.ASYNC_GENERATOR)
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What every decorator takes.
+    """The options that all decorators share.
 
     Attributes:
-        name: What manifests refer to; by default the function's name with `-` for `_`.
-        version: For display.
-        labels: For matching and display.
-        timeout: How long one call may take, in seconds; None leaves it to the stage.
+        name: The service name that manifests refer to. Defaults to the function's name with `_`
+            replaced by `-`.
+        version: A version string, for display.
+        labels: Labels for matching and display.
+        timeout: The time limit for one call, in seconds. If None, the stage's setting applies.
     """
 
     name: str | None = None
@@ -60,14 +60,14 @@ class Options:
 
 
 class Service:
-    """A declared service. Calling it calls the function, so that it can be tested as what it is."""
+    """A declared service. Calling it calls the handler directly, which is useful in tests."""
 
     kind: info_pb2.Kind.ValueType
 
     def __init__(self, function: Callable[..., typing.Any], options: Options) -> None:
         written = _written(function)
         if not inspect.isroutine(written):
-            raise DefinitionError(f"@{self.word} decorates a function, not {function!r}")
+            raise DefinitionError(f"@{self.word} must decorate a function, not {function!r}")
         self.function = function
         self.name = options.name or written.__name__.strip("_").replace("_", "-").lower()
         self.version = options.version
@@ -76,15 +76,16 @@ class Service:
         self.shape = shape_of(function)
         if not NAME_PATTERN.fullmatch(self.name):
             raise self.refused(
-                f"{self.name!r} is not a name: use up to 63 of a-z, 0-9 and - (name=...)"
+                f"{self.name!r} is not a valid name; pass name= with up to 63 characters from "
+                "a-z, 0-9 and -"
             )
         if len(self.labels) > LABELS_MAX:
-            raise self.refused(f"{len(self.labels)} labels; at most {LABELS_MAX} are kept")
+            raise self.refused(f"has {len(self.labels)} labels; the maximum is {LABELS_MAX}")
         for label, value in self.labels.items():
             if max(len(label.encode()), len(value.encode())) > LABEL_BYTES_MAX:
                 raise self.refused(f"label {label!r} is longer than {LABEL_BYTES_MAX} bytes")
         if self.timeout is not None and not 0 < self.timeout <= 600:
-            raise self.refused(f"timeout={self.timeout}: use seconds, above 0 and at most 600")
+            raise self.refused(f"timeout={self.timeout}: expected seconds, above 0 and at most 600")
         functools.update_wrapper(self, function, updated=())
         _declared.append(self)
 
@@ -97,18 +98,18 @@ class Service:
 
     @property
     def word(self) -> str:
-        """The kind as a word."""
+        """The decorator's name, such as `sink`, for use in messages."""
         return type(self).__name__.lower()
 
     def refused(self, why: str) -> DefinitionError:
-        """Return the error that says where the function is and why it cannot be served."""
+        """Return a `DefinitionError` that gives the handler's location and the reason."""
         written = _written(self.function)
         code = getattr(written, "__code__", None)
         where = f" ({code.co_filename}:{code.co_firstlineno})" if code else ""
         return DefinitionError(f"@{self.word} {written.__name__}{where}: {why}")
 
     async def describe(self) -> info_pb2.ServiceDescription:
-        """Return what `Describe` says of it."""
+        """Return the service's entry in the `Describe` response."""
         description = info_pb2.ServiceDescription(
             name=self.name, kind=self.kind, version=self.version, labels=self.labels
         )
@@ -118,7 +119,7 @@ class Service:
 
 
 def _written(function: Callable[..., typing.Any]) -> typing.Any:
-    """Return the function as its author wrote it, below any `functools.partial`."""
+    """Return the underlying function, unwrapping any `functools.partial`."""
     while isinstance(function, functools.partial):
         function = function.func
     return function
@@ -133,7 +134,7 @@ def declared_services() -> list[Service]:
 
 
 def shape_of(function: Callable[..., typing.Any]) -> Shape:
-    """Return how `function` answers."""
+    """Return which kind of function `function` is."""
     if inspect.isasyncgenfunction(function):
         return Shape.ASYNC_GENERATOR
     if inspect.iscoroutinefunction(function):
@@ -144,10 +145,10 @@ def shape_of(function: Callable[..., typing.Any]) -> Shape:
 
 
 def parameters(service: Service) -> dict[str, object]:
-    """Return the names of the function's required parameters with their hints.
+    """Return the type hints of the handler's required parameters, by name.
 
     Raises:
-        DefinitionError: A parameter cannot be filled by name, or a hint cannot be resolved.
+        DefinitionError: A parameter cannot be passed by name, or a hint cannot be resolved.
     """
     try:
         hints = typing.get_type_hints(_written(service.function))
@@ -156,19 +157,19 @@ def parameters(service: Service) -> dict[str, object]:
     found: dict[str, object] = {}
     for name, parameter in inspect.signature(service.function).parameters.items():
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
-            raise service.refused(f"{parameter} cannot be filled; name each parameter")
+            raise service.refused(f"{parameter} is not supported; name each parameter")
         if parameter.kind is parameter.POSITIONAL_ONLY and name == "ctx":
-            raise service.refused("ctx is given by name; remove the / after it")
+            raise service.refused("ctx is passed by keyword; remove the / after it")
         if parameter.default is parameter.empty or name == "ctx":
             found[name] = hints.get(name, inspect.Parameter.empty)
     return found
 
 
 def asks_for_state(function: Callable[..., typing.Any]) -> bool:
-    """Whether a handler has a parameter `state`; if it is the only one, it is for the value."""
+    """Return whether a handler takes `state`. A sole parameter is always the value."""
     try:
         asked = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError):  # it is no function, which `Service` says
+    except (TypeError, ValueError):  # Not a function; `Service` reports that.
         return False
     required = [one.name for one in asked if one.default is one.empty and one.name != "ctx"]
     return "state" in required and len(required) > 1
@@ -176,13 +177,13 @@ def asks_for_state(function: Callable[..., typing.Any]) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Input:
-    """What a transform or a sink asks for.
+    """The input that a handler's signature asks for.
 
     Attributes:
-        batched: It takes a list of records.
-        wants_context: It has a parameter `ctx`.
-        codec: Makes one value.
-        whole: It takes each value in a `Record`.
+        batched: The handler takes a list of records.
+        wants_context: The handler has a `ctx` parameter.
+        codec: Decodes one payload.
+        whole: The handler takes each value wrapped in a `Record`.
     """
 
     batched: bool
@@ -192,28 +193,28 @@ class Input:
 
 
 def input_of(service: Service, given: Collection[str] = ()) -> Input:
-    """Return what the function of a transform or sink asks for.
+    """Inspect the signature of a transform's or sink's handler.
 
     Args:
         service: The transform or sink.
-        given: Further parameters that it has to have, and that are filled by name.
+        given: Extra parameters that the handler must have. They are passed by keyword.
 
     Raises:
-        DefinitionError: It does not take one value, and perhaps `ctx`.
+        DefinitionError: The handler does not take exactly one value and optionally `ctx`.
     """
     hints = parameters(service)
     for name in given:
         if hints.pop(name, None) is None:
-            raise service.refused(f"it needs a parameter {name}")
+            raise service.refused(f"needs a parameter {name}")
     wants_context = hints.pop("ctx", None) is not None
     if len(hints) != 1:
         raise service.refused(
-            f"takes {', '.join(hints) or 'nothing'}; it gets one value (a record's, or with the "
-            "hint list[...] a batch) and, if it asks for it, ctx"
+            f"takes {', '.join(hints) or 'nothing'}, but must take one value (or a batch, "
+            "annotated list[...]) and optionally ctx"
         )
     ((name, hint),) = hints.items()
     if name == "record" and hint is inspect.Parameter.empty and "state" in given:
-        hint = Record  # a state goes by keys and event times
+        hint = Record  # State needs keys and event times.
     batched = hint is list or typing.get_origin(hint) is list
     item: object = hint
     if batched:
@@ -223,6 +224,7 @@ def input_of(service: Service, given: Collection[str] = ()) -> Input:
     codec = codec_for(typing.Any if isinstance(value, typing.TypeVar) else value)
     if codec is None:
         raise service.refused(
-            f"no codec makes a {value!r} for {name}; use bytes, str, dict, a dataclass or Record"
+            f"cannot decode a payload to {value!r} for parameter {name}; use bytes, str, dict, a "
+            "dataclass or Record"
         )
     return Input(batched, wants_context, codec, whole)

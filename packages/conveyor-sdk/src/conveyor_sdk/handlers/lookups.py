@@ -1,15 +1,4 @@
-"""Lookups: values by key, with which a pipeline enriches records.
-
-`@lookup` serves a function of one key, or of many if its parameter has the hint `list[...]`. It
-returns what is known of the key as a mapping, and `None` where nothing is; with many keys a list in
-their order, or a mapping from key to value. The sidecar asks once for each distinct key of a batch,
-remembers the answers as long as the stage says (`cache`), and adds each mapping to the headers of
-the records with that key. Keys are text, or `bytes` if the hint says so.
-
-    @lookup
-    async def users(ids: list[str]):
-        return await db.users_by_id(ids)  # {"17": {"name": "Ada", "plan": "gold"}}
-"""
+"""The `@lookup` decorator and the service that it declares."""
 
 from __future__ import annotations
 
@@ -29,21 +18,24 @@ from conveyor_sdk.wire import info_pb2, lookup_pb2
 
 
 class Lookup(CalledService):
-    """A declared lookup."""
+    """A lookup service, as returned by `@lookup`."""
 
     kind = info_pb2.KIND_LOOKUP
 
     def __init__(self, function: Callable[..., Any], options: Options, limits: Limits) -> None:
         super().__init__(function, options, limits)
         if self.shape not in (Shape.PLAIN, Shape.COROUTINE):
-            raise self.refused(f"is {self.shape.value}; a lookup returns its answer")
+            raise self.refused(f"is {self.shape.value}, but a lookup must return its result")
 
     def asks_for(self) -> Input:
-        """Return what the function takes: one key or a list of them, and perhaps `ctx`."""
+        """Inspect the handler's signature: one key or a list of keys, and optionally `ctx`."""
         hints = parameters(self)
         wants_context = hints.pop("ctx", None) is not None
         if len(hints) != 1:
-            raise self.refused(f"takes {', '.join(hints) or 'nothing'}; it gets a key, or a list")
+            raise self.refused(
+                f"takes {', '.join(hints) or 'nothing'}, but a lookup must take one key or a list "
+                "of keys"
+            )
         (hint,) = hints.values()
         batched = hint is list or typing.get_origin(hint) is list
         item = (typing.get_args(hint) or (str,))[0] if batched else hint
@@ -52,7 +44,7 @@ class Lookup(CalledService):
     async def answer(
         self, request: lookup_pb2.LookupRequest, traceparent: str = "", time: CallTime = NO_LIMIT
     ) -> bytes:
-        """Return the serialized answer to a request; see `CalledService`."""
+        """Handle a request and return the serialized response."""
         time.start()
         keys: dict[int, object] = {}
         errors: dict[int, BaseException] = {}
@@ -91,15 +83,15 @@ class Lookup(CalledService):
         arguments: Mapping[str, Any],
         errors: dict[int, BaseException],
     ) -> dict[int, Mapping[str, str] | None]:
-        """Ask for many keys at once; an exception is that of each of them."""
+        """Look up all keys in one call. An exception fails every key."""
         try:
             results = await self._called(list(keys.values()), arguments)
             if isinstance(results, Mapping):
                 results = [results.get(key) for key in keys.values()]
             if not isinstance(results, Sequence) or len(results) != len(keys):
                 raise TypeError(
-                    f"a lookup of many keys returns a mapping, or a list with one entry for each "
-                    f"of its {len(keys)} keys; None stands for one that is not known"
+                    "a batch lookup must return a mapping, or a list with one entry for each of "
+                    f"its {len(keys)} keys; use None for an unknown key"
                 )
             return dict(zip(keys, map(_headers, results), strict=True))
         except handler_errors() as error:
@@ -108,18 +100,18 @@ class Lookup(CalledService):
 
 
 def _headers(value: object) -> Mapping[str, str] | None:
-    """What is known of a key, as headers: text as it is, other values as JSON, None left out."""
+    """Convert a result to headers. Non-string values become JSON, and nulls are omitted."""
     if value is None:
         return None
     if not isinstance(value, Mapping):
-        raise TypeError(f"a lookup returns a mapping or None, not a {type(value).__name__}")
+        raise TypeError(f"a lookup must return a mapping or None, not a {type(value).__name__}")
     return checked_headers(
         {str(name): _text(one) for name, one in value.items() if not is_null(one)}
     )
 
 
 def _text(value: object) -> str:
-    """Return a value as text: what is text in JSON, such as a date, stands there without quotes."""
+    """Convert a value to a header string. A JSON string, such as a date, loses its quotes."""
     text = encode(value).decode()
     if isinstance(value, str | bytes) or not text.startswith('"'):
         return text
@@ -149,19 +141,33 @@ def lookup(
     batch: int = 0,
     concurrency: int = 1,
 ) -> Lookup | Callable[[Callable[..., Any]], Lookup]:
-    """Declare a lookup; see the module for what the function may be.
+    """Declare a lookup, which returns data by key for enriching records.
+
+    ```python
+    @lookup
+    async def users(ids: list[str]):
+        return await db.users_by_id(ids)  # {"17": {"name": "Ada", "plan": "gold"}}
+    ```
+
+    The handler takes one key and returns a mapping, or None if the key is unknown. If its parameter
+    is annotated `list[...]`, it takes many keys and returns a list in the same order, or a mapping
+    from key to result. Keys are strings unless they are annotated as `bytes`.
+
+    The sidecar requests each distinct key of a batch once, caches the results as the stage's
+    `cache` setting specifies, and adds each result to the headers of the records with that key.
 
     Args:
         function: The handler, when the decorator is used without parentheses.
-        name: What manifests refer to; by default the function's name with `-` for `_`.
-        version: For display.
-        labels: For matching and display.
-        timeout: Seconds that one call may take; None leaves it to the stage.
-        batch: Records in one call at most; 0 leaves it to the sidecar.
-        concurrency: Calls of the handler at the same time.
+        name: The service name that manifests refer to. Defaults to the function's name with `_`
+            replaced by `-`.
+        version: A version string, for display.
+        labels: Labels for matching and display.
+        timeout: The time limit for one call, in seconds. If None, the stage's setting applies.
+        batch: The maximum number of keys per call. If 0, the sidecar decides.
+        concurrency: The maximum number of concurrent calls to the handler.
 
     Raises:
-        DefinitionError: The function cannot be a lookup.
+        DefinitionError: The function cannot be used as a lookup.
     """
     options = Options(name, version, labels or {}, timeout)
     limits = Limits(batch, 0, concurrency)

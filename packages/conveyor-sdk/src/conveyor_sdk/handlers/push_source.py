@@ -1,17 +1,8 @@
-"""Push sources: records come when somebody brings them, not when they are read.
+"""The service that `@source.push` declares, and the tasks that run such services.
 
-`@source.push` serves an async function that runs as long as the process and gets a `ctx`:
-
-    @source.push
-    async def orders(ctx):
-        async def post(request):
-            outcome = await ctx.emit(await request.json())
-            return web.Response(status=422 if outcome is PushOutcome.DEAD_LETTERED else 204)
-        ...
-
-What it emits goes to the sidecar that found this process (`push_client.py` says how), and from
-there to every pipeline that reads the source. When the process stops, the function is cancelled
-first: while its `finally` blocks end what is under way, `emit` still works.
+Emitted records go through a `PushClient` to the sidecar that discovered this process, and from
+there to every pipeline that reads the source. At shutdown the handler is cancelled first, and
+`emit` keeps working while its `finally` blocks run.
 """
 
 from __future__ import annotations
@@ -36,7 +27,7 @@ _log = logging.getLogger("conveyor_sdk.push_source")
 
 @dataclass(frozen=True, slots=True)
 class PushContext:
-    """What the function of a push source works with.
+    """The `ctx` argument of a push source.
 
     Attributes:
         emit: Pushes a value or a `Record` and returns its outcome; see `PushClient.push`.
@@ -46,7 +37,7 @@ class PushContext:
 
 
 class PushSource(Service):
-    """A declared push source."""
+    """A push source service, as returned by `@source.push`."""
 
     kind = info_pb2.KIND_SOURCE
 
@@ -54,8 +45,8 @@ class PushSource(Service):
         super().__init__(function, options)
         if self.shape is not Shape.COROUTINE or list(parameters(self)) != ["ctx"]:
             raise self.refused(
-                "is not `async def name(ctx)`: a push source runs as long as the process and "
-                "brings its records with `await ctx.emit(value)`"
+                "a push source must be `async def name(ctx)` and emit its records with `await "
+                "ctx.emit(value)`"
             )
 
     @property
@@ -65,12 +56,12 @@ class PushSource(Service):
 
 
 class Pushing:
-    """The push sources of one process at work.
+    """Runs the push sources of one process.
 
     Args:
-        services: Of the process; others than push sources are left alone.
-        environ: Says where the sidecar is, unless that one says it itself.
-        token: What the sidecar is shown; empty: nothing.
+        services: The services of the process. Only push sources are run.
+        environ: Supplies the sidecar's address until a sidecar announces its own.
+        token: The token to present to the sidecar, or an empty string.
     """
 
     def __init__(
@@ -84,15 +75,16 @@ class Pushing:
         self._stopping = False
 
     def found_by(self, ingress: str) -> None:
-        """A sidecar has found this process and says where it takes pushes.
+        """Use the ingress address that a sidecar announced when it discovered this process.
 
-        Anybody who reaches this process can say so; only one on the same machine is believed.
+        Any client that reaches this process can announce one, so only loopback addresses are
+        accepted.
         """
         if ingress.startswith(_LOOPBACK) and not self._fixed:
             self._sidecar = ingress
 
     def start(self) -> None:
-        """Begin to run the functions."""
+        """Start a task for each push source."""
         self._tasks = [
             asyncio.create_task(self._run(source), name=f"push source {source.name}")
             for source in self._sources
@@ -101,7 +93,7 @@ class Pushing:
             task.add_done_callback(_tell_failure)
 
     async def stop(self, within_s: float) -> None:
-        """Cancel the functions and let them end what is under way."""
+        """Cancel the handlers and wait up to `within_s` seconds for them to finish."""
         self._stopping = True
         for task in self._tasks:
             task.cancel()
@@ -117,9 +109,9 @@ class Pushing:
                     await source.function(ctx=PushContext(client.push))
                 except handler_errors(self._stopping):
                     if self._stopping:
-                        _log.exception("source %s failed while it was stopped", source.name)
+                        _log.exception("source %s failed while stopping", source.name)
                         return
-                    _log.exception("source %s failed; again in %g s", source.name, pause)
+                    _log.exception("source %s failed; restarting in %g s", source.name, pause)
                     await asyncio.sleep(pause)
                     pause = min(2 * pause, RESTART_MAX_S)
                 else:
@@ -127,7 +119,7 @@ class Pushing:
 
 
 def _tell_failure(task: asyncio.Task[None]) -> None:
-    """Log what ended a push source for good, since nobody waits for its task."""
+    """Log the error that terminated a push source, because nothing awaits its task."""
     error = None if task.cancelled() else task.exception()
     if error is not None:
-        _log.error("%s has ended and is not run again", task.get_name(), exc_info=error)
+        _log.error("%s has terminated and will not be restarted", task.get_name(), exc_info=error)

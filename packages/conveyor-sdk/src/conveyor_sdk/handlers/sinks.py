@@ -1,19 +1,4 @@
-"""Sinks: records leave Conveyor.
-
-`@sink` serves a function of one value, or of a batch if its parameter has the hint `list[...]`.
-When the function returns, its records are written, durably: the position of their source moves on
-after that, and nothing keeps them any longer. A record may be delivered more than once (after a
-crash it must be), always with the same lineage, so a sink that uses `ctx.lineages` as a key, or
-upserts by a key of its own, writes each record once in effect; it says so with `idempotent=True`.
-
-A batched sink of which some records failed raises `Partial({place: exception})`; any other
-exception fails all of them; an unexpected one comes again in parts, until its record is alone.
-
-Behind an edge with `order: key` or `order: partition` records come in order. If one is to come
-again, those after it in the same call that have its key (or its partition) are not written before
-it. A batched sink must see to that itself, or write all or nothing; what it wrote too early comes
-again.
-"""
+"""The service that `@sink` declares: calls the handler and reports the failed records."""
 
 from __future__ import annotations
 
@@ -36,11 +21,11 @@ from conveyor_sdk.handlers.definition import Options, Shape
 from conveyor_sdk.wire import info_pb2, sink_pb2
 
 Write = Callable[[Any, Sequence[int]], Coroutine[Any, Any, None]]
-"""Has a value written that stands at a place of the call, or a list of values at several."""
+"""Writes a value, or a list of values, given their indexes in the call."""
 
 
 class Sink(CalledService):
-    """A declared sink."""
+    """A sink service, as returned by `@sink`."""
 
     kind = info_pb2.KIND_SINK
 
@@ -54,11 +39,11 @@ class Sink(CalledService):
     ) -> None:
         super().__init__(function, options, limits)
         if self.shape in (Shape.GENERATOR, Shape.ASYNC_GENERATOR):
-            raise self.refused("a sink returns when its records are written; it yields nothing")
+            raise self.refused("a sink must not yield; return when the records are written")
         self.idempotent = idempotent
 
     async def describe(self) -> info_pb2.ServiceDescription:
-        """Return what `Describe` says of it."""
+        """Return the service's entry in the `Describe` response."""
         description = await super().describe()
         description.idempotent = self.idempotent
         return description
@@ -66,7 +51,7 @@ class Sink(CalledService):
     async def answer(
         self, request: SinkRequest, traceparent: str = "", time: CallTime = NO_LIMIT
     ) -> bytes:
-        """Return the serialized answer to a request; see `CalledService`."""
+        """Handle a request and return the serialized response."""
         time.start()
         values = read_values(self.input, request)
         arguments = Arguments(self.input.wants_context, request.call, request.lineage, traceparent)
@@ -80,7 +65,7 @@ class Sink(CalledService):
     async def handle(
         self, values: Values, write: Write, turns: Sequence[int], time: CallTime
     ) -> None:
-        """Have values written, one by one or all at once; add what fails to their errors."""
+        """Write the values, singly or as a batch, and record failures in `values.errors`."""
         if self.input.batched:
             await self._batch(values, write)
         else:
@@ -95,7 +80,9 @@ class Sink(CalledService):
                 values.errors[index] = time.given_back()
                 continue
             if held and turns[index] in held:
-                values.errors[index] = Busy("an earlier record of its key comes again", after=0)
+                values.errors[index] = Busy(
+                    "an earlier record with the same key must be retried first", after=0
+                )
                 continue
             try:
                 await write(value, (index,))
@@ -118,23 +105,24 @@ class Sink(CalledService):
                         values.errors[values.indexes[place]] = failed
                     return
                 error = IndexError(
-                    f"Partial names places {strangers} of a batch of {len(values.values)}"
+                    f"Partial has indexes {strangers}, which are out of range for a batch of "
+                    f"{len(values.values)}"
                 )
             values.errors.update(dict.fromkeys(values.indexes, error))
 
     async def write(self, value: object, arguments: Arguments, indexes: Sequence[int]) -> None:
-        """Call the handler with a value, or with a list of them."""
+        """Call the handler with one value or a list of values."""
         written = self.handler(value, **arguments.of(indexes))
         if self.shape is Shape.COROUTINE:
             await written
         elif inspect.isawaitable(written) or inspect.isgenerator(written):
             raise TypeError(
-                f"{self.name} returned a {type(written).__name__} that nobody runs: nothing was "
-                "written; declare the handler with async def"
+                f"{self.name} returned a {type(written).__name__} that is never run, so nothing "
+                "was written; declare the handler with async def"
             )
 
 
 def answer_of(request: SinkRequest, values: Values) -> bytes:
-    """Return the serialized answer to a request: what has failed; all else is written."""
+    """Serialize the response. It lists only failures; all other records count as written."""
     answer = sink_pb2.SinkResponse(batch_id=request.batch_id, failures=failures(values.errors))
     return answer.SerializeToString()

@@ -1,19 +1,4 @@
-"""Sources: records enter Conveyor.
-
-`@source` serves an async generator that yields `(value, position)` pairs. It may ask, by parameter
-name, for `resume` (where to go on, None at the start), `partition` (which of several it reads) and
-`ctx`. One generator runs per open partition; it is closed, through its `finally` blocks, when the
-partition goes to another owner or the process ends. It never runs ahead of what the sidecar has
-granted by more than one batch, so it may produce as fast as it can.
-
-Nothing is acknowledged by hand. When a record and all that was made of it has ended, its position
-is committed; a function decorated with `@name.ended` is told, for queues that want to be told.
-
-Without `stable_offsets` the position means "resume after this record" and comes back as `resume`.
-With `stable_offsets=True` it is the record's own offset, an integer that grows within its partition
-and names the same record at every replay, and `resume` is the first offset to read; only then can a
-record that is read twice be recognised as the same.
-"""
+"""The `@source` decorator and the service that it declares."""
 
 from __future__ import annotations
 
@@ -31,14 +16,14 @@ from conveyor_sdk.wire import info_pb2
 PARTITIONS_MAX = 10_000
 PARTITION_CHARS_MAX = 63
 ONE_PARTITION = "0"
-"""The name of the partition of a source that has one."""
+"""The partition name of a source that declares no partitions."""
 
 Partitions = Iterable[str] | Callable[[], Iterable[str] | Awaitable[Iterable[str]]] | None
 Ended = Callable[..., Any]
 
 
 class Source(Service):
-    """A declared source."""
+    """A source service, as returned by `@source`."""
 
     kind = info_pb2.KIND_SOURCE
 
@@ -54,53 +39,59 @@ class Source(Service):
         super().__init__(function, options)
         if self.shape is not Shape.ASYNC_GENERATOR:
             raise self.refused(
-                f"is {self.shape.value}; a source is an async generator: async def with "
-                "`yield value, position` in it"
+                f"is {self.shape.value}, but a source must be an async generator; use async def "
+                "with `yield value, position`"
             )
         asked = set(parameters(self))
         if strangers := asked - {"resume", "partition", "ctx"}:
             raise self.refused(
-                f"takes {', '.join(sorted(strangers))}; a source gets resume, partition and ctx, "
-                "each if it asks for it"
+                f"takes {', '.join(sorted(strangers))}, but a source can only take resume, "
+                "partition and ctx"
             )
         if "resume" not in asked:
             raise self.refused(
-                "does not take resume: after a crash it would begin anew and repeat every record"
+                "does not take resume, so it would repeat every record after a restart; add a "
+                "resume parameter"
             )
         if partitions is not None and "partition" not in asked:
-            raise self.refused("has partitions but does not take partition: each would be the same")
+            raise self.refused(
+                "has partitions but does not take partition, so every partition would read the "
+                "same records; add a partition parameter"
+            )
         self.asked = asked
         self.partitions = partitions if callable(partitions) else self._checked(partitions)
         if self.partitions == []:
             raise self.refused(
-                "has no partitions, and a list never changes. Give at least one name, or a "
-                "function that lists them: then the source waits for its first partition"
+                "has no partitions; pass at least one name, or a function that lists the "
+                "partitions if they appear later"
             )
         self.bounded = bounded
         self.stable_offsets = stable_offsets
         self.offsets_have_gaps = bool(getattr(partitions, "offsets_have_gaps", False))
-        """As in Kafka; said by the function that lists the partitions. Elsewhere a gap where
-        reading goes on may be a record that is lost each time.
+        """Whether gaps between offsets are normal, as in Kafka. The function that lists the
+        partitions declares this. In other sources, a gap at the resume offset may indicate a lost
+        record.
         """
         self.positions: Positions = StableOffsets() if stable_offsets else OpaquePositions()
         self.on_ended: Ended | None = None
 
     def ended(self, function: Ended) -> Ended:
-        """Decorate the function that is told when records have ended.
+        """Register a callback that runs when the source's position is committed.
 
-        It is called with the partition's name, if it has two parameters, and the position (with
-        stable offsets: the next offset) up to which everything has ended and is committed.
+        Use it to acknowledge messages to an external queue. The callback takes `(position)` or
+        `(partition, position)`. Every record up to that position has been acknowledged. With stable
+        offsets, the position is the next offset to read.
         """
         if len(inspect.signature(function).parameters) not in (1, 2):
-            raise self.refused("the function for ended takes (position) or (partition, position)")
+            raise self.refused("the ended callback must take (position) or (partition, position)")
         self.on_ended = function
         return function
 
     async def partition_names(self) -> list[str]:
-        """Return the partitions that there are now; there may be none yet.
+        """Return the current partitions, which may be none.
 
         Raises:
-            SdkError: The function for partitions gave something else.
+            SdkError: The `partitions` function returned invalid names.
         """
         if not callable(self.partitions):
             return list(self.partitions)
@@ -115,7 +106,7 @@ class Source(Service):
     def open(
         self, partition: str, resume: object, context: Context
     ) -> AsyncGenerator[object, None]:
-        """Return a fresh generator for a partition."""
+        """Create a new generator for a partition."""
         given = {"partition": partition, "resume": resume, "ctx": context}
         generator: AsyncGenerator[object, None] = self.function(
             **{name: given[name] for name in self.asked}
@@ -123,7 +114,7 @@ class Source(Service):
         return generator
 
     async def describe(self) -> info_pb2.ServiceDescription:
-        """Return what `Describe` says of it."""
+        """Return the service's entry in the `Describe` response."""
         description = await super().describe()
         description.partitions.extend(await self.partition_names())
         description.no_partitions = not description.partitions
@@ -135,22 +126,23 @@ class Source(Service):
         if names is None:
             return [ONE_PARTITION]
         if isinstance(names, str):
-            raise self.refused(f"partitions={names!r}: give a list of names")
+            raise self.refused(f"partitions={names!r}: expected a list of names")
         listed = list(names)
         if len(listed) > PARTITIONS_MAX:
-            raise self.refused(f"has {len(listed)} partitions; at most {PARTITIONS_MAX}")
+            raise self.refused(f"has {len(listed)} partitions; the maximum is {PARTITIONS_MAX}")
         for name in listed:
             if not isinstance(name, str) or not 0 < len(name) <= PARTITION_CHARS_MAX:
                 raise self.refused(
-                    f"partition {name!r}: use text of 1 to {PARTITION_CHARS_MAX} characters"
+                    f"partition {name!r}: a name must be a string of 1 to {PARTITION_CHARS_MAX} "
+                    "characters"
                 )
         if len(set(listed)) != len(listed):
-            raise self.refused("names a partition twice")
+            raise self.refused("lists a partition twice")
         return listed
 
 
 class SourceDecorator:
-    """`@source` and `@source.push`."""
+    """The type of the `@source` decorator, which also provides `@source.push`."""
 
     @overload
     def __call__(self, function: Callable[..., Any], /) -> Source: ...
@@ -178,21 +170,42 @@ class SourceDecorator:
         bounded: bool = False,
         stable_offsets: bool = False,
     ) -> Source | Callable[[Callable[..., Any]], Source]:
-        """Declare a source; see the module for what the function may be.
+        """Declare a source, which reads records from an external system.
+
+        ```python
+        @source(bounded=True, stable_offsets=True)
+        async def numbers(resume: int | None):
+            for offset in range(resume or 0, 100):
+                yield {"n": offset}, offset
+        ```
+
+        The handler is an async generator that yields `(value, position)` pairs. It must take
+        `resume`, which is None on the first run, and may take `partition` and `ctx`. A position is
+        committed automatically when its record and all earlier ones are acknowledged;
+        `Source.ended` registers a callback for that.
+
+        One generator runs per partition. Backpressure keeps it at most one batch ahead of the
+        sidecar's credit. It is closed, and its `finally` blocks run, when the partition is
+        reassigned or the process stops.
 
         Args:
             function: The handler, when the decorator is used without parentheses.
-            name: What manifests refer to; by default the function's name with `-` for `_`.
-            version: For display.
-            labels: For matching and display.
-            partitions: Their names, or a function, plain or async, that lists them; None is one
-                partition.
-            bounded: The generator's end is the partition's end. Otherwise it is called again a
-                second later.
-            stable_offsets: Positions are the records' own offsets; see the module.
+            name: The service name that manifests refer to. Defaults to the function's name with `_`
+                replaced by `-`.
+            version: A version string, for display.
+            labels: Labels for matching and display.
+            partitions: The partition names, or a plain or async function that lists them. If None,
+                the source has one partition.
+            bounded: If True, a partition is finished when its generator returns. Otherwise the
+                generator is restarted a second later.
+            stable_offsets: If True, a position is the record's own offset: an integer that
+                increases within the partition and identifies the same record on every replay.
+                `resume` is then the first offset to read, and a record that is read twice can be
+                deduplicated. If False, `resume` is the last committed position, and reading
+                continues after it.
 
         Raises:
-            DefinitionError: The function cannot be a source.
+            DefinitionError: The function cannot be used as a source.
         """
         options = Options(name, version, labels or {})
 
@@ -214,14 +227,25 @@ class SourceDecorator:
     def push(
         self, function: Callable[..., Any] | None = None, /, *, name: str | None = None
     ) -> PushSource | Callable[[Callable[..., Any]], PushSource]:
-        """Declare a source whose function brings its records itself; see `push_source.py`.
+        """Declare a push source, which emits records as they arrive instead of being read.
+
+        ```python
+        @source.push
+        async def orders(ctx):
+            async for order in incoming_orders():
+                await ctx.emit(order)
+        ```
+
+        The handler is an async function that runs for the lifetime of the process. `ctx.emit` works
+        like `PushClient.push`.
 
         Args:
             function: The handler, when the decorator is used without parentheses.
-            name: What manifests refer to; by default the function's name with `-` for `_`.
+            name: The service name that manifests refer to. Defaults to the function's name with `_`
+                replaced by `-`.
 
         Raises:
-            DefinitionError: The function cannot be a push source.
+            DefinitionError: The function cannot be used as a push source.
         """
 
         def declare(handler: Callable[..., Any]) -> PushSource:

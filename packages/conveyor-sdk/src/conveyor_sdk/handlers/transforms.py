@@ -1,22 +1,7 @@
-"""Transforms: records in, records out.
+"""The service that `@transform` declares: calls the handler and collects its outputs.
 
-`@transform` serves a function of one value, or of a batch if its parameter has the hint
-`list[...]`:
-
-- a plain or async function returns the output, or `None` to filter the record;
-- a generator, plain or async, yields any number of outputs;
-- a batched function returns a list with one entry per input, in order: the output, `None`, or an
-exception for that input.
-
-Plain functions and generators run in a thread, so that the process goes on answering; async ones
-run on the event loop, where they must not block (with a database: `handler_loop`). A plain result
-keeps key, type, headers and event time of its input; a `Record` says them itself.
-
-Nothing is half done: when an input fails, none of its outputs is sent. The order of outputs is that
-of the inputs, so that a handler that repeats itself gives its outputs the same lineage again.
-
-Measured on one core: a batched function over dicts of 19 fields (300 bytes of JSON) reaches about
-90,000 records/s, of which the JSON codec takes two thirds.
+Outputs are in the order of their inputs, so a deterministic handler gives its outputs the same
+record IDs on redelivery. If an input fails, none of its outputs is sent.
 """
 
 from __future__ import annotations
@@ -59,26 +44,26 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class AnswerFull(Exception):  # noqa: N818 - internal signal
-    """The outputs of this input find no room."""
+    """The outputs of the current input do not fit in the response."""
 
 
 class Outputs:
-    """The answer to a transform's call as it grows."""
+    """Builds the response to a transform call, output by output."""
 
     def __init__(self, request: TransformRequest) -> None:
         self.run = native.record_run.RecordRun(PAYLOAD_BYTES_MAX)
         self._request = request
         self._parents: list[int] = []
         self._routes: dict[int, str] = {}
-        """By the places of the outputs that have one."""
+        """The route of each output that has one, by output index."""
         self._mark = (0, 0)
 
     def begin(self) -> None:
-        """Remember where the outputs of the next input begin."""
+        """Mark where the outputs of the next input begin."""
         self._mark = (self.run.count, self.run.size)
 
     def undo(self) -> None:
-        """Forget the outputs since `begin`."""
+        """Discard the outputs added since `begin`."""
         count, size = self._mark
         self.run.cut_back(count, size)
         del self._parents[count:]
@@ -86,13 +71,13 @@ class Outputs:
             del self._routes[place]
 
     def add(self, parent: int, value: object, inherited: bytes | None = None) -> None:
-        """Add one output of input `parent`; if it raises, nothing is added.
+        """Add one output of the input `parent`. If this raises, nothing is added.
 
-        A plain value gets the serialized fields `inherited`, by default those of the input.
+        A plain value gets the serialized metadata `inherited`, by default that of the input.
 
         Raises:
-            Reject: It is above the limit.
-            CodecError: It has no payload form.
+            Reject: The output exceeds the record size limit.
+            CodecError: The output cannot be encoded.
         """
         if value is None:
             return
@@ -116,23 +101,23 @@ class Outputs:
     def add_bytes(
         self, parents: Sequence[int], others: list[bytes], values: list[object], place: int
     ) -> int:
-        """Add the outputs from `place` on, one for each input, as long as they are plain bytes.
+        """Add one output per input, starting at `place`, until one is not plain bytes.
 
         Args:
-            parents: The inputs.
-            others: What their records have beside payloads; empty if nothing.
+            parents: The indexes of the inputs.
+            others: The serialized metadata of the inputs, or an empty list if there is none.
             values: The outputs.
-            place: Of the first one.
+            place: The index of the first output to add.
 
         Returns:
-            The place of the first one that was not added.
+            The index of the first output that was not added.
         """
         end = self.run.add_all(values, others, place, ANSWER_BYTES_MAX)
         self._parents += parents[place:end]
         return end
 
     def encoded(self, errors: dict[int, BaseException]) -> bytes:
-        """Return the answer with its failures, serialized."""
+        """Serialize the response, including its failures."""
         count = self.run.count
         parents = parents_of(self._parents)
         rest = closed_pb2.ClosedTransformResponse(
@@ -145,9 +130,9 @@ class Outputs:
         return b"".join([*self.run.parts, every, rest.SerializeToString()])
 
     def of_each(self, count: int) -> list[bytes]:
-        """Return the answer to each of `count` inputs as if it had been alone, without failures.
+        """Return a separate response, without failures, for each of `count` inputs.
 
-        One without outputs is empty.
+        The response for an input without outputs is empty.
         """
         parts, parents = self.run.parts, self._parents
         if len(parents) == count and not self._routes and isinstance(parents_of(parents), range):
@@ -167,12 +152,12 @@ class Outputs:
 
 @lru_cache(maxsize=64)
 def _own_outputs(count: int) -> bytes:
-    """Return the field `parents` of an answer whose outputs all come from the only input."""
+    """Serialize the `parents` field of a response with one input and `count` outputs."""
     return closed_pb2.ClosedTransformResponse(parents=[0] * count).SerializeToString()
 
 
 class Transform(CalledService):
-    """A declared transform."""
+    """A transform service, as returned by `@transform`."""
 
     kind = info_pb2.KIND_TRANSFORM
 
@@ -180,17 +165,19 @@ class Transform(CalledService):
         super().__init__(function, options, limits)
         if self.input.batched and self.shape in (Shape.GENERATOR, Shape.ASYNC_GENERATOR):
             raise self.refused(
-                "a generator takes single records; a batch is answered with a list, one entry "
-                "per record"
+                "a generator cannot take a batch; take single records, or return a list with one "
+                "entry per record"
             )
 
     def at_end(self, function: F) -> F:
-        """Declare what is given out when all sources have ended; see `DatabaseTransform.at_end`.
+        """Register a function that emits the remaining results at the end of input.
+
+        The function takes `state` or `db`. Only a stateful transform can have one.
 
         Raises:
-            DefinitionError: This transform has no database, so it has nothing left.
+            DefinitionError: The transform has neither state nor a database.
         """
-        raise self.refused("at_end is for a transform with a database, which remembers something")
+        raise self.refused("at_end needs a transform with state or a database")
 
     async def answer(
         self,
@@ -198,7 +185,7 @@ class Transform(CalledService):
         traceparent: str = "",
         time: CallTime = NO_LIMIT,
     ) -> bytes:
-        """Return the serialized answer to a request; see `CalledService`."""
+        """Handle a request and return the serialized response."""
         return await self.handle(request, traceparent, time)
 
     async def handle(
@@ -208,7 +195,7 @@ class Transform(CalledService):
         time: CallTime,
         given: Mapping[str, object] | None = None,
     ) -> bytes:
-        """Return the answer of the handler, which gets further arguments by name."""
+        """Call the handler with the extra keyword arguments `given`; return the response."""
         outputs, errors = await self.made(request, traceparent, time, given)
         return outputs.encoded(errors)
 
@@ -219,7 +206,7 @@ class Transform(CalledService):
         time: CallTime,
         given: Mapping[str, object] | None = None,
     ) -> tuple[Outputs, dict[int, BaseException]]:
-        """Return what the handler makes of the records, and those that failed by their places."""
+        """Call the handler and return its outputs, and the errors by input index."""
         time.start()
         values = read_values(self.input, request)
         arguments = self._arguments(request, traceparent, given or {})
@@ -313,36 +300,38 @@ class Transform(CalledService):
 
 
 async def _add_all(index: int, results: AsyncIterator[object], outputs: Outputs) -> None:
-    """Add what an async generator yields for one input."""
+    """Add the outputs that an async generator yields for one input."""
     async with aclosing(results) as closing:  # type: ignore[type-var]
         async for result in closing:
             outputs.add(index, result)
 
 
 def _no_room(outputs: Outputs) -> Outcome:
-    """Return the outcome of an input whose outputs find no room."""
+    """Return the outcome for an input whose outputs do not fit in the response."""
     if outputs.run.size:
         return answer_full()
     return Reject(
-        f"the outputs of this record have more than {ANSWER_BYTES_MAX} bytes; split it earlier"
+        f"the outputs of this record exceed {ANSWER_BYTES_MAX} bytes; split the record upstream"
     )
 
 
 def _check_results(results: object, count: int) -> None:
     if not isinstance(results, list | tuple):
         raise TypeError(
-            f"a batched transform returns a list with one entry per record, not a "
+            "a batch transform must return a list with one entry per record, not a "
             f"{type(results).__name__}"
         )
     if len(results) != count:
         raise ValueError(
-            f"a batched transform got {count} records and returned {len(results)} entries; "
-            "None stands for a filtered record"
+            f"a batch transform got {count} records and returned {len(results)} entries; use None "
+            "for a filtered record"
         )
 
 
 def _spread(partial: Partial, values: Values) -> None:
-    """Fail all: the named with their exception, the others, which have no output, to retry."""
-    rest = Retry("its batch raised Partial; a batched transform returns exceptions in its list")
+    """Fail the listed records with their exceptions, and retry the rest, which lack outputs."""
+    rest = Retry(
+        "the batch raised Partial; a batch transform must return exceptions in its list instead"
+    )
     for place, index in enumerate(values.indexes):
         values.errors[index] = partial.failures.get(place, rest)
