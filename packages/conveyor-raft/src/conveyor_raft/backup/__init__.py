@@ -1,1 +1,1 @@
-"""Backups: a state as one file, directories of them, and how one becomes a cluster's state."""
+"""Backups: the file format, a node's backup directory, restores and the gRPC service."""

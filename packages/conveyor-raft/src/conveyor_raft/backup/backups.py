@@ -1,18 +1,17 @@
-"""`Backups`: taking one on any node, and making one the state of the cluster, through its leader.
+"""`Backups`: takes a backup on any node and restores one through the leader.
 
-What for: the part of `BackupServiceImpl` that knows nothing of calls; an embedder may use it as it
-is: `await Backups(node, directory).create()`.
+This is the part of `BackupServiceImpl` that is independent of gRPC. An application can use it
+directly: `await Backups(node, directory).create()`.
 
-Rules kept:
+Invariants:
 
-* A backup holds everything that was acknowledged before it was asked for: the node confirms its
-  place with the leader first, on a follower as well. It is the node's own snapshot, so it stops
-  nothing and needs no memory.
-* A restoration goes through the log (`machines.generations`); until its last entry nothing has
-  changed, and if anything fails before that, nothing has. The leader alone begins one, and one at a
-  time.
-* What can be known to be wrong is refused before anything is proposed: a damaged file, another
-  state machine, a newer release, a state that is too large for the log.
+* A backup contains every command acknowledged before the request, because the node first performs a
+linearizable read. The backup is a copy of the node's snapshot, so it does not pause the node or
+hold the state in memory.
+* A restore goes through the log (`machines.generations`) and changes nothing before its last entry.
+Only the leader starts restores, one at a time.
+* Detectable problems are rejected before anything is proposed: a corrupt file, another state
+machine, a newer format, or a state too large for the log.
 """
 
 from __future__ import annotations
@@ -66,19 +65,19 @@ _READ_SECONDS = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """What a restoration did, or would do."""
+    """The result of a restore or of its validation."""
 
     backup: BackupFile
     generation: int
     index: int
-    """The entry with which the generation began; 0 if it was only validated."""
+    """The applied index after the restore, or 0 if the backup was only validated."""
     warnings: tuple[str, ...]
 
 
 class Backups:
     """The backups of one node.
 
-    `directory` is by default `RaftConfig.backup_dir`, and else `backups` in its data directory.
+    `directory` defaults to `RaftConfig.backup_dir`, or else to `backups` in the data directory.
     """
 
     def __init__(self, node: BackupNode, directory: Path | None = None) -> None:
@@ -86,20 +85,23 @@ class Backups:
         if directory is None:
             data_dir = node.config.data_dir
             if data_dir is None:
-                raise ValueError("a node without data_dir needs a directory for its backups")
+                raise ValueError("a node without data_dir needs an explicit backup directory")
             directory = data_dir / "backups"
         self.node = node
         self.store = BackupStore(directory)
         self._restoring = asyncio.Lock()
 
     async def create(self, description: str = "", *, allow_stale: bool = False) -> BackupFile:
-        """Take a backup of everything that was acknowledged before this call.
+        """Back up everything that was acknowledged before this call.
 
-        With `allow_stale` a node without a leader backs up what it has.
+        With `allow_stale`, the node backs up its local state without consulting the leader. No file
+        is left after a failure.
 
         Raises:
-            ReadError, NotLeader: the node cannot know whether it has everything; nothing was kept.
-            BackupFailed, StorageError: the disk refused; nothing was kept.
+            ReadError: The node could not confirm that its state is current.
+            NotLeader: No leader is known.
+            BackupFailed: The backup could not be written.
+            StorageError: The snapshot could not be written.
         """
         node = self.node
         try:
@@ -117,20 +119,20 @@ class Backups:
         return backup
 
     async def list(self) -> list[ListedBackup]:
-        """Return what this node keeps, the newest first."""
+        """Return this node's backups, newest first."""
         return await asyncio.to_thread(self.store.list)
 
     async def get(self, backup_id: str) -> BackupFile:
-        """Return a backup, checked."""
+        """Verify and return a backup."""
         return await asyncio.to_thread(self.store.get, backup_id)
 
     async def delete(self, backup_id: str) -> None:
-        """Delete a backup of this node."""
+        """Delete a backup from this node."""
         await asyncio.to_thread(self.store.delete, backup_id)
         self.node.events.tell(RaftEvent.BACKUP_DELETED, backup=backup_id)
 
     def state(self) -> BackupState:
-        """Return what a backup taken now would stand for."""
+        """Return the metadata that a backup taken now would have."""
         node = self.node
         return BackupState(
             cluster_id=node.cluster_id,
@@ -156,15 +158,15 @@ class Backups:
     # ------------------------------------------------------------------ restoring
 
     async def restore(self, backup_id: str, *, validate_only: bool = False) -> Restored:
-        """Make a backup the state of the cluster; return when a majority has agreed to it.
+        """Restore the cluster from a backup and wait until the restore is committed.
 
-        Everything that was acknowledged after the backup was taken is undone; sessions end, and the
-        generation counts up. The membership stays as it is.
+        Everything acknowledged after the backup is rolled back, all sessions end and the generation
+        is incremented. The membership does not change.
 
         Raises:
-            NotLeader: another node leads; upload it there, and restore it there.
-            BackupError: it is damaged, or no state for this cluster; nothing has changed.
-            UnknownOutcome: it may be restored or not; the generation tells.
+            NotLeader: Another node is the leader. Upload and restore the backup there.
+            BackupError: The backup is corrupt or does not fit this cluster. Nothing was changed.
+            UnknownOutcome: The restore may or may not have happened. Check the generation.
         """
         backup = await self.get(backup_id)
         warnings = await asyncio.to_thread(self._check, backup)
@@ -172,7 +174,7 @@ class Backups:
         if validate_only:
             return Restored(backup, generation, 0, warnings)
         if self._restoring.locked():
-            raise Busy("another restoration is under way here; try again when it has ended")
+            raise Busy("another restore is in progress on this node; retry when it has finished")
         async with self._restoring:
             self._check_leads()
             self.node.events.tell(RaftEvent.RESTORE_BEGAN, backup=backup_id)
@@ -184,24 +186,25 @@ class Backups:
         return Restored(backup, generation, self.node.applied_index, warnings)
 
     def _check(self, backup: BackupFile) -> tuple[str, ...]:
-        """Refuse what can be known to be wrong; return what is merely worth knowing. Blocking."""
+        """Reject an unsuitable backup, or return warnings about it. Blocks on I/O."""
         header, node = backup.header, self.node
         state, own = header.state, machine_name(node.machine)
         if state.machine != own:
             raise BackupUnsuitable(
-                f"the backup is of the state machine {state.machine!r}, this cluster runs {own!r};"
-                " restore it into a cluster of the other kind"
+                f"the backup is of the state machine {state.machine!r}, but this cluster runs "
+                f"{own!r}; restore it into a cluster with the same state machine"
             )
         known = machine_version(node.machine)
         if state.machine_version > known:
             raise BackupUnsuitable(
-                f"the backup has version {state.machine_version} of {own!r}, this release knows"
-                f" {known}; update the nodes first"
+                f"the backup has version {state.machine_version} of {own!r}, but this release "
+                f"supports only {known}; upgrade the nodes first"
             )
         if header.state_size > RESTORE_BYTES_MAX:
             raise BackupUnsuitable(
-                f"the state has {header.state_size} bytes; at most {RESTORE_BYTES_MAX} are restored"
-                " into a running cluster. Restore it offline: conveyor-raft restore --data-dir"
+                f"the state has {header.state_size} bytes, but at most {RESTORE_BYTES_MAX} can be "
+                "restored into a running cluster; restore it offline with `conveyor-raft restore "
+                "--data-dir`"
             )
         with backup.open_state() as file:
             try:
@@ -211,13 +214,16 @@ class Backups:
         warnings = []
         if state.cluster_id != node.cluster_id:
             warnings.append(
-                f"the backup is of the cluster {state.cluster_id[:12]}, this is"
-                f" {node.cluster_id[:12]}"
+                f"the backup is from cluster {state.cluster_id[:12]}, but this is cluster "
+                f"{node.cluster_id[:12]}"
             )
         elif (undone := node.applied_index - state.index) > 0:
-            warnings.append(f"{undone} entries after the backup will be undone")
+            warnings.append(f"{undone} entries after the backup will be rolled back")
         if state.release != release():
-            warnings.append(f"release {state.release} wrote it, this is {release()}")
+            warnings.append(
+                f"the backup was written by release {state.release}, and this is release "
+                f"{release()}"
+            )
         return tuple(warnings)
 
     def _check_leads(self) -> None:
@@ -242,12 +248,12 @@ class Backups:
             await self._send(backup, restore_id)
         except RaftError as error:
             if restore_id is not None:
-                with suppress(RaftError):  # What is not abandoned is forgotten with time.
+                with suppress(RaftError):  # Otherwise the staged restore times out.
                     await node.propose(AbandonRestore(restore_id), timeout=_READ_SECONDS)
             if isinstance(error, UnknownOutcome):
                 raise BackupError(
-                    f"the restoration was interrupted ({error.reason}); nothing has changed, begin"
-                    " it again on the node that leads"
+                    f"the restore was interrupted ({error.reason}); nothing was changed, so start "
+                    "it again on the leader"
                 ) from error
             raise
         try:
@@ -255,11 +261,11 @@ class Backups:
                 FinishRestore(restore_id), timeout=_TIMEOUT_SECONDS
             )
         except CommandRejected as refusal:
-            raise BackupUnsuitable(f"{refusal}; nothing has changed") from refusal
+            raise BackupUnsuitable(f"{refusal}; nothing was changed") from refusal
         return generation
 
     async def _send(self, backup: BackupFile, restore_id: int) -> None:
-        """Propose the pieces, a few at a time; the first that fails ends it."""
+        """Propose the chunks, a few at a time, and stop at the first failure."""
         node = self.node
         size = max(1, min(_PIECE_BYTES, node.config.max_payload_bytes * 3 // 4 - 256))
         pieces = backup.state_pieces(size)
@@ -276,20 +282,20 @@ class Backups:
                 while flying:
                     await flying.popleft()
         except TimeoutError:
-            raise UnknownOutcome("the cluster agrees too slowly") from None
+            raise UnknownOutcome("the cluster is committing too slowly") from None
         finally:
             for future in flying:
                 future.cancel()
 
 
 def machine_name(machine: Any) -> str:
-    """Return the type of a state machine: its `machine_name`, or the name of its class."""
+    """Return a state machine's `machine_name`, or else its qualified class name."""
     kind = type(machine)
     return str(getattr(machine, "machine_name", f"{kind.__module__}.{kind.__qualname__}"))
 
 
 def machine_version(machine: Any) -> int:
-    """Return the version of its snapshots: its `snapshot_version`, or 1."""
+    """Return a state machine's `snapshot_version`, or 1."""
     return int(getattr(machine, "snapshot_version", 1))
 
 
@@ -302,7 +308,7 @@ def release() -> str:
 
 
 def members_of(membership: Membership) -> tuple[BackupMember, ...]:
-    """Return the members as a backup names them."""
+    """Convert a membership to the member list of a backup."""
     return tuple(
         BackupMember(
             node_id=member.node_id,
@@ -348,4 +354,4 @@ def _next_packed(pieces: Iterator[bytes]) -> bytes | None:
 
 
 def _nothing(state: Any) -> None:
-    """Read nothing; what counts is when."""
+    """Do nothing. The read serves only as a barrier."""

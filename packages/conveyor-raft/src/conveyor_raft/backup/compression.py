@@ -1,7 +1,7 @@
-"""How a backup's file is made smaller on its way; at rest it is as it is.
+"""Compression of backups in transit. Stored backups are not compressed.
 
-Rules kept: a compressed stream never grows beyond what was announced, whatever it claims to hold;
-`zstd` needs the package zstandard (the extra `zstd`), and says so where it is missing.
+Decompression works in bounded steps, so that the receiver can stop a stream that exceeds its
+announced size. `zstd` requires the zstandard package (the `zstd` extra).
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ _ZSTD_STEP_BYTES = 256
 
 
 def compressed(pieces: Iterable[bytes], compression: pb.Compression.ValueType) -> Iterator[bytes]:
-    """Yield the pieces compressed.
+    """Compress a stream of chunks.
 
     Raises:
-        BackupUnsuitable: this compression is not available here.
+        BackupUnsuitable: The compression is not available.
     """
     if compression in {pb.COMPRESSION_UNSPECIFIED, pb.COMPRESSION_NONE}:
         yield from pieces
@@ -39,7 +39,7 @@ def compressed(pieces: Iterable[bytes], compression: pb.Compression.ValueType) -
 
 
 class Inflating:
-    """The other end: takes what arrives, gives what was sent."""
+    """A streaming decompressor."""
 
     def __init__(self, compression: pb.Compression.ValueType) -> None:
         self._inflater: Any = None
@@ -51,10 +51,10 @@ class Inflating:
             self._inflater = _zstandard().ZstdDecompressor().decompressobj()
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """Yield what the data hold, in pieces of a bounded size.
+        """Decompress data and yield it in chunks of bounded size.
 
         Raises:
-            BackupDamaged: they cannot be read.
+            BackupDamaged: The data is not a valid compressed stream.
         """
         if self._plain:
             if data:
@@ -69,17 +69,17 @@ class Inflating:
                 yield inflater.decompress(data, _STEP_BYTES)
                 data = inflater.unconsumed_tail
         except (zlib.error, RuntimeError) as error:
-            raise BackupDamaged(f"the compressed file cannot be read: {error}") from None
+            raise BackupDamaged(f"cannot decompress the backup: {error}") from None
 
     def _inflate_zstd(self, data: bytes) -> Iterator[bytes]:
         module = _zstandard()
-        # zstd has no bound of its own, so it gets little at a time: a block of 4 bytes may hold
-        # 128 KiB, so a step gives at most 8 MiB.
+        # zstd has no output limit, so limit its input. A 4-byte block can expand to 128 KiB, so one
+        # step produces at most 8 MiB.
         for start in range(0, len(data), _ZSTD_STEP_BYTES):
             try:
                 yield self._inflater.decompress(data[start : start + _ZSTD_STEP_BYTES])
             except module.ZstdError as error:
-                raise BackupDamaged(f"the compressed file cannot be read: {error}") from None
+                raise BackupDamaged(f"cannot decompress the backup: {error}") from None
 
 
 def _zstandard() -> Any:
@@ -87,6 +87,6 @@ def _zstandard() -> Any:
         import zstandard  # noqa: PLC0415 - an extra
     except ImportError:
         raise BackupUnsuitable(
-            "zstd needs the package zstandard: install conveyor-raft[zstd], or use gzip"
+            "zstd requires the zstandard package; install conveyor-raft[zstd], or use gzip"
         ) from None
     return zstandard

@@ -1,15 +1,14 @@
-"""The file of a backup: what the state is the state of, the state, and a digest of both.
+"""The backup file format.
 
-What for: a backup leaves the cluster and comes back years later, perhaps into another one. So the
-file says everything about itself, and nobody uses a byte of it before its digests have been found
-right.
+A backup may be restored years later and into another cluster, so the file is self-describing, and
+its digests are verified before any of it is used.
 
-Layout: the magic, the version of the format, the length of the header; the header as JSON; the
-state, as the state machine wrote it; the SHA-256 of everything before. The header has the state's
-own length and SHA-256, so a file that was cut short is told from one that was changed.
+The file contains, in order: the magic bytes, the format version, the header length, the header as
+JSON, the state as the state machine wrote it, and the SHA-256 digest of all preceding bytes. The
+header has the state's own length and digest, which distinguishes truncation from corruption.
 
-Rules kept: a file is written under a temporary name, flushed, read again and compared, and renamed;
-a newer format is refused, not guessed at. Blocking: call it from a thread.
+A file is written under a temporary name, flushed, read back, verified and then renamed. Unknown
+format versions are rejected. These functions block, so call them in a thread.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ class BackupMember(BaseModel):
 
 
 class BackupState(BaseModel):
-    """What a state is the state of."""
+    """Metadata that identifies the cluster, log position and state machine of a backup."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -59,10 +58,10 @@ class BackupState(BaseModel):
     index: int = Field(ge=0)
     term: int = Field(ge=0)
     timestamp_ms: int
-    """The log's time at the index."""
+    """The log time at `index`."""
     generation: int = 1
     visible_index: int = Field(ge=0)
-    """What the state machine sees as the index."""
+    """The index as the state machine sees it (`Entry.index`)."""
     machine: str
     machine_version: int = 1
     members: tuple[BackupMember, ...] = ()
@@ -70,7 +69,7 @@ class BackupState(BaseModel):
 
 
 class BackupHeader(BaseModel):
-    """What a backup says about itself."""
+    """The header of a backup file."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -80,17 +79,17 @@ class BackupHeader(BaseModel):
     state_sha256: str = Field(pattern="^[0-9a-f]{64}$")
     description: str = ""
     attachments: dict[str, str] = Field(default_factory=dict, exclude=True, repr=False)
-    """What the application keeps beside the state, by name. Earlier releases ignore it."""
+    """Named application data stored with the state. Earlier releases ignore it."""
 
     @property
     def backup_id(self) -> str:
-        """The name of the backup, wherever it is: the cluster, the index, and when it was taken."""
+        """The ID of the backup, made of the cluster ID, the index and the creation time."""
         return f"{self.state.cluster_id[:8]}-{self.state.index}-{self.created_at_ms:x}"
 
 
 @dataclass(frozen=True, slots=True)
 class BackupFile:
-    """A file whose digests were right when it was looked at."""
+    """A backup file whose digests have been verified."""
 
     path: Path
     header: BackupHeader
@@ -98,16 +97,16 @@ class BackupFile:
     size: int
 
     def open_state(self) -> BinaryIO:
-        """Open the file where the state begins; it ends `state_size` bytes later."""
+        """Open the file at the start of the state, which is `state_size` bytes long."""
         file = self.path.open("rb")
         file.seek(self.state_offset)
         return file
 
     def state_pieces(self, size: int) -> Iterator[bytes]:
-        """Yield the state in pieces of this size.
+        """Yield the state in chunks of `size` bytes.
 
         Raises:
-            BackupDamaged: the file has changed since it was checked.
+            BackupDamaged: The file has changed since it was verified.
         """
         left, digest = self.header.state_size, hashlib.sha256()
         with self.open_state() as file:
@@ -119,15 +118,15 @@ class BackupFile:
                 left -= len(piece)
                 yield piece
         if left or digest.hexdigest() != self.header.state_sha256:
-            raise BackupDamaged(f"{self.path} has changed while it was read; fetch it again")
+            raise BackupDamaged(f"{self.path} changed while it was being read; download it again")
 
 
 def write_backup(path: Path, header: BackupHeader, source: BinaryIO) -> BackupFile:
-    """Write a backup whose state comes from the source; durable and verified on return.
+    """Write a backup of the state in `source`. It is durable and verified on return.
 
     Raises:
-        BackupFailed: the disk refused it; there is no file then.
-        BackupDamaged: the source is not what the header says.
+        BackupFailed: The file could not be written. No file is left.
+        BackupDamaged: The source does not match the header.
     """
     encoded = header.model_dump_json().encode()
     if header.attachments:
@@ -151,39 +150,44 @@ def write_backup(path: Path, header: BackupHeader, source: BinaryIO) -> BackupFi
     except OSError as error:
         with suppress(OSError):
             temporary.unlink(missing_ok=True)
-        raise BackupFailed(f"cannot write the backup {path}: {error}; nothing was kept") from error
+        raise BackupFailed(
+            f"cannot write the backup {path}: {error}; nothing was stored"
+        ) from error
 
 
 def with_attachments(backup: BackupFile, attachments: Mapping[str, str], path: Path) -> BackupFile:
-    """Write a copy of a backup that has these attachments; raises as `write_backup`."""
+    """Write a copy of a backup with the given attachments. See `write_backup`."""
     header = backup.header.model_copy(update={"attachments": dict(attachments)})
     with backup.open_state() as source:
         return write_backup(path, header, source)
 
 
 def open_anew(path: Path) -> BinaryIO:
-    """Open a new file for writing; a link that has its name goes, and what it leads to stays.
+    """Create a file for writing. An existing symbolic link is replaced, not followed.
 
     Raises:
-        OSError: the disk refused.
+        OSError: The file could not be created.
     """
     path.unlink(missing_ok=True)
     return path.open("xb")
 
 
 def keep_backup(temporary: Path, path: Path) -> BackupFile:
-    """Check a file that has been written and flushed, and give it its name; durable on return.
+    """Verify a flushed temporary file and durably rename it, or delete it on failure.
 
     Raises:
-        BackupDamaged, BackupUnsuitable: it is no whole backup; it is deleted.
-        BackupFailed: the disk refused.
+        BackupDamaged: The file is not an intact backup.
+        BackupUnsuitable: The format version is not supported.
+        BackupFailed: An I/O error occurred.
     """
     try:
         checked = read_backup(temporary)
         temporary.rename(path)
         fsync_directory(path.parent)
     except OSError as error:
-        raise BackupFailed(f"cannot keep the backup {path}: {error}; nothing was kept") from error
+        raise BackupFailed(
+            f"cannot store the backup {path}: {error}; nothing was stored"
+        ) from error
     finally:
         with suppress(OSError):
             temporary.unlink(missing_ok=True)
@@ -191,12 +195,12 @@ def keep_backup(temporary: Path, path: Path) -> BackupFile:
 
 
 def read_backup(path: Path) -> BackupFile:
-    """Check every byte of a file, and return what it is.
+    """Verify a whole backup file and return its description.
 
     Raises:
-        BackupDamaged: it is none, or not whole.
-        BackupUnsuitable: a newer release wrote it.
-        BackupFailed: it cannot be read.
+        BackupDamaged: The file is not an intact backup.
+        BackupUnsuitable: A newer release wrote it.
+        BackupFailed: The file cannot be read.
     """
     try:
         with path.open("rb") as file:
@@ -204,9 +208,10 @@ def read_backup(path: Path) -> BackupFile:
             size = path.stat().st_size
             expected = offset + header.state_size + _DIGEST_BYTES
             if size != expected:
-                more = "cut short" if size < expected else "longer than it says"
+                more = "truncated" if size < expected else "longer than its header says"
                 raise BackupDamaged(
-                    f"{path} is {more}: {size} bytes of {expected}; fetch or upload it again"
+                    f"{path} is {more}: {size} bytes instead of {expected}; download or upload it "
+                    "again"
                 )
             _check_digests(file, path, header, offset)
     except OSError as error:
@@ -215,7 +220,7 @@ def read_backup(path: Path) -> BackupFile:
 
 
 def read_header(path: Path) -> BackupHeader:
-    """Return what a file says about itself, without checking the rest."""
+    """Return a backup's header without verifying the rest of the file."""
     try:
         with path.open("rb") as file:
             return _read_header(file, path)[0]
@@ -226,12 +231,12 @@ def read_header(path: Path) -> BackupHeader:
 def _read_header(file: BinaryIO, path: Path) -> tuple[BackupHeader, int]:
     head = file.read(_HEAD.size)
     if len(head) < _HEAD.size or not head.startswith(_MAGIC):
-        raise BackupDamaged(f"{path} is no backup of conveyor-raft, or its beginning is lost")
+        raise BackupDamaged(f"{path} is not a conveyor-raft backup, or its header is damaged")
     _, version, length = _HEAD.unpack(head)
     if version != FORMAT_VERSION:
         raise BackupUnsuitable(
-            f"{path} has format {version}, this release knows {FORMAT_VERSION};"
-            " use the release that wrote it, or a newer one"
+            f"{path} has format version {version}, but this release supports {FORMAT_VERSION}; "
+            "use the release that wrote it, or a newer one"
         )
     encoded = file.read(length) if length <= _HEADER_BYTES_MAX else b""
     try:
@@ -251,4 +256,6 @@ def _check_digests(file: BinaryIO, path: Path, header: BackupHeader, offset: int
         state.update(piece)
         left -= len(piece)
     if whole.digest() != file.read(_DIGEST_BYTES) or state.hexdigest() != header.state_sha256:
-        raise BackupDamaged(f"{path} is damaged: its digest differs; fetch or upload it again")
+        raise BackupDamaged(
+            f"{path} is damaged: its digest does not match; download or upload it again"
+        )

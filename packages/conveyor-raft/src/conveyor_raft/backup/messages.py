@@ -1,4 +1,4 @@
-"""Backups as the messages of `BackupService`, and back."""
+"""Conversion between backup metadata and the messages of `BackupService`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from conveyor_raft.wire import raft_pb2
 
 
 def encode_state(state: BackupState) -> pb.StateMetadata:
-    """Return what a state is the state of, as a message."""
+    """Convert backup metadata to a message."""
     fields = state.model_dump(exclude={"members"})
     members = [
         raft_pb2.Member(
@@ -23,7 +23,7 @@ def encode_state(state: BackupState) -> pb.StateMetadata:
 
 
 def decode_state(message: pb.StateMetadata) -> BackupState:
-    """Return what `encode_state` was given, but for the parts of the members."""
+    """Convert a message to backup metadata. The members' `part` is not transmitted."""
     names = set(BackupState.model_fields) - {"members"}
     members = tuple(
         BackupMember(
@@ -37,7 +37,7 @@ def decode_state(message: pb.StateMetadata) -> BackupState:
 
 
 def encode_info(header: BackupHeader, file_size: int) -> pb.SnapshotInfo:
-    """Return a backup as a message."""
+    """Convert a backup's header to a message."""
     return pb.SnapshotInfo(
         snapshot_id=header.backup_id,
         state=encode_state(header.state),
@@ -50,7 +50,7 @@ def encode_info(header: BackupHeader, file_size: int) -> pb.SnapshotInfo:
 
 
 def encode_listed(listed: ListedBackup) -> pb.SnapshotInfo:
-    """Return one line of a list as a message; of an unreadable file only its name and problem."""
+    """Convert a list entry to a message. An unreadable file has only ID, size and problem."""
     if listed.header is None:
         return pb.SnapshotInfo(
             snapshot_id=listed.backup_id, file_size=listed.size, problem=listed.problem

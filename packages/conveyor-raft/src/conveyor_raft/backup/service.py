@@ -1,13 +1,8 @@
-"""`BackupServiceImpl`: backups of a running cluster, over gRPC.
+"""`BackupServiceImpl`: the gRPC service for backups of a running cluster.
 
-What for: an operator takes a backup from any member, keeps it elsewhere, and brings it back. The
-raft port of a node with a `data_dir` serves this by itself; any other `grpc.aio` server can, too:
-
-    add_BackupServiceServicer_to_server(BackupServiceImpl(node, directory), server)
-
-Rules kept: a backup travels as its file, byte for byte, compressed only on the way; what arrives
-counts when it is whole and every digest is right, and is gone otherwise; files are read and written
-in threads, a piece at a time; every refusal is one of `errors`, by the table of `rpc_errors`.
+A backup is transferred as its file, byte for byte, and is compressed only in transit. An upload is
+kept only if it is complete and its digests match. Files are read and written in threads, one chunk
+at a time. Errors are mapped to gRPC statuses by `transport.rpc_errors`.
 """
 
 from __future__ import annotations
@@ -42,11 +37,26 @@ _Context = grpc.aio.ServicerContext[Any, Any]
 
 
 def everybody(context: _Context) -> None:
-    """Let everybody who can reach the port call."""
+    """Allow every caller that can reach the port."""
 
 
 class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
-    """Serves the backups of one node; `check` says who may call."""
+    """The gRPC service that creates, transfers and restores the backups of one node.
+
+    A node with a `data_dir` or `backup_dir` serves it on its Raft port automatically. You can also
+    add it to any other `grpc.aio` server:
+
+    ```python
+    add_BackupServiceServicer_to_server(BackupServiceImpl(node, directory), server)
+    ```
+
+    Args:
+        node: The `RaftNode` to back up.
+        directory: The backup directory. Defaults to `RaftConfig.backup_dir`, or else to `backups`
+            in the data directory.
+        check: Authorizes each call. It returns the caller's name for the audit log, or raises
+            `ValueError` to reject the call. By default, every caller is allowed.
+    """
 
     def __init__(
         self,
@@ -63,7 +73,7 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
     async def CreateSnapshot(  # noqa: N802
         self, request: pb.CreateSnapshotRequest, context: _Context
     ) -> pb.CreateSnapshotResponse:
-        """Take a backup of this node, as new as the leader is."""
+        """Take a backup on this node, after catching up with the leader."""
         who = await self._admit(context)
         try:
             with audited(who, context, "CreateSnapshot", "take", "a backup"):
@@ -77,7 +87,7 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
     async def StreamSnapshot(  # noqa: N802
         self, request: pb.StreamSnapshotRequest, context: _Context
     ) -> AsyncIterator[pb.StreamSnapshotResponse]:
-        """Send the file of a backup."""
+        """Stream a backup file to the client."""
         who = await self._admit(context)
         try:
             with audited(who, context, "StreamSnapshot", "fetch", _named(request.snapshot_id)):
@@ -88,7 +98,7 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
                 offset = request.offset if plain else 0
                 pieces = compressed(_file_pieces(backup.path, offset), request.compression)
                 while (data := await asyncio.to_thread(next, pieces, None)) is not None:
-                    await self._admit(context)  # a long stream does not outlive its caller's access
+                    await self._admit(context)  # Access can be revoked during a long stream.
                     yield pb.StreamSnapshotResponse(data=data)
         except RaftError as error:
             await refuse(context, error)
@@ -98,7 +108,7 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
     async def UploadSnapshot(  # noqa: N802
         self, request_iterator: AsyncIterator[pb.UploadSnapshotRequest], context: _Context
     ) -> pb.UploadSnapshotResponse:
-        """Take the file of a backup; it counts when it has arrived whole."""
+        """Receive a backup file, and keep it only if it arrives intact."""
         requests = aiter(request_iterator)
         try:
             who = self._check(context)
@@ -108,9 +118,11 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
         first = await anext(requests, pb.UploadSnapshotRequest())
         try:
             if not first.HasField("header") or not 0 < first.header.file_size < _FILE_BYTES_MAX:
-                raise BackupDamaged("the upload does not begin with a header that says its size")
+                raise BackupDamaged("the upload does not start with a header that gives its size")
             if self._uploads >= _UPLOADS_MAX:
-                raise Busy(f"{_UPLOADS_MAX} uploads are under way here; try again")
+                raise Busy(
+                    f"{_UPLOADS_MAX} uploads are already in progress on this node; retry later"
+                )
             self._uploads += 1
             try:
                 what = f"a backup of {first.header.file_size} bytes"
@@ -126,7 +138,7 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
     async def RestoreSnapshot(  # noqa: N802
         self, request: pb.RestoreSnapshotRequest, context: _Context
     ) -> pb.RestoreSnapshotResponse:
-        """Make a backup of this node's directory the state of the cluster."""
+        """Restore the cluster from a backup stored on this node."""
         who = await self._admit(context)
         verb = "validate" if request.validate_only else "restore"
         try:
@@ -147,7 +159,7 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
     async def ListSnapshots(  # noqa: N802
         self, request: pb.ListSnapshotsRequest, context: _Context
     ) -> pb.ListSnapshotsResponse:
-        """List what this node keeps."""
+        """List the backups stored on this node."""
         await self._admit(context)
         listed = await self.backups.list()
         return pb.ListSnapshotsResponse(snapshots=map(encode_listed, listed))
@@ -155,7 +167,7 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
     async def DeleteSnapshot(  # noqa: N802
         self, request: pb.DeleteSnapshotRequest, context: _Context
     ) -> pb.DeleteSnapshotResponse:
-        """Delete a backup of this node."""
+        """Delete a backup from this node."""
         who = await self._admit(context)
         try:
             with audited(who, context, "DeleteSnapshot", "delete", _named(request.snapshot_id)):
@@ -167,7 +179,7 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
     async def GetStateMetadata(  # noqa: N802
         self, request: pb.GetStateMetadataRequest, context: _Context
     ) -> pb.GetStateMetadataResponse:
-        """Say what a backup taken now would stand for."""
+        """Return the metadata that a backup taken now would have."""
         await self._admit(context)
         return pb.GetStateMetadataResponse(state=encode_state(self.backups.state()))
 
@@ -183,7 +195,7 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
         requests: AsyncIterator[pb.UploadSnapshotRequest],
         context: _Context,
     ) -> pb.SnapshotInfo:
-        """Keep what arrives, or nothing."""
+        """Store the uploaded file, or discard it if the upload fails."""
         inflating = Inflating(header.compression)
         name = str(next(self._names))
         upload = await asyncio.to_thread(self.backups.store.spool, header.file_size, name)
@@ -204,10 +216,10 @@ class BackupServiceImpl(backup_pb2_grpc.BackupServiceServicer):
 
 
 async def _hear_out(requests: AsyncIterator[Any]) -> None:
-    """Let a sender come to his end before he is refused, if that is soon.
+    """Briefly drain a request stream before the call is rejected.
 
-    gRPC's clients in Python say "Internal error from Core", and not why they were refused, when
-    that meets them while they write.
+    If a rejection arrives while a Python gRPC client is writing, the client reports "Internal error
+    from Core" instead of the reason.
     """
     with suppress(TimeoutError):
         async with asyncio.timeout(_HEAR_OUT_SECONDS):

@@ -1,8 +1,8 @@
-"""A directory of backups, on the node that took or received them.
+"""The backup directory of a node.
 
-Rules kept: a name that a caller gives never leads out of the directory; what is incomplete has a
-temporary name and is gone after a failure; room is looked at before a byte is written, because a
-full disk would stop the node itself. Blocking: call it from a thread.
+A backup ID from a caller can never refer to a path outside the directory. Incomplete files have
+temporary names and are deleted after a failure. Free space is checked before writing, because a
+full disk would also block the node's log. These methods block, so call them in a thread.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ from conveyor_raft.storage.hard_state import fsync_directory
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,99}")
 SPARE_BYTES = 64 * 1024 * 1024
-"""What a backup leaves free on the disk, for the log."""
+"""The disk space that a backup must leave free for the log."""
 
 
 class ListedBackup(NamedTuple):
-    """One file of the directory; without a header it could not be read, as `problem` says."""
+    """One file in the directory. If it is unreadable, `header` is None and `problem` says why."""
 
     backup_id: str
     size: int
@@ -49,29 +49,29 @@ class ListedBackup(NamedTuple):
 
 
 class BackupStore:
-    """The backups in one directory; it is made when it is first needed.
+    """The backups in one directory, which is created on first use.
 
-    One at a time for each directory: what is half written when it begins is nobody's, and goes.
+    Use only one store per directory, because the constructor deletes all temporary files.
     """
 
     def __init__(self, directory: Path, *, spare_bytes: int = SPARE_BYTES) -> None:
         self.directory = directory
         self._spare_bytes = spare_bytes
-        for left_over in directory.glob("*.tmp"):  # Of a process that was killed.
+        for left_over in directory.glob("*.tmp"):  # Left behind by a killed process.
             with suppress(OSError):
                 left_over.unlink()
 
     def write(self, header: BackupHeader, source: BinaryIO) -> BackupFile:
-        """Keep a state as a backup.
+        """Store a state as a backup.
 
         Raises:
-            BackupFailed: there is no room, or the disk refused; nothing was kept.
+            BackupFailed: The disk is too full or the write failed. Nothing was stored.
         """
         self._make_room(header.state_size)
         return write_backup(self._path(header.backup_id), header, source)
 
     def list(self) -> list[ListedBackup]:
-        """Return what is there, the newest first; the states are not read."""
+        """Return the backups, newest first, reading only their headers."""
         if not self.directory.is_dir():
             return []
         found = []
@@ -81,11 +81,11 @@ class BackupStore:
         return sorted(found, key=_age)
 
     def get(self, backup_id: str) -> BackupFile:
-        """Check a backup and return it.
+        """Verify and return a backup.
 
         Raises:
-            BackupNotFound: there is none of that name.
-            BackupDamaged: it is not what was written.
+            BackupNotFound: No backup has this ID.
+            BackupDamaged: The file is corrupt.
         """
         return read_backup(self._existing(backup_id))
 
@@ -93,7 +93,7 @@ class BackupStore:
         """Delete a backup.
 
         Raises:
-            BackupNotFound: there is none of that name.
+            BackupNotFound: No backup has this ID.
         """
         path = self._existing(backup_id)
         try:
@@ -103,7 +103,7 @@ class BackupStore:
             raise BackupFailed(f"cannot delete {path}: {error}") from error
 
     def spool(self, size: int, name: str) -> Upload:
-        """Make room for a file that arrives in pieces."""
+        """Check the free space and start receiving a file of `size` bytes."""
         self._make_room(size)
         return Upload(self.directory / f"upload-{name}.tmp", size, self._path)
 
@@ -111,28 +111,34 @@ class BackupStore:
         try:
             make_directory(self.directory)
         except Exception as error:
-            raise BackupFailed(f"no directory for backups: {error}") from error
+            raise BackupFailed(f"cannot create the backup directory: {error}") from error
         free = shutil.disk_usage(self.directory).free
         if size + self._spare_bytes > free:
             raise BackupFailed(
-                f"the disk of {self.directory} has {free} bytes free; the backup needs {size}, and"
-                f" {self._spare_bytes} stay free for the log. Delete old backups, or free space"
+                f"the disk of {self.directory} has {free} bytes free, but the backup needs {size} "
+                f"and {self._spare_bytes} are reserved for the log; delete old backups or free up "
+                "space"
             )
 
     def _path(self, backup_id: str) -> Path:
         if not _NAME.fullmatch(backup_id):
-            raise BackupNotFound(f"{backup_id!r} is no name of a backup; list them")
+            raise BackupNotFound(
+                f"{backup_id!r} is not a valid backup ID; list the backups to see their IDs"
+            )
         return self.directory / f"{backup_id}{SUFFIX}"
 
     def _existing(self, backup_id: str) -> Path:
         path = self._path(backup_id)
         if path.is_symlink() or not path.is_file():
-            raise BackupNotFound(f"there is no backup {backup_id!r} in {self.directory}; list them")
+            raise BackupNotFound(
+                f"there is no backup {backup_id!r} in {self.directory}; list the backups to see "
+                "their IDs"
+            )
         return path
 
 
 class Upload:
-    """A file that arrives; `close` forgets it unless it was finished."""
+    """A file that is being received. `close` deletes it unless `finish` succeeded."""
 
     def __init__(self, path: Path, size: int, place: Callable[[str], Path]) -> None:
         self._path = path
@@ -142,46 +148,46 @@ class Upload:
         try:
             self._file = open_anew(path)
         except OSError as error:
-            raise BackupFailed(f"cannot write {path}: {error}; nothing was kept") from error
+            raise BackupFailed(f"cannot write {path}: {error}; nothing was stored") from error
 
     def append(self, data: bytes) -> None:
-        """Keep what comes next.
+        """Append the next chunk.
 
         Raises:
-            BackupDamaged: that is more than was announced.
-            BackupFailed: the disk refused.
+            BackupDamaged: The data exceeds the announced size.
+            BackupFailed: The write failed.
         """
         self._have += len(data)
         if self._have > self._size:
             raise BackupDamaged(
-                f"more than the announced {self._size} bytes arrive; nothing was kept"
+                f"received more than the announced {self._size} bytes; nothing was stored"
             )
         try:
             self._file.write(data)
         except OSError as error:
-            raise BackupFailed(f"cannot write {self._path}: {error}; nothing was kept") from error
+            raise BackupFailed(f"cannot write {self._path}: {error}; nothing was stored") from error
 
     def finish(self) -> BackupFile:
-        """Check what has arrived, and keep it; durable on return.
+        """Verify the received file and store it durably.
 
         Raises:
-            BackupError: it is no whole backup, or the disk refused; nothing was kept.
+            BackupError: The file is not an intact backup, or the write failed. Nothing was stored.
         """
         if self._have != self._size:
             raise BackupDamaged(
-                f"the upload ended at byte {self._have} of {self._size}; nothing was kept, upload"
-                " it again"
+                f"the upload ended at byte {self._have} of {self._size}; nothing was stored, so "
+                "upload it again"
             )
         try:
             self._file.flush()
             os.fsync(self._file.fileno())
         except OSError as error:
-            raise BackupFailed(f"cannot write {self._path}: {error}; nothing was kept") from error
+            raise BackupFailed(f"cannot write {self._path}: {error}; nothing was stored") from error
         self._file.close()
         return keep_backup(self._path, self._place(read_header(self._path).backup_id))
 
     def close(self) -> None:
-        """Let go of it."""
+        """Close and delete the temporary file."""
         with suppress(OSError):
             self._file.close()
         with suppress(OSError):

@@ -1,25 +1,26 @@
-"""How empty nodes become one cluster, and how a node finds the one it belongs to. Pure.
+"""A pure state machine that forms a cluster from empty nodes.
 
-What for: every node of a new cluster is started with the addresses of the others, in any order and
-at any time, perhaps with mistakes. Two rules must hold whatever happens: a part of the listed nodes
-never forms a cluster by itself, and all nodes write the identical first entry.
+The nodes of a new cluster start in any order, each with the addresses of the others, and the lists
+may contain mistakes. In all cases, a subset of the listed nodes must never form a cluster alone,
+and all nodes must write an identical first entry.
 
-Rules kept:
+The protocol:
 
-* A node says who it is (`Member`: id, incarnation, addresses). The incarnation is drawn once for
-  each data directory, so a node that lost its disk is not taken for the one that it was.
-* An empty node asks every listed address until all have answered "empty", and then *proposes* the
-  roster of all of them. It forms the cluster only when every other node proposes the same roster,
-  in an answer given after this node proposed it; a stale answer never counts. Nodes that list
-  different peers therefore wait, and say so.
-* A peer that answers with a formed cluster settles it: who stands in its roster, with this
-  incarnation, joins by writing the same first entry; the same id with another incarnation is a
-  wiped disk and is refused; whom nobody lists is refused, when all have answered.
-* The cluster id is the SHA-256 of the sorted (id, incarnation) pairs.
-* An address that leads back to this very process (same boot number) is ignored. When none is left,
-  the node forms nothing: a name that all nodes share would make a cluster of each.
+* A node identifies itself by ID, incarnation and addresses (`Member`). The incarnation is random
+per data directory, so a node that lost its disk is not mistaken for its former self.
+* An empty node polls every listed address until all report that they are empty, and then *proposes*
+the roster of all of them. It forms the cluster only when every other node proposes the same roster,
+in response to a request sent after this node's proposal. Nodes with different peer lists therefore
+wait, and report the difference.
+* If a peer already has a cluster, its roster decides. A node listed with its own incarnation joins.
+A node listed with another incarnation has a wiped disk and is rejected. An unlisted node is
+rejected once all peers have responded.
+* The cluster ID is the SHA-256 digest of the sorted (ID, incarnation) pairs.
+* An address that leads back to this process (same boot ID) is ignored. If no other address is left,
+formation fails, because a DNS name shared by all nodes would otherwise turn each into its own
+cluster.
 
-The machine holds no connection and no clock: feed `on_answer` and `on_silence`, read `verdict`.
+There is no I/O and no clock here: call `on_answer` and `on_silence`, and read `verdict`.
 """
 
 from __future__ import annotations
@@ -35,10 +36,10 @@ from conveyor_raft.errors import FormationError, WrongIdentity
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a node says when it is asked who it is.
+    """A node's response to `Hello`.
 
-    `roster` is the membership of its cluster if it has one (`cluster_id`), else what it proposes,
-    else empty. `boot` is drawn each time the process starts.
+    If the node has a cluster (`cluster_id`), `roster` is its membership. Otherwise it is the
+    proposed roster, or empty. `boot` is random for each start of the process.
     """
 
     member: Member
@@ -49,10 +50,11 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class FormationDecision:
-    """The cluster this node is part of.
+    """The cluster that this node belongs to.
 
-    If it was not `formed` before, write its first entry; else begin empty: its log has that entry,
-    and the leader will send it. Today's roster need not be the first.
+    If the cluster was not already `formed`, the node writes the first entry. Otherwise it starts
+    with an empty log and receives that entry from the leader, because the current roster may differ
+    from the initial one.
     """
 
     cluster_id: ClusterId
@@ -61,7 +63,7 @@ class FormationDecision:
 
 
 def cluster_id_of(roster: Iterable[Member]) -> ClusterId:
-    """Return the SHA-256 of the sorted (id, incarnation) pairs."""
+    """Return the SHA-256 digest of the sorted (ID, incarnation) pairs."""
     pairs = sorted((member.node_id, member.incarnation) for member in roster)
     digest = hashlib.sha256()
     for node_id, incarnation in pairs:
@@ -70,9 +72,9 @@ def cluster_id_of(roster: Iterable[Member]) -> ClusterId:
 
 
 class Formation:
-    """One empty node looking for its cluster.
+    """The formation state of one empty node.
 
-    `peers` maps each listed address to the id that is expected there, or None.
+    `peers` maps each listed address to the node ID expected there, or None.
     """
 
     def __init__(self, own: Member, boot: bytes, peers: Mapping[str, int | None]) -> None:
@@ -86,31 +88,31 @@ class Formation:
         self._agreed: set[str] = set()
         self._proposal: tuple[Member, ...] = ()
         self.version = 0
-        """Counts the proposals; say with each answer under which one the question was asked."""
+        """The number of the current proposal. Pass its value at request time to `on_answer`."""
         self._propose()
 
     @property
     def addresses(self) -> list[str]:
-        """Whom to ask, in the order in which they were listed."""
+        """The addresses to poll, in the configured order."""
         return list(self._expected)
 
     def answer(self) -> Answer:
-        """What this node says to others while it waits."""
+        """Return this node's response to `Hello` during formation."""
         return Answer(self.own, self._boot, None, self._proposal)
 
     def on_silence(self, address: str, reason: str) -> None:
-        """The address did not answer; what it said before no longer counts."""
+        """Record that an address did not respond, and discard its previous response."""
         if address in self._expected:
             self._forget(address)
             self._silent[address] = reason
             self._propose()
 
     def on_answer(self, address: str, answer: Answer, version: int) -> None:
-        """The address answered a question asked when `self.version` was `version`.
+        """Record the response to a request that was sent when `self.version` was `version`.
 
         Raises:
-            FormationError: what the nodes were told cannot become a cluster.
-            WrongIdentity: the cluster knows this node's id with another data directory.
+            FormationError: The nodes' configurations cannot form a cluster.
+            WrongIdentity: The cluster knows this node's ID with another data directory.
         """
         if address not in self._expected:
             return
@@ -120,9 +122,9 @@ class Formation:
             del self._expected[address]
             if not self._expected:
                 raise FormationError(
-                    f"no listed peer is another node: {address} leads back to node"
-                    f" {self.own.node_id} itself. List an address of each of the others, not a name"
-                    " that they share; a cluster of one has no peers"
+                    f"no listed peer is another node: {address} leads back to node "
+                    f"{self.own.node_id} itself; list the address of each other node, not a name "
+                    "that they share, or list no peers for a single-node cluster"
                 )
             self._propose()
             return
@@ -134,7 +136,7 @@ class Formation:
             self._agreed.add(address)
 
     def verdict(self) -> FormationDecision | None:
-        """Return the cluster once it is certain, else None."""
+        """Return the cluster once it is determined, or else None."""
         formed = {
             answer.cluster_id: answer for answer in self._answers.values() if answer.cluster_id
         }
@@ -152,7 +154,7 @@ class Formation:
             if answer.cluster_id and any(member.node_id == own_id for member in answer.roster):
                 return FormationDecision(answer.cluster_id, answer.roster, formed=True)
         if formed:
-            # Who does not list this node may be behind; when nobody does, it is no member.
+            # A peer that does not list this node may be lagging, so wait for all of them.
             if set(self._answers) == set(self._expected):
                 raise FormationError(_stranger(self.own, self._answers))
             return None
@@ -161,11 +163,11 @@ class Formation:
         return None
 
     def waiting_for(self) -> list[str]:
-        """Say, one line for each, whom this node waits for and why."""
+        """Return one line for each peer that this node is waiting for, with the reason."""
         lines = [f"{address} ({reason})" for address, reason in self._silent.items()]
         for address in self._expected:
             if address not in self._answers and address not in self._silent:
-                lines.append(f"{address} (not asked yet)")
+                lines.append(f"{address} (not contacted yet)")
         if lines:
             return lines
         own_ids = [member.node_id for member in self._proposal]
@@ -174,9 +176,12 @@ class Formation:
                 continue
             ids = [member.node_id for member in answer.roster]
             if ids and ids != own_ids:
-                said = f"lists the nodes {ids}, this node lists {own_ids}: make the peers equal"
+                said = (
+                    f"lists the nodes {ids}, but this node lists {own_ids}: use the same peers on "
+                    "all nodes"
+                )
             else:
-                said = "still waits for others"
+                said = "is still waiting for others"
             lines.append(f"{address} (node {answer.member.node_id} {said})")
         return lines
 
@@ -185,7 +190,7 @@ class Formation:
         self._agreed.discard(address)
 
     def _propose(self) -> None:
-        """Propose the roster when all have answered; a new proposal voids every agreement."""
+        """Propose a roster once all peers have responded. A new proposal resets agreement."""
         roster: tuple[Member, ...] = ()
         if set(self._answers) == set(self._expected):
             members = {
@@ -204,33 +209,33 @@ class Formation:
         expected = self._expected[address]
         if expected is not None and expected != member.node_id:
             raise FormationError(
-                f"node {expected} is expected at {address}, but node {member.node_id} answers"
-                " there; correct the peers"
+                f"node {expected} is expected at {address}, but node {member.node_id} responds "
+                "there; correct the peers"
             )
         if member.node_id == self.own.node_id:
             raise FormationError(
-                f"the peer at {address} has the node id {member.node_id} as well;"
-                " give every node an id of its own"
+                f"the peer at {address} also has the node ID {member.node_id}; give every node a "
+                "unique ID"
             )
         for other, known in self._answers.items():
             same_id = known.member.node_id == member.node_id
             if other != address and same_id and known.boot != answer.boot:
                 raise FormationError(
-                    f"the peers at {other} and {address} both have the node id {member.node_id};"
-                    " give every node an id of its own"
+                    f"the peers at {other} and {address} both have the node ID {member.node_id}; "
+                    "give every node a unique ID"
                 )
         if answer.cluster_id is not None:
             _check_member(self.own, address, answer)
 
 
 def check_hints(cluster_id: ClusterId, asked: Sequence[str], answers: Mapping[str, Answer]) -> None:
-    """Refuse a data directory that most of the listed peers do not share.
+    """Reject a data directory whose cluster differs from that of most listed peers.
 
-    A node with data trusts its stored membership; the listed peers are hints. If more than half of
-    them are in another cluster, this node was given the wrong directory.
+    A node with data trusts its stored membership and treats the listed peers as hints. If more than
+    half of them are in another cluster, the node was given the wrong directory.
 
     Raises:
-        WrongIdentity: the data directory belongs to another cluster than the peers.
+        WrongIdentity: The data directory and the peers belong to different clusters.
     """
     foreign = {
         address: answer.cluster_id
@@ -240,14 +245,14 @@ def check_hints(cluster_id: ClusterId, asked: Sequence[str], answers: Mapping[st
     if asked and 2 * len(foreign) > len(asked):
         address, other = next(iter(foreign.items()))
         raise WrongIdentity(
-            f"the data directory belongs to the cluster {cluster_id.hex()[:12]}, but {address}"
-            f" belongs to {other.hex()[:12]}; give this node its own data directory, or an empty"
-            " one if it is new"
+            f"the data directory belongs to cluster {cluster_id.hex()[:12]}, but {address} "
+            f"belongs to cluster {other.hex()[:12]}; give this node its own data directory, or an "
+            "empty one if it is new"
         )
 
 
 def _check_member(own: Member, address: str, answer: Answer) -> None:
-    """Refuse to join a cluster that knows this node with another disk."""
+    """Reject a cluster that knows this node's ID with another incarnation."""
     assert answer.cluster_id is not None
     name = answer.cluster_id.hex()[:12]
     for member in answer.roster:
@@ -256,20 +261,19 @@ def _check_member(own: Member, address: str, answer: Answer) -> None:
         if member.incarnation in {b"", own.incarnation}:
             return
         raise WrongIdentity(
-            f"the cluster {name} knows node {own.node_id} with another data directory: this one is"
-            " new, the old one and the votes in it are lost to this node. Start it with its old"
-            " data directory; if that is gone, remove the node from the cluster and add it under"
-            " a new id"
+            f"cluster {name} knows node {own.node_id} with another data directory, and this new "
+            "one lacks its log and votes; start the node with its old data directory, or, if "
+            "that is lost, remove the node from the cluster and add it under a new ID"
         )
 
 
 def _stranger(own: Member, answers: Mapping[str, Answer]) -> str:
-    """Say that the peers' cluster does not know this node."""
+    """Return the message for a node that is not a member of its peers' cluster."""
     address, answer = next((a, one) for a, one in answers.items() if one.cluster_id is not None)
     assert answer.cluster_id is not None
     ids = [member.node_id for member in answer.roster]
     return (
-        f"the peer at {address} belongs to the cluster {answer.cluster_id.hex()[:12]} of the nodes"
-        f" {ids}, and node {own.node_id} is not one of them; correct the peers, or let it join that"
-        " cluster (RaftNode.join)"
+        f"the peer at {address} belongs to cluster {answer.cluster_id.hex()[:12]} with the nodes "
+        f"{ids}, and node {own.node_id} is not one of them; correct the peers, or join that "
+        "cluster with RaftNode.join"
     )

@@ -1,14 +1,10 @@
-"""Joining a cluster that exists: a new node asks its members until one of them lists it.
+"""A pure state machine that joins a new node to an existing cluster.
 
-What for: `formation` brings nodes together that all begin; here the others have begun long ago. The
-joiner says hello to its seeds, and to every member that their answers name, as one who wants to be
-added; whichever of them leads adds it (`RaftConfig.admit_learners`), or an operator does.
+The node sends `Hello` with a join request to its seeds and to every member that they report. The
+leader adds it (`RaftConfig.admit_learners`), or an operator does.
 
-Rules kept: a joiner never forms a cluster, whoever answers; it belongs to one as soon as a member
-lists it with its incarnation, and to no other than its seeds' one; whom it waits for, and for what,
-can always be told.
-
-The machine holds no connection and no clock, as `formation`.
+A joining node never forms a cluster. It belongs to its seeds' cluster as soon as a member lists it
+with its incarnation. Like `formation`, this module has no I/O and no clock.
 """
 
 from __future__ import annotations
@@ -21,10 +17,10 @@ from conveyor_raft.errors import FormationError, WrongIdentity
 
 
 class Joining:
-    """One empty node looking for a cluster that takes it in."""
+    """The state of one empty node that is waiting to be admitted to a cluster."""
 
     version = 0
-    """Answers do not outdate each other, as those of a `Formation` do."""
+    """Constant, because responses do not become outdated as they do in `Formation`."""
 
     def __init__(self, own: Member, boot: bytes, seeds: Iterable[str]) -> None:
         self.own = own
@@ -36,23 +32,23 @@ class Joining:
 
     @property
     def addresses(self) -> list[str]:
-        """Whom to ask: the seeds, and whoever they have named."""
+        """The addresses to poll: the seeds and the members that they reported."""
         return list(self._addresses)
 
     def answer(self) -> Answer:
-        """What this node says to others while it waits."""
+        """Return this node's response to `Hello` while it is joining."""
         return Answer(self.own, self._boot, None, ())
 
     def on_silence(self, address: str, reason: str) -> None:
-        """The address did not answer."""
+        """Record that an address did not respond."""
         self._said[address] = reason
 
     def on_answer(self, address: str, answer: Answer, version: int = 0) -> None:
-        """The address answered.
+        """Record a response.
 
         Raises:
-            FormationError: the seeds belong to different clusters, or somebody has this node's id.
-            WrongIdentity: the cluster knows this node's id with another data directory.
+            FormationError: The seeds belong to different clusters, or another node has this ID.
+            WrongIdentity: The cluster knows this node's ID with another data directory.
         """
         if answer.boot == self._boot:
             self._addresses.remove(address)
@@ -77,35 +73,36 @@ class Joining:
             elif member.raft_address not in self._addresses:
                 self._addresses.append(member.raft_address)
         self._said[address] = (
-            f"the cluster {name} does not list node {self.own.node_id} yet; if that lasts, its"
-            " members do not admit nodes by themselves (RaftConfig.admit_learners): call"
-            " add_learner on the leader"
+            f"cluster {name} does not list node {self.own.node_id} yet; if this persists, it does "
+            "not admit nodes automatically (RaftConfig.admit_learners): call add_learner on the "
+            "leader"
         )
 
     def verdict(self) -> FormationDecision | None:
-        """Return the cluster once it lists this node, else None."""
+        """Return the cluster once it lists this node, or else None."""
         if self._cluster is None or not self._roster:
             return None
         return FormationDecision(self._cluster[0], self._roster, formed=True)
 
     def waiting_for(self) -> list[str]:
-        """Say, one line for each, whom this node waits for and why."""
+        """Return one line for each peer that this node is waiting for, with the reason."""
         return [
-            f"{address} ({self._said.get(address, 'not asked yet')})" for address in self._addresses
+            f"{address} ({self._said.get(address, 'not contacted yet')})"
+            for address in self._addresses
         ]
 
     def _check_own(self, member: Member, name: str) -> None:
         if member.incarnation == self.own.incarnation:
             return
         same_place = member.raft_address == self.own.raft_address
-        if not member.incarnation and same_place:  # added by hand, and not seen yet
+        if not member.incarnation and same_place:  # Added manually, and not contacted yet.
             return
         if same_place:
             raise WrongIdentity(
-                f"the cluster {name} knows node {self.own.node_id} with another data directory;"
-                " start it with its old one, or remove the node and join again"
+                f"cluster {name} knows node {self.own.node_id} with another data directory; start "
+                "the node with its old directory, or remove it from the cluster and join again"
             )
         raise FormationError(
-            f"the cluster {name} has a node {self.own.node_id} already, at {member.raft_address};"
-            " give this one an id of its own"
+            f"cluster {name} already has a node {self.own.node_id}, at {member.raft_address}; "
+            "give this node a unique ID"
         )

@@ -1,1 +1,1 @@
-"""Data directories without a running node: looked at, checked, recovered, and made of backups."""
+"""Tools for the data directory of a stopped node: inspect, verify, recover, restore."""

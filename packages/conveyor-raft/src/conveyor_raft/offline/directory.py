@@ -1,12 +1,14 @@
-"""A data directory as it is on the disk, read without changing it.
+"""Reads a data directory without modifying it.
 
-What for: after an accident one wants to know what is there before anything repairs it. Opening a
-log is not innocent: SQLite applies its write-ahead log, a node notes what it found. So what is read
-is a copy; the snapshots, which can be large and are never changed, are read in place.
+After a failure, the operator needs to see the data before anything repairs it. Opening the storage
+has side effects: SQLite applies its write-ahead log, and the node records what it found. This
+module therefore opens a temporary copy. Snapshots can be large and are immutable, so they are read
+in place.
 
-Rules kept: the directory is locked meanwhile, so a running node's is refused; nothing in it changes
-but the lock file. A read-only disk may have no lock to take: then it is read without, and that is
-said. That what is read is a copy is no suspicion; that the directory itself is one is told apart.
+The directory is locked meanwhile, so that of a running node is rejected. Only the lock file may
+change. On a read-only disk without a lock file, the directory is read unlocked and the result says
+so. The temporary copy does not make the node suspect, but an original that is itself a copy is
+reported.
 """
 
 from __future__ import annotations
@@ -33,14 +35,14 @@ from conveyor_raft.storage.sqlite import SQLiteLogStorage
 
 _SIGNS = {"hard.0", "hard.1", "raft.db"}
 UNLOCKED = (
-    "the disk is read-only and has no lock to take; if a node runs on it through another mount,"
-    " this is not all of it"
+    "the disk is read-only, so the directory cannot be locked; if a node is using it through "
+    "another mount, this output may be incomplete"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """A copy of the directory `original`, made under its lock unless `locked` is false."""
+    """A temporary copy of `original`, made under its lock if `locked` is true."""
 
     original: Path
     path: Path
@@ -49,32 +51,32 @@ class Copy:
 
 @dataclass(frozen=True, slots=True)
 class DataDirectory:
-    """What a directory holds."""
+    """The contents of a data directory."""
 
     path: Path
     record: HardRecord
     stored: Stored
     locked: bool
-    """Whether no node can have written to it meanwhile; else `UNLOCKED` says why."""
+    """Whether the directory was locked while it was read. If not, see `UNLOCKED`."""
 
     @property
     def frames(self) -> tuple[Frame, ...]:
-        """The log, as far as it is kept."""
+        """The retained part of the log."""
         return self.stored.loaded.frames
 
     @property
     def snapshot(self) -> SnapshotMeta | None:
-        """The snapshot that counts."""
+        """The current snapshot."""
         return self.stored.loaded.snapshot
 
     @property
     def first_index(self) -> LogIndex:
-        """The first entry that is kept; 0 if there is none."""
+        """The index of the first retained entry, or 0 if the log is empty."""
         return self.frames[0].first_index if self.frames else LogIndex(0)
 
     @property
     def last_id(self) -> LogId:
-        """The last entry, of the log or of the snapshot."""
+        """The ID of the last entry in the log or the snapshot."""
         ends = [frame.last_id for frame in self.frames[-1:]]
         if self.snapshot is not None:
             ends.append(self.snapshot.last_id)
@@ -82,7 +84,7 @@ class DataDirectory:
 
     @property
     def membership(self) -> Membership | None:
-        """The newest membership in it."""
+        """The latest membership in the log or the snapshot."""
         for frame in reversed(self.frames):
             if frame.kind is EntryKind.CONFIG:
                 return Membership.decode(frame.payloads()[-1])
@@ -90,70 +92,71 @@ class DataDirectory:
 
     @property
     def suspicion(self) -> str:
-        """What may be lost of what the node promised; empty if nothing is known to be."""
+        """A description of acknowledged data that may be lost, or an empty string."""
         stored = self.stored
         return "" if stored.copied or not stored.loaded.suspect else stored.suspicion
 
     @property
     def copy_explanation(self) -> str:
-        """What a node with peers does on a copied directory, and how it may do else."""
+        """For a copied directory of a node with peers, the consequence and the remedy."""
         alone = self.membership is not None and len(self.membership.electors) == 1
         if alone or not self.record.copied:
             return ""
-        return f"{self.record.suspicion}, so the node will vote for nobody; {COPIED_REMEDY}"
+        return f"{self.record.suspicion}, so the node will not vote; {COPIED_REMEDY}"
 
     @property
     def timestamp_ms(self) -> int:
-        """The log's time at its end."""
+        """The log time of the last entry."""
         if self.frames:
             return self.frames[-1].timestamp_ms
         return 0 if self.snapshot is None else self.snapshot.timestamp_ms
 
 
 def is_directory(path: Path) -> bool:
-    """Tell a directory from a file.
+    """Return whether an existing path is a directory.
 
     Raises:
-        Missing: there is neither.
-        Failed: this process may not look.
+        Missing: The path does not exist.
+        Failed: The path cannot be accessed.
     """
     try:
         return stat.S_ISDIR(path.stat().st_mode)
     except (FileNotFoundError, NotADirectoryError) as error:
-        raise Missing(f"there is no {path}") from error
+        raise Missing(f"{path} does not exist") from error
     except OSError as error:
         raise refusal(path, error) from error
 
 
 def check_is_directory(path: Path) -> None:
-    """Refuse what is no data directory of a node.
+    """Check that a path is a node's data directory.
 
     Raises:
-        Missing: there is nothing.
-        Failed: it is none, or this process may not look.
+        Missing: The path does not exist.
+        Failed: The path is not a data directory or cannot be accessed.
     """
     if not is_directory(path):
-        raise Failed(f"{path} is no directory; name a node's data directory")
+        raise Failed(f"{path} is not a directory; give a node's data directory")
     try:
         names = {found.name for found in path.iterdir()}
     except OSError as error:
         raise refusal(path, error) from error
     if not names & _SIGNS:
         inside = sorted(found.parent.name for found in path.glob("*/hard.0"))
-        hint = f"; {', '.join(inside)} in it are" if inside else ""
+        hint = f"; it contains these data directories: {', '.join(inside)}" if inside else ""
         raise Failed(f"{path} is not the data directory of a node{hint}")
 
 
 @contextlib.asynccontextmanager
 async def copied(path: Path, *, to_change: bool = False) -> AsyncIterator[Copy]:
-    """Lock a directory, and lend a copy of it whose snapshots are those of the original.
+    """Lock a directory and yield a temporary copy that links to its snapshots.
 
-    `to_change`: refuse a read-only disk at once, because the original is to be changed afterwards.
+    With `to_change`, a read-only disk is rejected immediately, because the caller will modify the
+    original afterwards.
 
     Raises:
-        Missing: there is nothing.
-        Locked: a node runs on it.
-        Failed: it is no data directory, or cannot be copied.
+        Missing: The path does not exist.
+        Locked: A running node is using the directory.
+        Failed: The path is not a data directory or cannot be copied.
     """
     check_is_directory(path)
     lock = DirectoryLock(path)
@@ -162,7 +165,7 @@ async def copied(path: Path, *, to_change: bool = False) -> AsyncIterator[Copy]:
         lock.acquire()
     else:
         locked = lock.acquire_to_read()
-    with contextlib.suppress(Failed):  # A read-only disk may have none.
+    with contextlib.suppress(Failed):  # A read-only disk may have no lock file.
         give([path / "LOCK"], owner_of(path))
     try:
         with tempfile.TemporaryDirectory(prefix="conveyor-raft-") as folder:
@@ -176,17 +179,17 @@ async def copied(path: Path, *, to_change: bool = False) -> AsyncIterator[Copy]:
 
 
 async def read_directory(path: Path, *, to_change: bool = False) -> DataDirectory:
-    """Return what a directory holds; `to_change` as for `copied`.
+    """Return the contents of a data directory. See `copied` for `to_change`.
 
     Raises:
-        StorageError: it cannot be read; the text says where.
+        StorageError: The directory cannot be read.
     """
     async with copied(path, to_change=to_change) as copy:
         return await read_copy(copy)
 
 
 async def read_copy(copy: Copy) -> DataDirectory:
-    """Return what a copy of a directory holds."""
+    """Return the contents of a temporary copy."""
     record = await asyncio.to_thread(_record, copy.original)
     storage = SQLiteLogStorage(copy.path)
     try:
@@ -203,7 +206,7 @@ def _record(path: Path) -> HardRecord:
     finally:
         files.close()
     if record is None:
-        raise Failed("the vote files hard.0 and hard.1 are missing: whose log it is, is not known")
+        raise Failed("the vote files hard.0 and hard.1 are missing, so the log's owner is unknown")
     return record
 
 

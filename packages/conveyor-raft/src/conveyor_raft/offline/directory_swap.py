@@ -1,13 +1,13 @@
-"""A node's directory gets another content at one moment, and keeps its place.
+"""Atomically replaces the contents of a data directory in place.
 
-What for: `recover` gives a node another log and another vote. The directory may be a mount point,
-as a container's volume is, which can be neither renamed nor replaced; so its files are exchanged.
+`recover` gives a node a new log and vote. The directory may be a mount point, such as a container
+volume, which cannot be renamed or replaced, so its files are swapped instead.
 
-Rules kept: the vote files decide which of the numbered databases counts (`storage.database`), so
-the new database is put beside the old one first, and counts when the vote files are replaced. A
-crash between the two leaves one vote of the old life and one of the new, with everything that
-either needs: the next start takes the newer one. What is old is removed after that, and is kept
-elsewhere by links, which were durable before.
+The vote files select one of the numbered databases (`storage.database`). The new database is first
+placed next to the old one, and takes effect when the vote files are replaced. A crash between the
+two renames leaves one old and one new vote file, each with all the data that it needs, and the next
+start uses the newer one. The old files are deleted afterwards. If they are to be kept, they are
+durably hard-linked elsewhere first.
 """
 
 from __future__ import annotations
@@ -34,9 +34,10 @@ _KEPT = (*_VOTES, _DATABASES, _SNAPSHOTS, "backups")
 
 @contextlib.contextmanager
 def workplace(path: Path) -> Iterator[Path]:
-    """Lend an empty folder from which files can be moved into a locked data directory.
+    """Yield an empty directory on the same file system as a locked data directory.
 
-    It is beside the directory; or in it, if that is a mount point or its parent is closed.
+    It is a sibling of the data directory, or a subdirectory if that is a mount point or its parent
+    is not writable.
     """
     beside, within = path.with_name(f"{path.name}.recovering"), path / "recovering.tmp"
     for place in (beside, within):
@@ -49,10 +50,10 @@ def workplace(path: Path) -> Iterator[Path]:
 
 
 def number_database(directory: DataDirectory, fresh: Path) -> None:
-    """Begin a data directory whose database has the next number after that of the other one."""
+    """Initialize `fresh` with the database number after that of `directory`."""
     number = directory.record.database + 1
     for found in directory.path.glob(f"raft.{number}.db*"):
-        found.unlink()  # Left by a crash before it counted.
+        found.unlink()  # Left by an attempt that crashed before the swap.
     files = HardStateFiles(fresh)
     try:
         record = HardRecord(directory.record.node_id, secrets.token_bytes(16), database=number)
@@ -62,9 +63,9 @@ def number_database(directory: DataDirectory, fresh: Path) -> None:
 
 
 def exchange(directory: DataDirectory, fresh: Path, *, keep: bool) -> Path | None:
-    """Let the content of a new directory count in the old one; return where the old content is.
+    """Move the contents of `fresh` into the directory, and return where the old ones are.
 
-    Snapshots stay: the new log continues the one that counted.
+    The current snapshot stays, because the new log continues from it.
     """
     path = directory.path
     give((fresh, *fresh.rglob("*")), owner_of(path))
@@ -82,13 +83,13 @@ def exchange(directory: DataDirectory, fresh: Path, *, keep: bool) -> Path | Non
         if found.is_dir():
             shutil.rmtree(found, ignore_errors=True)
         else:
-            with contextlib.suppress(OSError):  # It takes room, and counts no more.
+            with contextlib.suppress(OSError):  # The file is unused and only wastes space.
                 found.unlink()
     return former
 
 
 def _is_near(beside: Path, path: Path) -> bool:
-    """Make a folder beside a directory; tell whether files can be moved between the two."""
+    """Create a sibling directory, and return whether files can be moved between the two."""
     try:
         _made(beside)
         os.link(path / "LOCK", beside / "LOCK")
@@ -104,7 +105,7 @@ def _made(folder: Path) -> Path:
 
 
 def _kept(path: Path, *, within: bool) -> Path:
-    """Link everything that belongs to the node into a folder of its own; durable on return."""
+    """Durably hard-link the node's files into a new directory, and return its path."""
     stem = path / "before-recover" if within else path.with_name(f"{path.name}.before-recover")
     names = (stem.with_name(f"{stem.name}-{number}") for number in itertools.count(1))
     former = next(name for name in names if not name.exists())

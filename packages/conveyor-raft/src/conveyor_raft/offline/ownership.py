@@ -1,10 +1,10 @@
-"""What root writes into a node's directory belongs to the user that the node runs as.
+"""Gives files that root creates in a data directory to the node's user.
 
-What for: the directory is closed to other users, so looking after it mostly takes `sudo`; files
-that are made meanwhile would be root's, and the node could not open them.
+A data directory is not accessible to other users, so maintenance usually needs `sudo`. Files
+created that way would belong to root, and the node could not open them.
 
-Rules kept: the user is whom the vote files belong to, or the folder if there are none yet; links
-are not followed, because whoever owns the folder may have put them there.
+The node's user is the owner of the vote files, or of the directory if there are none yet. Symbolic
+links are not followed, because the directory's owner may have planted them.
 """
 
 from __future__ import annotations
@@ -18,24 +18,25 @@ from conveyor_raft.storage.directory import refusal
 
 
 def owner_of(path: Path) -> tuple[int, int]:
-    """Return the user and the group of a node's files; those of the folder above, without any."""
+    """Return the user and group of a node's files, or of the nearest existing directory."""
     places = (*path.glob("hard.?"), path, *path.absolute().parents)
     status = next(place for place in places if place.exists()).stat()
     return status.st_uid, status.st_gid
 
 
 def give(paths: Iterable[Path], owner: tuple[int, int]) -> None:
-    """Let files and folders belong to a user and a group, if root asks; nobody else can.
+    """Change the owner of files and directories. Does nothing unless run as root.
 
     Raises:
-        Failed: the system does not let root do that, as some network disks do not.
+        Failed: The file system does not allow it, like some network file systems.
     """
     if os.geteuid() != 0:
         return
     for path in paths:
         try:
             status = path.lstat()
-            # The mark is never opened, and with another owner its directory would pass for a copy.
+            # The node never opens the marker file, and changing its owner would make the directory
+            # look like a copy.
             if (status.st_uid, status.st_gid) != owner and path.name != MARK:
                 os.chown(path, *owner, follow_symlinks=False)
         except OSError as error:

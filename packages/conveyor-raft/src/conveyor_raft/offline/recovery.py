@@ -1,15 +1,15 @@
-"""The two changes that no running cluster can make: one survivor goes on alone; a backup begins.
+"""Offline recovery from a surviving node or from a backup.
 
-What for: when a majority is gone for good, nothing can be agreed any more, and the operator must
-decide what counts. `recover` makes one surviving directory a cluster of one, and `seed` makes the
-directory of a member out of a backup. Both begin a new cluster (another cluster id), so that nodes
-of the former one that come back are refused, and a new generation (`machines.generations`), so that
-sessions and fencing tokens of the former life are void.
+When a majority is permanently lost, the cluster cannot commit anything, and the operator must
+decide which state to keep. `recover` turns one surviving directory into a single-node cluster.
+`seed` creates a member's directory from a backup. Both assign a new cluster ID, so that returning
+nodes of the old cluster are rejected. Both also start a new generation (`machines.generations`),
+which invalidates old sessions and fencing tokens.
 
-Rules kept: what is new counts when it is whole and durable (`offline.exchange`), and the old is
-kept unless the caller says otherwise; what was interrupted is begun again.
+The new data takes effect only once it is complete and durable (`offline.directory_swap`), and the
+old data is kept by default. An interrupted operation can be run again.
 
-Theory: etcd's `--force-new-cluster` and `snapshot restore`; Consul's `peers.json`.
+Compare etcd's `--force-new-cluster` and `snapshot restore`, and Consul's `peers.json`.
 """
 
 from __future__ import annotations
@@ -52,35 +52,35 @@ from conveyor_raft.storage.sqlite import SQLiteLogStorage
 
 _PIECE_BYTES = 1024 * 1024
 _OF_THE_DISK = "lost+found"
-"""What an ext4 volume has in it from the beginning."""
+"""The directory that every fresh ext4 volume contains."""
 
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """What was made."""
+    """The result of `recover`."""
 
     cluster_id: ClusterId
     node_id: NodeId
     last_index: LogIndex
-    """The last entry of the former life that counts."""
+    """The last entry retained from the old cluster."""
     former: Path | None
-    """Where the directory is as it was."""
+    """The location of the original contents, if they were kept."""
 
 
 async def recover(path: Path, *, keep: bool = True) -> Recovered:
-    """Make a directory's node the only member of a new cluster, with everything in its log.
+    """Make a directory's node the only member of a new cluster, keeping its whole log.
 
-    Entries that the former cluster had not agreed upon count from now on; entries that only lost
-    nodes had are lost. The directory as it was is kept beside it, or within it if it is a mount
-    point, unless told otherwise.
+    Uncommitted entries become committed, and entries that only the lost nodes had are lost. With
+    `keep`, the original contents are saved next to the directory, or inside it if it is a mount
+    point.
 
     Raises:
-        StorageError: the directory cannot be used; nothing was changed.
+        StorageError: The directory cannot be used. Nothing was changed.
     """
     path = _named(path)
     directory = await read_directory(path, to_change=True)
     if directory.membership is None:
-        raise Failed(f"{path} has no cluster in it: its node never became a member of one")
+        raise Failed(f"{path} contains no cluster: its node never became a member of one")
     lock = DirectoryLock(path)
     lock.acquire()
     try:
@@ -96,12 +96,12 @@ async def recover(path: Path, *, keep: bool = True) -> Recovered:
 
 
 def _named(path: Path) -> Path:
-    """Return a path that ends with the directory's own name, as `.` does not."""
+    """Resolve paths such as `.`, so that the last component is the directory's name."""
     return path.resolve() if path.name in {"", ".."} else path
 
 
 async def _rebuild(directory: DataDirectory, membership: Membership, fresh: Path) -> ClusterId:
-    """Write the directory of a cluster of one, with what the other has."""
+    """Write a single-node cluster with the data of `directory` into `fresh`."""
     last, meta = directory.last_id, directory.snapshot
     term = Term(max(directory.stored.loaded.hard_state.term, last.term) + 1)
     cluster_id = ClusterId(secrets.token_bytes(32))
@@ -131,15 +131,15 @@ async def _rebuild(directory: DataDirectory, membership: Membership, fresh: Path
 async def seed(
     path: Path, backup: BackupFile, node_id: int, members: Sequence[Member], word: str = ""
 ) -> ClusterId:
-    """Make the directory of one member of a new cluster, whose state is the backup's.
+    """Create the data directory of one member of a new cluster from a backup.
 
-    Do it for every member, with the same backup, members and word; the word tells this cluster from
-    another one of the same backup and members. A member without a client address has the one that
-    the backup knows.
+    Call this for every member with the same backup, members and `word`. The word distinguishes this
+    cluster from others with the same backup and members. A member without a client address gets the
+    one in the backup.
 
     Raises:
-        Failed: the directory is in use, or the disk refused it; what was begun is removed.
-        BackupDamaged: the backup has changed.
+        Failed: The directory is not empty, or a write failed. Partial results are removed.
+        BackupDamaged: The backup changed while it was being read.
     """
     await asyncio.to_thread(check_free, path)
     ids = [member.node_id for member in members]
@@ -168,7 +168,7 @@ async def _fill(
     members: Sequence[Member],
     cluster_id: ClusterId,
 ) -> None:
-    """Write the state of a backup, and the members of the cluster that begins with it."""
+    """Write a backup's state and the new cluster's membership to the storage."""
     state = backup.header.state
     alone = incarnation if len(members) == 1 else Incarnation(b"")
     known = {one.node_id: one.client_address for one in state.members}
@@ -191,17 +191,20 @@ async def _fill(
         for piece in backup.state_pieces(_PIECE_BYTES):
             file.write(piece)
 
-    # The cluster first: what a crash leaves behind is refused then, not taken for a new node.
+    # Write the cluster ID first, so that a directory left incomplete by a crash is rejected instead
+    # of being mistaken for a new node.
     await storage.form(cluster_id, LoadedState(HardState(term, None)))
     await storage.snapshots.put(meta, write)
     await storage.write(Write(1, None, meta, None, (frame,)))
 
 
 def check_free(path: Path) -> None:
-    """Refuse a directory with something in it."""
+    """Reject a directory that is not empty."""
     try:
         if any(found.name != _OF_THE_DISK for found in path.iterdir()):
-            raise Failed(f"{path} is not empty; name an empty directory, or one that is to be made")
+            raise Failed(
+                f"{path} is not empty; give an empty directory or one that does not exist yet"
+            )
     except FileNotFoundError:
         return
     except OSError as error:
@@ -209,7 +212,7 @@ def check_free(path: Path) -> None:
 
 
 def _clear(path: Path, *, begun: bool) -> None:
-    """Remove what was begun in a directory, and the directory if it was."""
+    """Remove partial results, and the directory itself if `begun` says that it is new."""
     for found in _content(path):
         if found.is_dir():
             shutil.rmtree(found, ignore_errors=True)
@@ -220,7 +223,7 @@ def _clear(path: Path, *, begun: bool) -> None:
 
 
 def _content(path: Path) -> list[Path]:
-    """Return everything in a directory but what the disk itself has there."""
+    """Return all paths under a directory, except `lost+found`."""
     own = (found for found in path.glob("*") if found.name != _OF_THE_DISK)
     return [found for top in own for found in (top, *top.rglob("*"))]
 
@@ -255,7 +258,7 @@ def _cluster_id(backup: BackupFile, members: Sequence[Member], word: str) -> Clu
 
 
 def _after(frames: Sequence[Frame], index: LogIndex) -> tuple[Frame, ...]:
-    """Return the frames behind an index; one that holds it is cut."""
+    """Return the frames after an index, splitting the frame that contains it."""
     first = LogIndex(index + 1)
     return tuple(
         frame if frame.first_index >= first else frame.slice(first, frame.last_index)

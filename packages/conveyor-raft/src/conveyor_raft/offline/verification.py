@@ -1,7 +1,7 @@
-"""Is everything in a data directory, or a backup, what was written there?
+"""Integrity checks for data directories and backups.
 
-Rules kept: every part is looked at, whatever the parts before it were; a finding is one line that
-says what and where; what is missing and what is changed are told apart.
+Every part is checked even if an earlier one is damaged. Each finding is one line that says what is
+wrong and where, and distinguishes missing data from corrupt data.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Verdict = Literal["ok", "note", "damaged"]
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One part, and how it is. `note`: worth knowing, and no damage."""
+    """The result of checking one part. A `note` is informational, not damage."""
 
     part: str
     verdict: Verdict
@@ -38,22 +38,22 @@ class Finding:
 
 
 async def verify(path: Path) -> list[Finding]:
-    """Check every byte of a data directory, or of a backup.
+    """Verify a data directory or a backup.
 
     Raises:
-        Missing: there is neither.
-        StorageError: as for `verify_directory`.
+        Missing: The path does not exist.
+        StorageError: See `verify_directory`.
     """
     return await (verify_directory(path) if is_directory(path) else verify_backup(path))
 
 
 async def verify_directory(path: Path) -> list[Finding]:
-    """Check every byte of a data directory.
+    """Verify every file of a data directory.
 
     Raises:
-        Missing: there is nothing.
-        Locked: a node runs on it.
-        Failed: it is no data directory, or this process may not read it.
+        Missing: The path does not exist.
+        Locked: A running node is using the directory.
+        Failed: The path is not a data directory or cannot be read.
     """
     async with copied(path) as copy:
         findings = [] if copy.locked else [Finding("lock", "note", UNLOCKED)]
@@ -73,10 +73,10 @@ async def verify_directory(path: Path) -> list[Finding]:
 
 
 async def verify_backup(path: Path) -> list[Finding]:
-    """Check every byte of a backup.
+    """Verify a backup.
 
     Raises:
-        Failed: this process may not read it; whether it is damaged is not known.
+        Failed: The file cannot be opened, so its integrity is unknown.
     """
     try:
         path.open("rb").close()
@@ -95,8 +95,8 @@ def _votes(copy: Path) -> Finding:
         files.close()
     if record is None:
         return Finding("votes", "damaged", "hard.0 and hard.1 are missing")
-    vote = "nobody" if record.voted_for is None else f"node {record.voted_for}"
-    return Finding("votes", "ok", f"node {record.node_id}, term {record.term}, vote for {vote}")
+    vote = "no candidate" if record.voted_for is None else f"node {record.voted_for}"
+    return Finding("votes", "ok", f"node {record.node_id}, term {record.term}, voted for {vote}")
 
 
 def _log(directory: DataDirectory) -> list[Finding]:
@@ -113,17 +113,17 @@ def _log(directory: DataDirectory) -> list[Finding]:
             "no entries"
             if not directory.frames
             else (
-                f"entries {directory.first_index} to {directory.frames[-1].last_index} in"
-                f" {len(directory.frames)} frames, each checksum and the chain"
+                f"entries {directory.first_index} to {directory.frames[-1].last_index} in "
+                f"{len(directory.frames)} frames, checksums and chain verified"
             )
         )
         findings.append(Finding("log", "ok", kept))
     seal = directory.record.seal_index
     if last.index < seal:
-        said = f"the log ends at {last.index}, and {seal} was acknowledged"
+        said = f"the log ends at {last.index}, but entries up to {seal} were acknowledged"
         findings.append(Finding("watermark", "damaged", said))
     else:
-        said = f"acknowledged up to {seal} at least, the log ends at {last.index}"
+        said = f"acknowledged up to at least {seal}; the log ends at {last.index}"
         findings.append(Finding("watermark", "ok", said))
     return findings
 
@@ -143,10 +143,10 @@ async def _snapshots(directory: DataDirectory) -> list[Finding]:
     others = [path for path in sorted(directory.path.glob("snap-*")) if path != counting]
     for path in others:
         if counting is None and directory.suspicion and path == others[-1]:
-            said = f"{path.name} is not what the log relies on: {directory.suspicion}"
+            said = f"{path.name} is not the snapshot that the log requires: {directory.suspicion}"
             findings.append(Finding("snapshot", "damaged", said))
         else:
-            findings.append(Finding("snapshot", "note", f"{path.name} is left over; unused"))
+            findings.append(Finding("snapshot", "note", f"{path.name} is left over and unused"))
     return findings
 
 

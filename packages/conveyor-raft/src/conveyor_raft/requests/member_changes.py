@@ -1,7 +1,7 @@
-"""Changes of the membership that callers of this node wait for.
+"""The membership changes that callers of this node are waiting for.
 
-Rules kept: every caller gets an answer: the change is in force for good, it surely does not take
-place (`RejectedError`), or nobody can say (`UnknownOutcome`), as for commands.
+As with commands, every caller gets one of three outcomes: the change is committed, it will not take
+effect (`RejectedError`), or its outcome is unknown (`UnknownOutcome`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ ChangeFuture = asyncio.Future[None]
 
 
 class MemberChanges:
-    """The open changes of one driver, by their tokens; the core allows one at a time."""
+    """The pending changes of one driver, by token. The core runs one at a time."""
 
     def __init__(self, core: RaftCore, not_leader: Callable[[], NotLeader]) -> None:
         self._core = core
@@ -34,12 +34,12 @@ class MemberChanges:
         self._open: dict[int, ChangeFuture] = {}
 
     def ask(self, token: int) -> ChangeFuture:
-        """Return the future of a change that is to `begin` with the driver's next turn."""
+        """Return the future of a change that the driver will `begin` in its next iteration."""
         future = self._asked[token] = asyncio.get_running_loop().create_future()
         return future
 
     def begin(self, change: MembershipChange, token: int) -> None:
-        """Hand a change to the core."""
+        """Submit a change to the core."""
         future = self._asked.pop(token)
         if future.done():
             return
@@ -54,7 +54,7 @@ class MemberChanges:
             self._open[token] = future
 
     def finish(self, token: int, outcome: Outcome) -> bool:
-        """End a change; tell whether the token was one."""
+        """Complete a change, and return whether the token belonged to one."""
         future = self._open.pop(token, None)
         if future is None:
             return False
@@ -69,7 +69,7 @@ class MemberChanges:
         return True
 
     def abandon(self, reason: str) -> None:
-        """Nothing more will happen here."""
+        """Fail all pending changes because the node is stopping."""
         fail(tuple(self._asked.values()), ShuttingDown(reason))
         fail(tuple(self._open.values()), UnknownOutcome(reason))
         self._asked.clear()

@@ -1,8 +1,7 @@
-"""Reads and transfers of leadership under way: the futures of those who wait for the core's word.
+"""The futures of pending reads and leadership transfers.
 
-Rules kept: a future is answered from the core's output, or fails with an error that names the
-caller's next move, or with the node; none is left behind, also not one that still lies in the
-driver's inbox.
+Every future completes: from the core's output, with an error that tells the caller what to do, or
+when the node stops. That includes requests that are still in the driver's inbox.
 """
 
 from __future__ import annotations
@@ -27,39 +26,42 @@ from conveyor_raft.requests.waiters import ResultFuture, fail
 
 
 class Contact(Protocol):
-    """What of a core tells how old the state may be."""
+    """The part of a core that determines how stale the state can be."""
 
     @property
     def contact_ms(self) -> int | None:
-        """When the leader was heard last, or by a leader its quorum."""
+        """The time of the last contact with the leader or, on the leader, with a quorum."""
         ...
 
     @property
     def applied_index(self) -> LogIndex:
-        """Everything up to here is in the state."""
+        """The highest applied index."""
         ...
 
     @property
     def commit_index(self) -> LogIndex:
-        """Everything up to here is agreed."""
+        """The highest committed index."""
         ...
 
 
 def check_staleness(core: Contact, seconds: float) -> None:
-    """Refuse a read of an older state than this; see `PendingRequests.check_staleness`."""
+    """Raise `TooStale` if the state may be more than `seconds` old."""
     contact_ms = core.contact_ms
     now_ms = asyncio.get_running_loop().time() * 1000
     if contact_ms is None or now_ms - contact_ms > seconds * 1000:
-        raise TooStale(f"this node has not heard of its leader for {seconds:g} s or longer")
+        raise TooStale(f"this node has not heard from its leader in the last {seconds:g} s")
     if core.applied_index < core.commit_index:
         raise TooStale(
-            f"entries up to {core.commit_index} are agreed, this node has applied"
-            f" {core.applied_index}"
+            f"entries up to {core.commit_index} are committed, but this node has applied only "
+            f"{core.applied_index}"
         )
 
 
 class PendingRequests:
-    """`explain` turns a refusal of the core into an error, `feed` queues an input of the core."""
+    """The pending reads and transfers of one driver.
+
+    `feed` queues an input for the core, and `explain` converts its rejections to exceptions.
+    """
 
     def __init__(
         self,
@@ -75,28 +77,28 @@ class PendingRequests:
         self._open: set[ResultFuture] = set()
 
     def read(self, *, lease: bool) -> ResultFuture:
-        """Return a future that is done when a read may run on this node's state."""
+        """Return a future that completes when this node's state is current enough to read."""
         future = self._new()
         self._feed(partial(self._ask_read, future, lease))
         return future
 
     def check_staleness(self, seconds: float) -> None:
-        """Refuse a read of a state that may be older than this.
+        """Check that the state is at most `seconds` old.
 
         Raises:
-            TooStale: the leader, or a leader's quorum, was not heard for so long, or there are
-                agreed entries that this node has not applied.
+            TooStale: The node has not heard from the leader (or, as leader, from a quorum) in that
+                time, or it has not applied all committed entries.
         """
         check_staleness(self._core, seconds)
 
     def transfer(self, to: NodeId | None) -> ResultFuture:
-        """Return a future of the leader to whom leadership was handed over."""
+        """Start a leadership transfer and return a future for the new leader's ID."""
         future = self._new()
         self._feed(partial(self._ask_transfer, future, to))
         return future
 
     def answer_reads(self, outcomes: Iterable[tuple[int, ReadOutcome]]) -> None:
-        """Tell those whose reads have ended."""
+        """Complete the futures of finished reads."""
         for token, outcome in outcomes:
             future = self._by_token.pop(token)
             if future.done():
@@ -107,7 +109,7 @@ class PendingRequests:
                 future.set_exception(NoQuorum(f"the read could not be confirmed: {outcome.reason}"))
 
     def answer_transfers(self, outcomes: Iterable[tuple[int, TransferOutcome]]) -> None:
-        """Tell those whose transfers have ended."""
+        """Complete the futures of finished transfers."""
         for token, outcome in outcomes:
             future = self._by_token.pop(token)
             if future.done():
@@ -118,7 +120,7 @@ class PendingRequests:
                 future.set_exception(TransferFailed(outcome.reason))
 
     def fail_all(self, error: RaftError) -> None:
-        """End everything."""
+        """Fail all pending requests."""
         fail(tuple(self._open), error)
         self._by_token.clear()
 

@@ -1,9 +1,7 @@
-"""The commands that wait for the next turn of the driver, and who waits for them.
+"""The queue of commands for the driver's next iteration.
 
-What for: what is proposed between two turns shares a frame, a write and a message for each peer. A
-command costs its future and a place in three lists here, many at once cost little more than one.
-
-Rule kept: the queue is bounded in commands and bytes; beyond that a command finds no room.
+Commands proposed between two iterations share one frame, one write and one message per peer. Each
+costs only a future and a slot in three lists. The queue is bounded in both commands and bytes.
 """
 
 from __future__ import annotations
@@ -20,7 +18,7 @@ from conveyor_raft.requests.waiters import ResultFuture, fail
 
 
 class Proposals(NamedTuple):
-    """Commands for one frame, in order; each with its future and perhaps its trace."""
+    """The commands for one frame, in order, with their futures and trace contexts."""
 
     payloads: list[bytes]
     futures: list[ResultFuture]
@@ -28,7 +26,7 @@ class Proposals(NamedTuple):
 
 
 class ProposalQueue:
-    """Filled by callers, emptied by the driver, all on one event loop."""
+    """A queue that callers fill and the driver drains, on the same event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -41,7 +39,7 @@ class ProposalQueue:
     def add(
         self, payload: bytes, traceparent: str | None, config: RaftConfig
     ) -> ResultFuture | None:
-        """Queue a command and return its future; None: there is no room."""
+        """Queue a command and return its future, or None if the queue is full."""
         payloads, futures, traceparents = self._waiting
         size = self._bytes + len(payload)
         if len(payloads) >= config.max_uncommitted_entries or size > config.max_uncommitted_bytes:
@@ -54,7 +52,7 @@ class ProposalQueue:
         return future
 
     def extend(self, payloads: Sequence[bytes], config: RaftConfig) -> list[ResultFuture]:
-        """Queue commands; return the futures of those, from the first on, that found room."""
+        """Queue the longest prefix of the commands that fits, and return its futures."""
         accepted = self._fitting(payloads, config)
         loop = self._loop
         futures: list[ResultFuture] = [asyncio.Future(loop=loop) for _ in accepted]
@@ -64,7 +62,7 @@ class ProposalQueue:
         return futures
 
     def take_over(self, proposals: Proposals, config: RaftConfig) -> int:
-        """Queue commands that have futures; return how many, from the first on, found room."""
+        """Queue commands that already have futures, and return how many fit."""
         accepted = self._fitting(proposals.payloads, config)
         count = len(accepted)
         self._waiting.payloads.extend(accepted)
@@ -73,7 +71,7 @@ class ProposalQueue:
         return count
 
     def _fitting(self, payloads: Sequence[bytes], config: RaftConfig) -> list[bytes]:
-        """Return the commands, from the first on, for which there is room, and count them in."""
+        """Return the longest prefix of the commands that fits, and account for its size."""
         accepted = list(payloads[: max(config.max_uncommitted_entries - len(self), 0)])
         size = self._bytes + sum(map(len, accepted))
         while accepted and size > config.max_uncommitted_bytes:
@@ -82,7 +80,7 @@ class ProposalQueue:
         return accepted
 
     def take(self, frame_bytes: int) -> Iterator[Proposals]:
-        """Empty the queue, in pieces that fill one frame each."""
+        """Drain the queue in groups that each fit into one frame."""
         waiting, size = self._waiting, self._bytes
         payloads, futures, traceparents = waiting
         self._waiting, self._bytes = Proposals([], [], []), 0
@@ -98,6 +96,6 @@ class ProposalQueue:
             start, before = piece.stop, ends[piece.stop - 1]
 
     def fail(self, error: Exception) -> None:
-        """Empty the queue, and tell everybody who waits."""
+        """Drain the queue and fail all its futures."""
         fail(self._waiting.futures, error)
         self._waiting, self._bytes = Proposals([], [], []), 0

@@ -1,6 +1,6 @@
-"""Why the core has said no, in words that name the caller's next move.
+"""Converts the core's rejections to exceptions that tell the caller what to do.
 
-Rules kept: every reason has its error, and whoever must go to another node learns its addresses.
+An exception that redirects the caller to another node carries that node's addresses.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from conveyor_raft.errors import (
 
 
 class Rejections:
-    """The errors of one node, from what its core knows at the moment."""
+    """Creates the exceptions of one node from the current state of its core."""
 
     def __init__(self, core: RaftCore, own_id: NodeId) -> None:
         self._core = core
         self._own_id = own_id
 
     def not_leader(self) -> NotLeader:
-        """Return the error that sends a caller to the leader."""
+        """Return the exception that redirects a caller to the leader."""
         core = self._core
         leader_id, membership = core.leader_id, core.membership
         if leader_id is None or leader_id == self._own_id or membership is None:
@@ -39,28 +39,28 @@ class Rejections:
         )
 
     def busy(self) -> Busy:
-        """Return the error of a full queue of proposals."""
+        """Return the exception for a full proposal queue."""
         return Busy(
-            "too many commands wait for agreement"
-            " (RaftConfig.max_uncommitted_entries, max_uncommitted_bytes); try again after a pause"
+            "too many commands are waiting to be committed (RaftConfig.max_uncommitted_entries, "
+            "max_uncommitted_bytes); retry after a delay"
         )
 
     def overrun(self) -> Busy:
-        """Return the error of a full inbox."""
+        """Return the exception for a full inbox."""
         return Busy(
-            "more arrives at this node than it can handle (RaftConfig.inbox_messages_max); try"
-            " again after a pause"
+            "this node receives more requests than it can handle "
+            "(RaftConfig.inbox_messages_max); retry after a delay"
         )
 
     def hindered(self, obstacle: str) -> Busy:
-        """Return the error of a leader whose disk cannot finish a write."""
+        """Return the exception for a leader whose disk is full or stalled."""
         return Busy(
-            f"this node cannot write: {obstacle}; it hands leadership over if another node can take"
-            " it. Try again after a pause"
+            f"this node cannot write: {obstacle}; it will transfer leadership if another node can "
+            "take over, so retry after a delay"
         )
 
     def explain(self, refused: Refused) -> RaftError:
-        """Return the error that tells a caller why the core has refused."""
+        """Return the exception for a rejection by the core."""
         match refused.reason:
             case RefusedReason.BUSY:
                 return self.busy()
@@ -76,13 +76,13 @@ class Rejections:
                     target.node_id, target.raft_address, target.client_address or None, refused.term
                 )
             case RefusedReason.NO_TARGET:
-                return InvalidChange("leadership can only be handed over to another voter")
+                return InvalidChange("leadership can only be transferred to another voter")
             case RefusedReason.NO_LEASE:
                 return LeaseUnavailable(
-                    "this leader holds no lease at the moment (RaftConfig.lease_reads); read with"
-                    " consistency='linearizable', or try again"
+                    "this leader does not currently hold a lease (RaftConfig.lease_reads); "
+                    "retry, or read with consistency='linearizable'"
                 )
             case RefusedReason.FAILED:
                 return ShuttingDown("this node's disk has failed; try another node")
             case other:
-                return Busy(f"not now: {other.value}; try again after a pause")
+                return Busy(f"temporarily rejected: {other.value}; retry after a delay")

@@ -1,10 +1,8 @@
-"""Who waits for which entry: the futures of proposals, from the leader's log to their results.
+"""The futures of proposals, from the append to the result.
 
-Rules kept: a future gets the result of its very entry, known by index and term, or an error that
-says what is known; no future is left behind. A batch of proposals is one object, and nothing is
-allocated for an entry but its future.
-
-Theory: the future of 9/2 must never get the result of 9/3 (Raft §8; LogCabin #7).
+A future receives the result of exactly its own entry, identified by index and term, or an error.
+The future for index 9 in term 2 must never get the result of index 9 in term 3 (Raft §8; LogCabin
+#7). A batch of proposals is one object, so the future is the only allocation per entry.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ class _Batch(NamedTuple):
 
 
 class Waiters:
-    """The open proposals of this node, in the order of the log."""
+    """The pending proposals of this node, in log order."""
 
     def __init__(self) -> None:
         self._by_token: dict[int, _Batch] = {}
@@ -39,12 +37,12 @@ class Waiters:
         return sum(len(batch.futures) for batch in self._by_token.values())
 
     def add(self, token: int, proposed: Proposed, futures: Sequence[ResultFuture]) -> None:
-        """Remember a batch that the core has appended; one future for each entry."""
+        """Register a batch that the core has appended, with one future per entry."""
         batch = self._by_token[token] = _Batch(proposed, futures)
         self._in_order.append(batch)
 
     def futures_for(self, frame: Frame) -> Sequence[ResultFuture] | None:
-        """Return the futures of the frame's entries, or None if nobody here waits for them."""
+        """Return the futures for a frame's entries, or None if they were not proposed here."""
         in_order = self._in_order
         while in_order and in_order[0].proposed.last_index < frame.first_index:
             in_order.popleft()
@@ -57,14 +55,14 @@ class Waiters:
         return futures[start : start + frame.count]
 
     def finish(self, token: int, outcome: Outcome) -> None:
-        """End a batch; what has no result yet never will."""
+        """Remove a batch, and fail its remaining futures if the outcome is unknown."""
         batch = self._by_token.pop(token)
         if isinstance(outcome, Unknown):
             error = UnknownOutcome(outcome.reason, outcome.first_index, outcome.term)
             fail(batch.futures, error)
 
     def fail_all(self, reason: str) -> None:
-        """End every batch without a result."""
+        """Fail all batches with `UnknownOutcome`."""
         for batch in self._by_token.values():
             proposed = batch.proposed
             fail(batch.futures, UnknownOutcome(reason, proposed.first_index, proposed.term))
@@ -73,15 +71,16 @@ class Waiters:
 
 
 class Deadlines:
-    """Ends futures that were not answered in time, all after the same time, with one timer.
+    """Applies one common timeout to many futures, using a single timer.
 
-    A timer of its own costs more than the rest of a proposal. What is watched in one turn of the
-    event loop ends together, and is answered nearly together, so few are held that are done.
+    A timer per future would cost more than the rest of a proposal. Futures added in the same
+    iteration of the event loop share a deadline. They also complete at nearly the same time, so few
+    completed futures are retained.
     """
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
-        """After which time; a change of it counts for what is watched from then on."""
+        """The timeout. A change applies only to futures that are added later."""
         self._fresh: list[ResultFuture] = []
         self._queue: deque[tuple[float, list[ResultFuture]]] = deque()
         self._timer: asyncio.TimerHandle | None = None
@@ -93,7 +92,7 @@ class Deadlines:
         self._fresh.append(future)
 
     def cancel(self) -> None:
-        """Stop watching."""
+        """Stop the timer and forget all futures."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -101,7 +100,7 @@ class Deadlines:
         self._fresh = []
 
     def _date(self) -> None:
-        """Say when the futures of this turn end."""
+        """Assign a deadline to the futures added in this iteration."""
         fresh, self._fresh = self._fresh, []
         queue = self._queue
         while queue and _done(queue[0][1]):
@@ -122,26 +121,26 @@ class Deadlines:
                 if deadline > loop.time():
                     self._timer = loop.call_at(deadline, self._expire)
                     return
-                fail(futures, UnknownOutcome(f"no answer within {self.seconds:g} s"))
+                fail(futures, UnknownOutcome(f"no response within {self.seconds:g} s"))
             queue.popleft()
 
 
 def _done(futures: Sequence[ResultFuture]) -> bool:
-    """Whether nobody waits any more; the last one is answered last, as a rule."""
+    """Return whether all futures are done. The last one usually completes last."""
     return futures[-1].done() and all(future.done() for future in futures)
 
 
 def fail(futures: Sequence[ResultFuture], error: Exception) -> None:
-    """Give the error to every future that still waits."""
+    """Fail every future that is still pending."""
     for future in futures:
         if not future.done():
             future.set_exception(error)
 
 
 async def within(seconds: float, future: asyncio.Future[R]) -> R:
-    """Wait for a future, and say that the outcome is unknown when it takes too long."""
+    """Await a future, and raise `UnknownOutcome` if it times out."""
     try:
         async with asyncio.timeout(seconds):
             return await future
     except TimeoutError:
-        raise UnknownOutcome(f"no answer within {seconds:g} s") from None
+        raise UnknownOutcome(f"no response within {seconds:g} s") from None

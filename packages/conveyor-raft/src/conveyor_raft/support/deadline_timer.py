@@ -1,8 +1,7 @@
-"""`DeadlineTimer`: one timer for a deadline that keeps moving on.
+"""`DeadlineTimer`: a timer for a deadline that is frequently postponed.
 
-What for: a driver that sets a timer at each turn, and cancels it at the next one, spends a good
-deal of its time on timers. This one is left to run, and looks when it rings whether its deadline
-has moved meanwhile.
+Creating and canceling a timer in every iteration would take much of the driver's time. This timer
+is left running instead. When it fires, it checks whether the deadline has moved.
 """
 
 from __future__ import annotations
@@ -11,11 +10,11 @@ import asyncio
 from collections.abc import Callable
 
 _EARLY_SECONDS = 1e-6
-"""An event loop may call a timer so much too early."""
+"""How much too early an event loop may fire a timer."""
 
 
 class DeadlineTimer:
-    """Calls `ring` once when the deadline has come; the times are those of the event loop."""
+    """Calls `ring` once when the deadline is reached, in event loop time."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, ring: Callable[[], None]) -> None:
         self._loop = loop
@@ -25,7 +24,7 @@ class DeadlineTimer:
         self._rings_at = 0.0
 
     def set(self, deadline: float | None) -> None:
-        """Ring at this time and at no other; None: not at all."""
+        """Replace the deadline. None disables the timer."""
         self._deadline = deadline
         if deadline is not None and (self._timer is None or deadline < self._rings_at):
             if self._timer is not None:
@@ -33,7 +32,7 @@ class DeadlineTimer:
             self._start(deadline)
 
     def cancel(self) -> None:
-        """Ring no more, and leave no timer behind."""
+        """Clear the deadline and cancel the underlying timer."""
         self._deadline = None
         if self._timer is not None:
             self._timer.cancel()

@@ -1,12 +1,12 @@
-"""What a forked child must not keep of a node: its lock, its port, its link to Raft's process.
+"""Closes a node's lock, sockets and process link in forked children.
 
-What for: `os.fork`, `multiprocessing` and `ProcessPoolExecutor` copy all descriptors, and what they
-stand for ends with the last copy. Beside forked workers a node that has ended, or was killed, would
-keep its data directory locked and its port taken until the last worker has ended.
+`os.fork`, `multiprocessing` and `ProcessPoolExecutor` copy all file descriptors, and a resource is
+released only with its last copy. Forked workers would therefore keep the data directory locked and
+the port bound after the node has stopped or was killed.
 
-Rules kept: a child lets go right after the fork, before any code of the application runs there. The
-numbers stay taken, by the null device, because objects that were copied, too, may close them. gRPC
-tells nobody the numbers of its sockets, so they are known by their port.
+The child releases the descriptors right after the fork, before application code runs. It redirects
+them to the null device instead of closing them, because copied objects may still close those
+numbers. gRPC does not expose its descriptors, so its sockets are found by port.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _DESCRIPTORS = "/proc/self/fd" if sys.platform == "linux" else "/dev/fd"
 
 
 class _Owned:
-    """The descriptors and TCP ports that belong to this process alone."""
+    """The descriptors and TCP ports that children must not inherit."""
 
     def __init__(self) -> None:
         self.descriptors: set[int] = set()
@@ -28,7 +28,7 @@ class _Owned:
         os.register_at_fork(after_in_child=self.let_go)
 
     def let_go(self) -> None:
-        """Close this process's copies; it is a child now."""
+        """Release the inherited descriptors. Called in the child."""
         descriptors, ports = self.descriptors, +self.ports
         self.descriptors, self.ports = set(), Counter()
         if ports:
@@ -45,27 +45,27 @@ _owned = _Owned()
 
 
 def own_descriptor(number: int) -> None:
-    """Keep a descriptor from children that are forked from now on."""
+    """Keep a descriptor from being inherited by future children."""
     _owned.descriptors.add(number)
 
 
 def disown_descriptor(number: int) -> None:
-    """The descriptor is about to be closed."""
+    """Unregister a descriptor that is about to be closed."""
     _owned.descriptors.discard(number)
 
 
 def own_port(port: int) -> None:
-    """Keep the sockets of a port, and what they accept, from children forked from now on."""
+    """Keep a port's listening and accepted sockets from being inherited by children."""
     _owned.ports[port] += 1
 
 
 def disown_port(port: int) -> None:
-    """Nothing listens at the port any more."""
+    """Unregister a port that is no longer bound."""
     _owned.ports[port] -= 1
 
 
 def _port_of(descriptor: int) -> int:
-    """Return the own port of a TCP socket; 0 for everything else."""
+    """Return the local port of a TCP socket, or 0 for any other descriptor."""
     try:
         found = socket.socket(fileno=descriptor)
     except OSError:

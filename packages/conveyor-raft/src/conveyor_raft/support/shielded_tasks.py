@@ -1,11 +1,10 @@
-"""Tasks that `asyncio.run` does not cancel, because a node needs them for its own end.
+"""Tasks that `asyncio.run` must not cancel, because a node needs them to shut down.
 
-What for: when the user's code raises, or on Ctrl-C, `asyncio.run` cancels every task that is left,
-all at once, and a node then closes its port and its disk. gRPC cannot stop a server whose accepting
-tasks were cancelled: `stop` raises, and the next call is written into memory that was freed with
-them, which ends the process with a segmentation fault.
+When user code raises an exception, or on Ctrl-C, `asyncio.run` cancels all remaining tasks at once,
+and the node then closes its port and storage. gRPC cannot stop a server whose accepting tasks were
+canceled: `stop` raises, and the next call writes to freed memory and causes a segmentation fault.
 
-Rule kept: whoever spares a task ends it, or knows that it ends soon by itself.
+Code that shields a task must end it, or know that it ends soon.
 """
 
 from __future__ import annotations
@@ -16,11 +15,11 @@ from contextlib import suppress
 from typing import Any
 
 _ACCEPTING = "AioServer."
-"""So begin the names of the coroutines in which a gRPC server accepts calls; `stop` ends them."""
+"""The name prefix of the coroutines in which a gRPC server accepts calls until `stop`."""
 
 
 async def run_to_the_end(work: Coroutine[Any, Any, None]) -> None:
-    """Wait until the work is done, however often the caller is cancelled meanwhile."""
+    """Run a coroutine to completion, even if the caller is canceled repeatedly."""
     task = asyncio.get_running_loop().create_task(work)
     _spare(task)
     while not task.done():
@@ -30,7 +29,7 @@ async def run_to_the_end(work: Coroutine[Any, Any, None]) -> None:
 
 
 def spare_grpc_servers() -> None:
-    """Have the gRPC servers that start on the running loop accept calls until they are stopped."""
+    """Shield the accepting tasks of gRPC servers that start on the running loop."""
     loop = asyncio.get_running_loop()
     factory = loop.get_task_factory()
     if not isinstance(factory, _ShieldingTaskFactory):
@@ -38,9 +37,9 @@ def spare_grpc_servers() -> None:
 
 
 class _ShieldingTaskFactory:
-    """Makes tasks as the loop made them before, and spares those that accept calls.
+    """Wraps the loop's task factory and shields gRPC's accepting tasks.
 
-    gRPC makes a new one for each call, so there is no other moment at which to find them all.
+    gRPC creates a new task for each call, so the factory is the only place that sees them all.
     """
 
     def __init__(self, before: Callable[..., asyncio.Future[Any]] | None) -> None:
@@ -49,7 +48,7 @@ class _ShieldingTaskFactory:
     def __call__(
         self, loop: asyncio.AbstractEventLoop, work: Any, **options: Any
     ) -> asyncio.Future[Any]:
-        """Return the task of a coroutine."""
+        """Create a task for a coroutine."""
         task = self._make(loop, work, **options)
         if getattr(work, "__qualname__", "").startswith(_ACCEPTING):
             _spare(task)
@@ -61,5 +60,5 @@ def _make_task(loop: asyncio.AbstractEventLoop, work: Any, **options: Any) -> as
 
 
 def _spare(task: Any) -> None:
-    """Take a task off the list that `asyncio.all_tasks` returns; its name is a documented one."""
+    """Hide a task from `asyncio.all_tasks`. Despite its name, this function is documented."""
     asyncio.tasks._unregister_task(task)
