@@ -105,8 +105,8 @@ def test_what_is_wrong_with_a_router_is_found(member: Member, severity: str, wor
     """Once, with something to do."""
     (found,) = examined(view(member))
     assert found.severity == severity
-    assert words in found.what
-    assert found.move
+    assert words in found.problem
+    assert found.remedy
 
 
 @pytest.mark.asyncio
@@ -133,18 +133,18 @@ def test_what_is_wrong_with_a_sidecar_is_found() -> None:
         "endpoint": "127.0.0.1:9091",
     }
     first, second = examined(view(sidecar=lost))
-    assert (first.severity, first.about) == (Severity.ERROR, "sidecar pod-a")
-    assert "silent for 20 s" in first.what
-    assert "which is on its own machine" in second.what
+    assert (first.severity, first.subject) == (Severity.ERROR, "sidecar pod-a")
+    assert "silent for 20 s" in first.problem
+    assert "which is on its own machine" in second.problem
 
 
 def test_an_even_number_of_routers_is_no_gain() -> None:
     """And a single one on a network is a risk."""
     whole = view()
     two = replace(whole, members=whole.members[:2])
-    assert "2 routers survive no more losses than 1" in examined(two)[0].what
+    assert "2 routers survive no more losses than 1" in examined(two)[0].problem
     one = replace(whole, members=whole.members[:1])
-    assert "there is one router" in examined(one)[0].what
+    assert "there is one router" in examined(one)[0].problem
 
 
 @pytest.mark.parametrize(
@@ -165,9 +165,9 @@ def test_an_even_number_of_routers_is_no_gain() -> None:
 def test_what_a_sidecar_tells_is_judged(said: dict[str, Any], severity: str, words: str) -> None:
     """Once, with something to do."""
     (found,) = examined(view(sidecar=said))
-    assert (found.severity, found.about) == (severity, "sidecar pod-a")
-    assert words in found.what
-    assert found.move
+    assert (found.severity, found.subject) == (severity, "sidecar pod-a")
+    assert words in found.problem
+    assert found.remedy
 
 
 @pytest.mark.parametrize(
@@ -190,7 +190,7 @@ def test_what_only_looks_wrong_with_a_sidecar_is_no_finding(said: dict[str, Any]
 def test_a_wrong_clock_of_the_leader_is_not_blamed_on_sidecars() -> None:
     """Though it is the one by which theirs are measured."""
     (found,) = examined(view(router(1, ahead_s=HOUR), sidecar={"clock_ahead_s": -HOUR}))
-    assert found.about == "router 1"
+    assert found.subject == "router 1"
 
 
 def test_an_authority_that_ends_is_one_finding_for_a_thousand_sidecars() -> None:
@@ -200,8 +200,8 @@ def test_an_authority_that_ends_is_one_finding_for_a_thousand_sidecars() -> None
     routers = [router(number, authority=ending) for number in (1, 2, 3)]
     pods = [pod(f"p{number}", vitals=told) for number in range(1_000)]
     (found,) = examined(replace(view(*routers), sidecars=pods))
-    assert found.about == "router 1, router 2, router 3, sidecar p0, sidecar p1 and 998 more"
-    assert (found.severity, found.move[:10]) == (Severity.ERROR, "replace it")
+    assert found.subject == "router 1, router 2, router 3, sidecar p0, sidecar p1 and 998 more"
+    assert (found.severity, found.remedy[:10]) == (Severity.ERROR, "replace it")
 
 
 def test_settings_of_sidecars_are_compared_within_their_namespace() -> None:
@@ -210,19 +210,19 @@ def test_settings_of_sidecars_are_compared_within_their_namespace() -> None:
     pods = [pod("a"), pod("b"), pod("c", vitals=other, namespace="mail")]
     assert examined(replace(view(), sidecars=pods)) == []
     (found,) = examined(replace(view(), sidecars=[*pods, pod("d", vitals=other)]))
-    assert found.about == "the sidecars of namespace shop"
-    assert found.what == f"{MESSAGES} is 65536 at sidecar d; 16777216 at sidecar a, sidecar b"
+    assert found.subject == "the sidecars of namespace shop"
+    assert found.problem == f"{MESSAGES} is 65536 at sidecar d; 16777216 at sidecar a, sidecar b"
 
 
 def test_two_sidecars_at_one_address_are_found() -> None:
     """One of them gets no records."""
     (found,) = examined(replace(view(), sidecars=[pod("a"), pod("b", endpoint="a:9091")]))
-    assert (found.about, found.what[-9:]) == ("sidecar a, sidecar b", "at a:9091")
+    assert (found.subject, found.problem[-9:]) == ("sidecar a, sidecar b", "at a:9091")
 
 
 def test_what_could_not_be_checked_is_a_finding() -> None:
     (silent,) = examined(view(sidecar={"last_heartbeat": Timestamp(seconds=NOW - 12)}))
-    assert silent.what == "has not reported for 12s, so its state is unknown"
+    assert silent.problem == "has not reported for 12s, so its state is unknown"
     assert examined(view(sidecar={"last_heartbeat": Timestamp(seconds=NOW - 5)})) == []
     (unlisted,) = examined(replace(view(), sidecars=[], trouble="deadline exceeded"))
-    assert (unlisted.severity, "were not checked" in unlisted.what) == ("error", True)
+    assert (unlisted.severity, "were not checked" in unlisted.problem) == ("error", True)

@@ -2,7 +2,6 @@
 
 import asyncio
 import functools
-import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
@@ -10,34 +9,18 @@ from typing import Any, TypeVar
 import click
 
 from conveyor_cli.errors import ExitCode, failure_of
-from conveyor_cli.options import (
-    DEFAULT_ENDPOINT,
-    DEFAULT_TIMEOUT_S,
-    ENDPOINT_VARIABLE,
-    OutputFormat,
-    Shared,
-    shared_options,
-)
+from conveyor_cli.options import OutputFormat, Shared, shared_options
 from conveyor_cli.tracing import command_span
 from conveyor_config import ConfigError
-from conveyor_grpc.channel import LeaderChannel, split_endpoints
+from conveyor_grpc.channel import split_endpoints
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError
+from conveyor_operations.connection import default_endpoints, router_channel
+from conveyor_operations.defaults import DEFAULT_TIMEOUT_S
 from conveyor_operations.errors import OperationError
-from conveyor_operations.identity import login, stay_logged_in, to_routers
 
 C = TypeVar("C")
 T = TypeVar("T")
-
-
-def routers_of_commands() -> str:
-    """Return where commands look for routers that are not told: by the environment, else those of
-    the cluster that the user is logged in to, else the usual one.
-    """
-    if given := os.environ.get(ENDPOINT_VARIABLE):
-        return given
-    known = login()
-    return ",".join(known.routers) if known is not None else DEFAULT_ENDPOINT
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +41,7 @@ class CommandContext:
             click.BadParameter: an endpoint is not ``host:port``.
         """
         shared = given.over(ctx.obj if isinstance(ctx.obj, Shared) else Shared())
-        text = shared.endpoint or routers_of_commands()
+        text = shared.endpoint or default_endpoints()
         try:
             endpoints = tuple(split_endpoints(text))
         except ValueError as error:
@@ -71,7 +54,7 @@ class CommandContext:
             command=ctx.command_path,
         )
 
-    def patient(self, seconds: float) -> "CommandContext":
+    def with_extra_time(self, seconds: float) -> "CommandContext":
         """The same with more time for the cluster, unless the user has said how much."""
         if self.timeout_given:
             return self
@@ -91,11 +74,8 @@ class CommandContext:
 
         # It returns nothing: asyncio makes a text of the result on its way out, and throws it away.
         async def connected() -> None:
-            security = to_routers(self.endpoints)
-            async with LeaderChannel(self.endpoints, security=security) as channel:
+            async with router_channel(self.endpoints) as channel:
                 found.append(await work(client(channel, timeout_s=self.timeout_s)))
-                if security is not None:
-                    await stay_logged_in(channel)
 
         try:
             with command_span(self.command):

@@ -10,13 +10,11 @@ from typing import Any, Literal, TypeVar
 
 import click
 
+from conveyor_operations.defaults import DEFAULT_ENDPOINT, DEFAULT_TIMEOUT_S, ENDPOINT_VARIABLE
+
 F = TypeVar("F", bound=Callable[..., Any])
 
 OutputFormat = Literal["table", "json", "yaml"]
-
-DEFAULT_ENDPOINT = "localhost:50051"
-DEFAULT_TIMEOUT_S = 10.0
-ENDPOINT_VARIABLE = "CONVEYOR_ENDPOINT"
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,8 @@ from conveyor_grpc.clients import RouterAdminClient, TapsClient
 from conveyor_grpc.errors import ControlError, InvalidRequestError, NotFoundError
 from conveyor_grpc.wire import taps_pb2 as wire
 from conveyor_operations.dead_letters.data import record_data, text_of
-from conveyor_operations.dead_letters.sidecars import Connect
+from conveyor_operations.dead_letters.sidecars import Connect, possible_holders
+from conveyor_operations.errors import UnavailableError
 from conveyor_registry.model import Pipeline, nearest, parse_document
 
 MASK = "***"
@@ -89,6 +90,30 @@ async def stages_shown(
     if kinds[stage].source is None:
         return (stage,)
     return [edge.to_stage for edge in pipeline.edges if edge.from_stage == stage]
+
+
+async def open_tap(
+    client: RouterAdminClient, request: wire.TapRequest, connect: Connect, on_trouble: OnTrouble
+) -> AsyncGenerator[wire.TappedRecords, None]:
+    """Find the sidecars that may run the pipeline, and return the stream of their records.
+
+    Raises:
+        UnavailableError: No such sidecar is registered.
+    """
+    sidecars = await possible_holders(client, request.pipeline)
+    endpoints = [one.endpoint for one in sidecars if not one.is_gone]
+    if not endpoints:
+        raise UnavailableError(f"no sidecar is registered for {request.pipeline}")
+    return passing(endpoints, request, connect, on_trouble)
+
+
+def require_reached(unreachable: Collection[str]) -> None:
+    """Raise `UnavailableError` if a tap could not connect to some sidecar addresses."""
+    if unreachable:
+        raise UnavailableError(
+            f"records may be missing: no connection to {', '.join(sorted(unreachable))}",
+            "check that the sidecars run and are reachable from here: `conveyor get sidecars`",
+        )
 
 
 async def passing(

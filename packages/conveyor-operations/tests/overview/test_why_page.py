@@ -27,7 +27,7 @@ def test_the_page_has_every_reason_and_no_other() -> None:
     reasons = {
         shown(call.args[1])
         for call in ast.walk(ast.parse(inspect.getsource(why)))
-        if isinstance(call, ast.Call) and getattr(call.func, "id", "") == "Finding"
+        if isinstance(call, ast.Call) and getattr(call.func, "id", "") == "Cause"
         # Not a former answer, or a silent sidecar, which has a section of its own.
         if not isinstance(call.args[1], ast.Attribute | ast.Call)
     }

@@ -12,22 +12,27 @@ from conveyor_cli.display.apply_outcomes import (
     outcome_lines,
     problem_lines,
 )
-from conveyor_cli.display.data_effects import (
-    ALL_STAGES,
-    after_rejection,
-    allow_reset_option,
-    can_ask,
-    unconfirmed,
-)
+from conveyor_cli.display.data_effects import allow_reset_option, can_ask
 from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_config import ConfigError, Manifests, ManifestsRefused, load_manifests
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.pipelines.applying import (
+    SECONDS_EACH,
+    invalid_manifests,
+    read_manifests,
+    require_documents,
+    submit,
+)
+from conveyor_operations.pipelines.rejections import (
+    ALL_STAGES,
+    after_rejection,
+    rejected,
+    rejection_message,
+    unconfirmed,
+)
 from conveyor_raft.cli.lazy_group import examples
-from conveyor_registry.model import AnyDocument, too_much
-
-SECONDS_EACH = 0.05
-"""What a document adds to the time that the cluster is given: ten times what it should take."""
+from conveyor_registry.model import AnyDocument
 
 files_option = click.option(
     "-f",
@@ -65,24 +70,19 @@ def apply(
     unless the stage has `renamedFrom: OLD-ID`, or you confirm the reset at the prompt or with
     --allow-reset.
     """
-    manifests = read(paths)
+    manifests = read_manifests(paths)
     for warning in manifests.warnings:
         _warn(str(warning))
 
-    sent = [document.canonical() for document in manifests.documents]
-    refusal = too_much(sent)
-    if refusal:
-        raise CommandFailed(refusal)
-
     def send(allowed: Sequence[str], *, dry_run: bool) -> wire.ApplyResponse:
-        return context.patient(len(sent) * SECONDS_EACH).run(
-            lambda client: client.apply(sent, dry_run=dry_run, allow_reset=allowed)
+        return context.with_extra_time(len(manifests) * SECONDS_EACH).run(
+            lambda client: submit(client, manifests.documents, dry_run=dry_run, allow_reset=allowed)
         )
 
     response = send(ALL_STAGES if allow_reset else (), dry_run=dry_run)
     losses = unconfirmed(response)
     # Ask only if confirming is all that the documents need.
-    if losses and not dry_run and can_ask() and not _rejected(send(losses, dry_run=True)):
+    if losses and not dry_run and can_ask() and not rejected(send(losses, dry_run=True)):
         for line in problem_lines(manifests, response):
             click.echo(line, err=True)
         click.confirm("Confirm the reset and apply?", abort=True, err=True)
@@ -95,18 +95,12 @@ def apply(
             click.echo(line)
     else:
         print_data(_data(manifests, before, response, dry_run), context.output)
-    refused = _rejected(response)
-    if refused:
-        noun = "document is" if refused == 1 else "documents are"
+    if rejected(response):
         raise CommandFailed(
-            f"{refused} {noun} refused; nothing was changed",
+            rejection_message(response),
             ExitCode.REFUSED,
             after_rejection(response, allow_reset=allow_reset),
         )
-
-
-def _rejected(response: wire.ApplyResponse) -> int:
-    return sum(one.outcome == wire.APPLY_OUTCOME_REFUSED for one in response.documents)
 
 
 @click.command(
@@ -128,12 +122,12 @@ def validate(context: CommandContext, *, paths: Sequence[str]) -> None:
         manifests = load_manifests(paths)
     except ManifestsRefused as error:
         if form == "table":
-            raise _refusal(error) from None
+            raise invalid_manifests(error) from None
         print_data({"kind": "ValidationResult", "valid": False, **_found(error.problems)}, form)
         raise click.exceptions.Exit(int(ExitCode.REFUSED)) from None
     except ConfigError as error:
         raise CommandFailed(str(error)) from None
-    _require_documents(manifests, paths)
+    require_documents(manifests, paths)
     if form != "table":
         found = _found(manifests.warnings)
         print_data({"kind": "ValidationResult", "valid": True, **found}, form)
@@ -142,33 +136,6 @@ def validate(context: CommandContext, *, paths: Sequence[str]) -> None:
         _warn(str(warning))
     for manifest in manifests:
         click.echo(f"{manifest.place_of()}: {manifest.document.key} is valid")
-
-
-def read(paths: Sequence[str]) -> Manifests:
-    """The documents in files.
-
-    Raises:
-        CommandFailed: with every problem of every file.
-    """
-    try:
-        manifests = load_manifests(paths)
-    except ManifestsRefused as error:
-        raise _refusal(error) from None
-    except ConfigError as error:
-        raise CommandFailed(str(error)) from None
-    _require_documents(manifests, paths)
-    return manifests
-
-
-def _require_documents(manifests: Manifests, paths: Sequence[str]) -> None:
-    if not len(manifests):
-        raise CommandFailed(f"no document in {', '.join(paths)}")
-
-
-def _refusal(error: ManifestsRefused) -> CommandFailed:
-    errors = sum(problem.is_error for problem in error.problems)
-    noun = "problem" if errors == 1 else "problems"
-    return CommandFailed(f"{errors} {noun}\n{error}", ExitCode.REFUSED, "correct the files")
 
 
 def _warn(text: str) -> None:

@@ -16,21 +16,15 @@ from conveyor_cli.arguments.qualified_names import qualified_pipeline, split_nam
 from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.display.output import print_data
 from conveyor_cli.errors import CommandFailed, ExitCode
-from conveyor_grpc.clients import RouterAdminClient
-from conveyor_operations.checkpoints.file import Checkpoint, CheckpointError, SavedStage
+from conveyor_operations.checkpoints.file import SavedStage
 from conveyor_operations.checkpoints.locations import (
     AnyCheckpoint,
-    is_bucket,
     listed,
     read,
-    store_failures,
 )
 from conveyor_operations.checkpoints.progress import Progress
-from conveyor_operations.checkpoints.reports import Reporter
 from conveyor_operations.checkpoints.restoring import restore
-from conveyor_operations.checkpoints.shared import SharedCheckpoint
-from conveyor_operations.checkpoints.taking import Taken, take_shared, take_whole
-from conveyor_operations.errors import OperationError
+from conveyor_operations.checkpoints.saving import Saved, Saver
 from conveyor_operations.overview.figures import typed_name
 from conveyor_operations.pipelines.positions import position_text
 from conveyor_operations.pipelines.reference import PipelineRef
@@ -108,24 +102,16 @@ def trigger(
     read has ended, and what has changed meanwhile is read, too. Tables that a handler writes by
     itself are not in it, nor is what sinks have written.
     """
-    place = PipelineRef(namespace, pipeline)
-    keeps_many = is_bucket(target) or target.endswith("/") or Path(target).is_dir()
-    if not keeps_many and (every_s or keep):
-        raise click.UsageError(f"--every and --keep need a folder or a URL: {target}/, for example")
+    saver = Saver(PipelineRef(namespace, pipeline), target, _say, every_s or 0.0)
+    if not saver.is_incremental and (every_s or keep):
+        raise click.UsageError(f"--every and --keep need a directory or a URL, such as {target}/")
     end_in_order()
-    path = Path(target).expanduser()
-    reporter = Reporter(place, target if keeps_many else f"{path.parent}", _say, every_s or 0.0)
+    reporter = saver.reporter
 
     def taken() -> None:
-        try:
-            if keeps_many:
-                _trigger_shared(context, place, reporter, drain_timeout_s)
-                if keep is not None:
-                    _remove_older(context, reporter, keep)
-            else:
-                _trigger_whole(context, place, path, reporter, drain_timeout_s)
-        except (OSError, CheckpointError) as error:
-            raise CommandFailed(f"no checkpoint is written: {error}", ExitCode.REFUSED) from error
+        _tell(context, context.run(lambda client: saver.save(client, drain_timeout_s)))
+        if keep is not None:
+            context.run(lambda client: saver.prune(client, keep))
 
     if every_s:
         try:
@@ -164,61 +150,17 @@ def end_in_order() -> None:
         signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
 
 
-def _trigger_whole(
-    context: CommandContext,
-    place: PipelineRef,
-    path: Path,
-    reporter: Reporter,
-    drain_timeout_s: float,
-) -> None:
-    if path.exists():
-        raise CommandFailed(f"{path} exists", ExitCode.REFUSED, "choose another name")
-
-    async def work(client: RouterAdminClient) -> Taken:
-        async with reporter.attempt(client):
-            taken = await take_whole(client, place, path, drain_timeout_s, Progress(_say))
-            reporter.stored(taken.rested_s)
-        return taken
-
-    taken = context.run(work)
-    _tell(context, f"{path}", Checkpoint(path), taken)
-
-
-def _trigger_shared(
-    context: CommandContext, place: PipelineRef, reporter: Reporter, drain_timeout_s: float
-) -> None:
-    async def work(client: RouterAdminClient) -> tuple[SharedCheckpoint, Taken]:
-        async with reporter.attempt(client):
-            shelf = reporter.shelf(client)
-            found, taken = await take_shared(client, place, shelf, drain_timeout_s, Progress(_say))
-            reporter.stored(taken.rested_s)
-        return found, taken
-
-    found, taken = context.run(work)
-    _tell(context, found.name, found, taken)
-
-
-def _remove_older(context: CommandContext, reporter: Reporter, keep: int) -> None:
-    try:
-        with store_failures():
-            context.run(lambda client: reporter.shelf(client).keep(keep))
-    except (CheckpointError, CommandFailed, OperationError) as error:
-        _say(f"older checkpoints stay where they are: {error}")
-
-
-def _tell(context: CommandContext, name: str, found: AnyCheckpoint, taken: Taken) -> None:
-    for stage in found.header.stages:
-        if stage.own_tables:
-            _say(f"stage {stage.stage} also writes tables by itself, which are not in it")
+def _tell(context: CommandContext, saved: Saved) -> None:
+    name, found, paused_s = saved
     if context.output == "table":
         new = f"{size_of(found.new_bytes)} new of " if found.new_bytes < found.size else ""
         click.echo(
             f"{name}: {len(found.header.positions)} positions,"
             f" {sum(found.entries.values())} new entries of state, {new}{size_of(found.size)};"
-            f" the pipeline rested for {taken.rested_s:.1f} s"
+            f" the pipeline rested for {paused_s:.1f} s"
         )
         return
-    seconds = round(taken.rested_s, 3)
+    seconds = round(paused_s, 3)
     print_data({"name": name, **_data(found), "rested_seconds": seconds}, context.output)
 
 

@@ -9,7 +9,6 @@ import click
 
 from conveyor_cli.arguments.kinds import KindParam
 from conveyor_cli.arguments.qualified_names import split_name
-from conveyor_cli.commands.apply import read
 from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.display.data_effects import effect_data, effect_lines
 from conveyor_cli.display.forecast_views import FORECAST_S, forecast_data, forecast_lines
@@ -18,6 +17,7 @@ from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import NotFoundError
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.pipelines.applying import read_manifests
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DEFAULT_NAMESPACE, DOCUMENT_KINDS, DocumentKey
 
@@ -89,7 +89,7 @@ def delete(
         deadline = time.monotonic() + (context.timeout_s if wait and not dry_run else 0)
         return answers, [await _gone(client, key, deadline) for key in keys]
 
-    patient = context.patient(FORECAST_S) if dry_run else context
+    patient = context.with_extra_time(FORECAST_S) if dry_run else context
     answers, gone = patient.run(work)
     words = [_outcome(answer, done, dry_run) for answer, done in zip(answers, gone, strict=True)]
     if context.output != "table":
@@ -145,7 +145,7 @@ def _keys(
     if paths:
         if kind or name:
             raise click.UsageError("give either KIND and NAME, or -f, not both")
-        return [document.key for document in read(paths).documents]
+        return [document.key for document in read_manifests(paths).documents]
     if not kind or not name:
         raise click.UsageError("give KIND and NAME, or -f")
     kind = _KINDS[kind]

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from conveyor_cli.errors import CommandFailed, ExitCode
-from conveyor_cli.options import ENDPOINT_VARIABLE
+from conveyor_operations.defaults import ENDPOINT_VARIABLE
 from conveyor_raft.cli.lazy_group import examples
 
 KEPT = (ENDPOINT_VARIABLE, "CONVEYOR_SECRETS_DIR")

@@ -1,10 +1,8 @@
 """``conveyor dlq``: dead letters of a pipeline, seen, sent on their way again, dropped."""
 
 import asyncio
-import secrets
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import aclosing
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -19,6 +17,12 @@ from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_operations.dead_letters.data import groups as groups_of
 from conveyor_operations.dead_letters.data import letter as letter_data
+from conveyor_operations.dead_letters.requests import (
+    list_groups,
+    new_redrive_id,
+    require_responses,
+    run_redrive,
+)
 from conveyor_operations.dead_letters.sidecars import (
     Answers,
     Holder,
@@ -27,9 +31,7 @@ from conveyor_operations.dead_letters.sidecars import (
     ask,
     letter_name,
     possible_holders,
-    redrive_request,
 )
-from conveyor_operations.dead_letters.sidecars import redrive as redriving
 from conveyor_operations.identity import sidecar_channel
 from conveyor_operations.overview.figures import dead_letters_command
 from conveyor_raft.cli.lazy_group import examples
@@ -126,7 +128,7 @@ def ls(
         complete = bool(answers.given) and not answers.away
         print_data({**data, "away": away, "complete": complete}, context.output)
     say_away(answers.away)
-    _fail_if_unknown(wanted.pipeline, answers.away, asked=bool(answers.given))
+    require_responses(wanted.pipeline, answers.away, asked=bool(answers.given))
 
 
 @dlq.command(
@@ -172,7 +174,7 @@ def show(context: CommandContext, *, pipeline: str, letter: str, namespace: str)
     chosen, found, away = context.run(work)
     say_away(away)
     if not found.pipeline:
-        _fail_if_unknown(name, away)
+        require_responses(name, away)
         raise CommandFailed(
             f"{name} has no dead letter {letter!r}",
             ExitCode.NOT_FOUND,
@@ -231,16 +233,36 @@ def redrive(
     it if a replay has already processed it. With --to it gets a new ID.
     """
     wanted = _wanted(f"{namespace}/{pipeline}", stage, group, predicate, letters)
-    replay = f"redrive-{secrets.token_hex(4)}"
-    options = {"to_stage": to_stage, "rate": rate or 0, "dry_run": dry_run}
-    done = context.run(lambda client: _redrive(client, wanted, replay, options))
+    replay = new_redrive_id()
+
+    async def work(client: RouterAdminClient) -> Redrive:
+        try:
+            return await run_redrive(
+                client,
+                wanted,
+                sidecar_channel,
+                _show_progress,
+                replay=replay,
+                to_stage=to_stage,
+                rate=rate or 0,
+                dry_run=dry_run,
+            )
+        except asyncio.CancelledError:
+            if not dry_run:
+                click.echo(
+                    "\nrecords already sent will be processed; the other dead letters are kept",
+                    err=True,
+                )
+            raise
+
+    done = context.run(work)
     total, away = done.total, done.away
     left: dict[str, Any] = {"unfit": total.unfit, "stray": total.stray}
     if dry_run:
         data = {"dry_run": True, "letters": total.sent, "repeated": total.repeated, **left}
         _print_result(context, data, letter_views.would_be_redriven(total))
         say_away(away)
-        _fail_if_unknown(wanted.pipeline, away)
+        require_responses(wanted.pipeline, away)
         return
     data = {
         "replay": replay,
@@ -315,43 +337,7 @@ def drop(
 async def _groups(
     context: CommandContext, client: RouterAdminClient, wanted: Wanted
 ) -> Answers[wire.ListGroupsResponse]:
-    """Ask all sidecars for their groups; a pipeline that nobody knows is an error."""
-    asked = await possible_holders(client, wanted.pipeline)
-    answers = await ask(
-        asked,
-        wanted,
-        lambda one, selection: one.groups(selection),
-        sidecar_channel,
-        timeout_s=context.timeout_s,
-    )
-    if not any(response.groups for response in answers.given.values()):
-        namespace, _, name = wanted.pipeline.partition("/")
-        await client.get("Pipeline", name, namespace=namespace)
-    return answers
-
-
-async def _redrive(
-    client: RouterAdminClient, wanted: Wanted, replay: str, options: Mapping[str, Any]
-) -> Redrive:
-    """Redrive, and show how far it is; return how far it came."""
-    request = await redrive_request(client, wanted.pipeline, replay=replay, **options)
-    if request.to_stage and request.to_stage not in request.stages:
-        raise CommandFailed(
-            f"records cannot begin at stage {request.to_stage!r} of {wanted.pipeline}",
-            ExitCode.REFUSED,
-            f"--to takes one of: {', '.join(request.stages)}",
-        )
-    state = Redrive()
-    try:
-        async with aclosing(redriving(client, wanted, request, sidecar_channel)) as following:
-            async for state in following:
-                if not request.dry_run and state.holder is not None:
-                    _show_progress(state.holder, state.latest)
-    except asyncio.CancelledError:
-        if not request.dry_run:
-            click.echo("\nwhat was sent is seen through; the rest stays", err=True)
-        raise
-    return state
+    return await list_groups(client, wanted, sidecar_channel, timeout_s=context.timeout_s)
 
 
 def _show_progress(holder: Holder, progress: wire.RedriveProgress) -> None:
@@ -399,24 +385,6 @@ def say_away(away: Sequence[Holder]) -> None:
         elif holder.removed:
             why = "has left the cluster"
         click.secho(f"sidecar {shown(holder.sidecar_id)} {why}{had}", fg="yellow", err=True)
-
-
-def _fail_if_unknown(pipeline: str, away: Sequence[Holder], *, asked: bool = True) -> None:
-    """Fail unless every sidecar that may hold letters has responded, and there is one."""
-    if away:
-        names = ", ".join(dict.fromkeys(holder.sidecar_id for holder in away))
-        raise CommandFailed(
-            f"the dead letters of {pipeline} on {names} are unknown",
-            ExitCode.UNAVAILABLE,
-            "start each with its data directory, check that its address is reachable from here, and"
-            " retry",
-        )
-    if not asked:
-        raise CommandFailed(
-            f"the dead letters of {pipeline} are unknown: its namespace has no registered sidecar",
-            ExitCode.UNAVAILABLE,
-            "sidecars store the dead letters; start them with their data directories, and retry",
-        )
 
 
 def exit_if_partial(away: Sequence[Holder], failed: int = 0) -> None:

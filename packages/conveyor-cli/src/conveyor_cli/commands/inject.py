@@ -126,7 +126,7 @@ def inject(
     sidecar = SidecarContainer(
         image, routers, port, metrics_port, health_port, variables, data_volume, insecure, secrets
     )
-    outcomes: list[injection.Outcome] = []
+    outcomes: list[injection.InjectionResult] = []
 
     def change(document: Any) -> bool:
         found = [

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 import click
 
-from conveyor_cli.commands.apply import SECONDS_EACH, files_option, read
+from conveyor_cli.commands.apply import files_option
 from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.display.apply_outcomes import (
     change_lines,
@@ -15,12 +15,7 @@ from conveyor_cli.display.apply_outcomes import (
     document_data,
     problem_lines,
 )
-from conveyor_cli.display.data_effects import (
-    ALL_STAGES,
-    after_rejection,
-    allow_reset_option,
-    effect_lines,
-)
+from conveyor_cli.display.data_effects import allow_reset_option, effect_lines
 from conveyor_cli.display.forecast_views import (
     FORECAST_S,
     forecast_data,
@@ -32,6 +27,8 @@ from conveyor_cli.errors import CommandFailed, ExitCode, shown
 from conveyor_config import Manifests
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.pipelines.applying import SECONDS_EACH, read_manifests
+from conveyor_operations.pipelines.rejections import ALL_STAGES, after_rejection
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import too_much
 
@@ -66,7 +63,7 @@ def plan(context: CommandContext, *, paths: Sequence[str], allow_reset: bool) ->
     It ends with exit code 0 if an apply would change nothing, with 6 if it would change something,
     and with 1 if it would be rejected.
     """
-    manifests = read(paths)
+    manifests = read_manifests(paths)
     for warning in manifests.warnings:
         click.secho(shown(str(warning)), fg="yellow", err=True)
     sent = [document.canonical() for document in manifests.documents]
@@ -78,7 +75,7 @@ def plan(context: CommandContext, *, paths: Sequence[str], allow_reset: bool) ->
         allowed = ALL_STAGES if allow_reset else ()
         return await client.apply(sent, dry_run=True, forecast=True, allow_reset=allowed)
 
-    response = context.patient(FORECAST_S + len(sent) * SECONDS_EACH).run(work)
+    response = context.with_extra_time(FORECAST_S + len(sent) * SECONDS_EACH).run(work)
     for line in problem_lines(manifests, response):
         click.echo(line, err=True)
     outcomes = Counter(answer.outcome for answer in response.documents)

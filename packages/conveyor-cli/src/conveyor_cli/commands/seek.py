@@ -1,7 +1,6 @@
 """``conveyor seek``: where a source reads on."""
 
-from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from collections.abc import Sequence
 
 import click
 
@@ -10,8 +9,7 @@ from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.display.assignment_views import position_data
 from conveyor_cli.display.data_effects import can_ask, effect_data, effect_lines
 from conveyor_cli.display.output import print_data
-from conveyor_cli.errors import CommandFailed, ExitCode, shown
-from conveyor_grpc.clients import RouterAdminClient
+from conveyor_cli.errors import shown
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_grpc.wire import checkpoint_pb2
 from conveyor_operations.pipelines.positions import (
@@ -19,8 +17,9 @@ from conveyor_operations.pipelines.positions import (
     PositionError,
     check,
     position_text,
-    sought,
 )
+from conveyor_operations.pipelines.reference import PipelineRef
+from conveyor_operations.pipelines.seeking import seek_source
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DEFAULT_NAMESPACE
 
@@ -95,37 +94,25 @@ def seek(
     them again.
     """
 
-    async def work(client: RouterAdminClient, only_look: bool) -> wire.SeekResponse:
-        ask = partial(
-            client.seek,
-            pipeline,
-            namespace=namespace,
-            stage=stage,
-            partitions=partitions,
-            reset_state=reset_state,
-        )
-        if reset_state and not (await ask(dry_run=True)).reset_state:
-            raise CommandFailed(
-                "the leading router runs a release that cannot reset state; nothing was changed",
-                ExitCode.REFUSED,
-                "upgrade the routers",
+    def run(*, dry_run: bool) -> wire.SeekResponse:
+        return context.run(
+            lambda client: seek_source(
+                client,
+                PipelineRef(namespace, pipeline),
+                target,
+                stage=stage,
+                partitions=partitions,
+                reset_state=reset_state,
+                dry_run=dry_run,
             )
-        if target == START:
-            return await ask(dry_run=only_look)
-        chosen = (await ask(dry_run=True)).before
-        if len(chosen) != 1:  # the router says which there are
-            return await ask(position=target.encode(), dry_run=True)
-        place = sought(target, await _committed(client, chosen[0]))
-        if isinstance(place, int):
-            return await ask(offset=place, dry_run=only_look)
-        return await ask(position=place, dry_run=only_look)
+        )
 
     if not (yes or dry_run) and can_ask():
-        found = _run(context, lambda client: work(client, True))
+        found = run(dry_run=True)
         moves = [f"  {_move(one, target)}" for one in found.before]
         listed = "\n".join([*moves, *effect_lines(found.effects)])
         click.confirm(f"Read on elsewhere?\n{listed}\n", abort=True, err=True)
-    answer = _run(context, lambda client: work(client, dry_run))
+    answer = run(dry_run=dry_run)
     if context.output == "table":
         for one in answer.before:
             click.echo(f"{_move(one, target)}{' (dry run)' if dry_run else ''}")
@@ -139,31 +126,6 @@ def seek(
         "effects": effect_data(answer.effects),
     }
     print_data(data, context.output)
-
-
-def _run(
-    context: CommandContext, work: Callable[[RouterAdminClient], Awaitable[wire.SeekResponse]]
-) -> wire.SeekResponse:
-    try:
-        return context.run(work)
-    except PositionError as mistake:
-        raise CommandFailed(
-            str(mistake), next_move="`conveyor get positions` shows how the source writes them"
-        ) from None
-
-
-async def _committed(
-    client: RouterAdminClient, partition: checkpoint_pb2.Position
-) -> checkpoint_pb2.Position | None:
-    """Return the last committed position: the partition's, else another one's of its source."""
-    if partition.HasField("position"):
-        return partition
-    namespace, _, name = partition.pipeline.partition("/")
-    status = await client.pipeline_status(name, namespace=namespace)
-    others = [
-        one for one in status.positions if one.stage == partition.stage and one.HasField("position")
-    ]
-    return max(others, key=lambda one: one.committed_at.ToNanoseconds(), default=None)
 
 
 def _move(before: checkpoint_pb2.Position, target: str) -> str:

@@ -7,9 +7,8 @@ from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.display.cluster_view import IN_FULL_MAX, rendered
 from conveyor_cli.display.output import print_data, print_lines
 from conveyor_cli.display.watching import watch
-from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_grpc.clients import RouterAdminClient
-from conveyor_operations.overview.cluster import ClusterView, look
+from conveyor_operations.overview.cluster import ClusterView, look, require_available
 from conveyor_operations.overview.data import structured
 from conveyor_raft.cli.lazy_group import examples
 
@@ -77,15 +76,4 @@ def status(
         print_lines(rendered(view))
     else:
         print_data(structured(view), context.output)
-    if view.hindrance:
-        raise CommandFailed(
-            "the routers cannot agree on anything now",
-            ExitCode.UNAVAILABLE,
-            view.remedy,
-        )
-    if view.trouble:
-        raise CommandFailed(
-            f"the state of pipelines and sidecars is unknown: {view.trouble}",
-            ExitCode.UNAVAILABLE,
-            "retry, or give a longer --timeout",
-        )
+    require_available(view)

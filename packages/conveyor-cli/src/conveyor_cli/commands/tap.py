@@ -13,13 +13,12 @@ from conveyor_cli.arguments.qualified_names import check_namespace, explicit_nam
 from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.display.output import SCHEMA_VERSION, dumped
 from conveyor_cli.display.tapped_records import as_line
-from conveyor_cli.errors import CommandFailed, ExitCode, shown
+from conveyor_cli.errors import shown
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError, DeniedError, NotFoundError
 from conveyor_grpc.wire import taps_pb2 as wire
-from conveyor_operations.dead_letters.sidecars import possible_holders
 from conveyor_operations.identity import sidecar_channel
-from conveyor_operations.taps import as_data, passing, stages_shown
+from conveyor_operations.taps import as_data, open_tap, require_reached, stages_shown
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_registry.model import DEFAULT_NAMESPACE
 
@@ -75,14 +74,11 @@ def tap(
     async def work(client: RouterAdminClient) -> None:
         pipeline, stages = await _target(client, place, namespace)
         request = wire.TapRequest(pipeline=pipeline, stages=stages, filter=predicate)
-        sidecars = await possible_holders(client, request.pipeline)
-        places = [one.endpoint for one in sidecars if not one.is_gone]
-        if not places:
-            raise CommandFailed(f"no sidecar is registered for {pipeline}", ExitCode.UNAVAILABLE)
+        tapped = await open_tap(client, request, sidecar_channel, look.note_trouble)
         try:
             async with (
                 asyncio.timeout(for_s),
-                aclosing(passing(places, request, sidecar_channel, look.note_trouble)) as following,
+                aclosing(tapped) as following,
             ):
                 async for some in following:
                     if look.show(some):
@@ -96,12 +92,8 @@ def tap(
         if look.passed > look.shown:
             looked_at = f"{look.looked_at} of {look.passed} records were looked at"
             click.echo(f"{looked_at}, {look.shown} shown", err=True)
-    if look.unreachable and look.shown != limit:
-        raise CommandFailed(
-            f"records may be missing: no connection to {', '.join(sorted(look.unreachable))}",
-            ExitCode.UNAVAILABLE,
-            "check that the sidecars run and are reachable from here: `conveyor get sidecars`",
-        )
+    if look.shown != limit:
+        require_reached(look.unreachable)
 
 
 async def _target(

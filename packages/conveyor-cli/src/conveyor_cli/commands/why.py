@@ -1,8 +1,5 @@
 """``conveyor why``: one sentence on why a pipeline is slow or stuck."""
 
-import asyncio
-import time
-
 import click
 
 from conveyor_cli.arguments.qualified_names import qualified_pipeline
@@ -10,12 +7,9 @@ from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.display.lines import Text
 from conveyor_cli.display.output import print_data, print_lines
 from conveyor_cli.errors import ExitCode, shown
-from conveyor_grpc.clients import RouterAdminClient
-from conveyor_operations.overview.diagnosis import Diagnosis, diagnose
+from conveyor_operations.overview.diagnosis import explain_pipeline
 from conveyor_operations.overview.why import Explanation
 from conveyor_raft.cli.lazy_group import examples
-
-POLL_S = 0.5
 
 
 @click.command(
@@ -36,30 +30,14 @@ def why(context: CommandContext, *, pipeline: str, namespace: str) -> None:
     Records that are dead-lettered or dropped are reported, too. The command exits with 4 if there
     is no leader, if the routers' disks are full, or if a sidecar of the pipeline does not report.
     """
-
-    async def fetch(client: RouterAdminClient) -> tuple[Explanation, ExitCode]:
-        deadline = time.monotonic() + context.timeout_s
-        while True:
-            diagnosis = await diagnose(client, context.endpoints, pipeline, namespace)
-            if not _awaits_first_report(diagnosis) or time.monotonic() >= deadline:
-                break
-            await asyncio.sleep(POLL_S)
-        found = diagnosis.explanation
-        unavailable = found.culprit == "routers" or found.unknown
-        return found, ExitCode.UNAVAILABLE if unavailable else ExitCode.DONE
-
-    found, code = context.run(fetch)
-    _show(context, found)
-    if code:
-        raise click.exceptions.Exit(int(code))
-
-
-def _awaits_first_report(diagnosis: Diagnosis) -> bool:
-    """Whether the answer depends on a heartbeat that is due, as just after an election."""
-    silent = [one for status in diagnosis.view.pipelines for one in status.silent_sidecars]
-    return diagnosis.explanation.unknown and not any(
-        one.stages and one.HasField("silent_ms") for one in silent
+    found = context.run(
+        lambda client: explain_pipeline(
+            client, context.endpoints, pipeline, namespace, timeout_s=context.timeout_s
+        )
     )
+    _show(context, found)
+    if found.culprit == "routers" or found.unknown:
+        raise click.exceptions.Exit(int(ExitCode.UNAVAILABLE))
 
 
 def _show(context: CommandContext, found: Explanation) -> None:

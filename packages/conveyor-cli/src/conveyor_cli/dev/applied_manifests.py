@@ -19,13 +19,13 @@ from pathlib import Path
 from conveyor_cli.dev.project import near
 from conveyor_cli.dev.screen import Screen
 from conveyor_cli.display.apply_outcomes import document_before, outcome_lines, problem_lines
-from conveyor_cli.display.data_effects import unconfirmed
 from conveyor_cli.errors import shown
 from conveyor_config import ConfigError, Manifests, load_manifests
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError, NotFoundError
 from conveyor_grpc.wire.admin_pb2 import APPLY_OUTCOME_REFUSED
 from conveyor_operations.pipelines.pausing import enable
+from conveyor_operations.pipelines.rejections import unconfirmed
 from conveyor_registry.core.data_effects import EffectKind
 
 NAME = "manifests"

@@ -18,7 +18,6 @@ from pathlib import Path
 
 from watchfiles import PythonFilter, awatch
 
-from conveyor_cli.context import routers_of_commands
 from conveyor_cli.dev.applied_manifests import NAME as MANIFESTS
 from conveyor_cli.dev.applied_manifests import AppliedManifests
 from conveyor_cli.dev.guard import guard
@@ -30,7 +29,6 @@ from conveyor_cli.dev.service_processes import ServiceProcesses
 from conveyor_cli.dev.state_directory import NAME as STATE_FOLDER
 from conveyor_cli.dev.state_directory import state_folder
 from conveyor_cli.errors import shown
-from conveyor_cli.options import ENDPOINT_VARIABLE
 from conveyor_cli.processes import (
     LocalCluster,
     LocalProcess,
@@ -44,6 +42,8 @@ from conveyor_grpc.channel import LeaderChannel
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.connection import default_endpoints
+from conveyor_operations.defaults import ENDPOINT_VARIABLE
 from conveyor_operations.overview.listing import pipeline_statuses
 from conveyor_sdk.push_client import sidecar_address
 
@@ -194,7 +194,7 @@ class DevSession:
         self._sidecar.start()
         self._guard.watch(self._sidecar.pid, self._router.pid)
         address = self._cluster.endpoints
-        found = routers_of_commands().replace("localhost", "127.0.0.1") == address
+        found = default_endpoints().replace("localhost", "127.0.0.1") == address
         hint = "" if found else f"; for other commands: export {ENDPOINT_VARIABLE}={address}"
         self._screen.say("router", f"started at {address}{hint}")
         found = sidecar_address(os.environ) == self._beside

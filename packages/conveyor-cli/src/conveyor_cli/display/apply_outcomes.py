@@ -10,6 +10,7 @@ from conveyor_cli.errors import shown
 from conveyor_config import Manifest, Manifests
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_grpc.wire.errors_pb2 import SEVERITY_ERROR
+from conveyor_operations.pipelines.rejections import outcome_word
 from conveyor_registry.model import (
     AnyDocument,
     Change,
@@ -21,19 +22,7 @@ from conveyor_registry.model import (
 
 CHANGES_MAX = 50
 
-_OUTCOMES = {
-    wire.APPLY_OUTCOME_CREATED: "created",
-    wire.APPLY_OUTCOME_UPDATED: "updated",
-    wire.APPLY_OUTCOME_UNCHANGED: "unchanged",
-    wire.APPLY_OUTCOME_REFUSED: "refused",
-    wire.APPLY_OUTCOME_SKIPPED: "skipped",
-}
 _COLOURS = {"created": "green", "updated": "yellow", "refused": "red"}
-
-
-def outcome_word(answer: wire.AppliedDocument) -> str:
-    """``created``, ``updated``, ``unchanged``, ``refused`` or ``skipped``."""
-    return _OUTCOMES.get(answer.outcome, "unknown")
 
 
 def document_before(answer: wire.AppliedDocument) -> AnyDocument | None:

@@ -10,8 +10,6 @@ from conveyor_cli.errors import shown
 from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_registry.core.data_effects import EffectKind
 
-ALL_STAGES = ("*",)
-
 allow_reset_option = click.option(
     "--allow-reset",
     is_flag=True,
@@ -41,24 +39,6 @@ def effect_data(effects: Iterable[wire.DataEffect]) -> list[dict[str, Any]]:
         }
         for one in effects
     ]
-
-
-def unconfirmed(response: wire.ApplyResponse) -> list[str]:
-    """Return the stages of rejected documents that would lose data, as `allow_reset` takes them."""
-    return [
-        f"{answer.namespace}/{answer.name}/{one.stage}"
-        for answer in response.documents
-        if answer.outcome == wire.APPLY_OUTCOME_REFUSED
-        for one in answer.effects
-        if one.needs_confirmation
-    ]
-
-
-def after_rejection(response: wire.ApplyResponse, *, allow_reset: bool) -> str:
-    """Return what the user can do about a rejected apply."""
-    if unconfirmed(response) and not allow_reset:
-        return "correct the files, or confirm the reset with --allow-reset"
-    return "correct the files"
 
 
 def can_ask() -> bool:

@@ -46,7 +46,7 @@ class PodMistake(Exception):  # noqa: N818
     """The pods of an object cannot have a sidecar as they are; the message says what to do."""
 
 
-class Outcome(NamedTuple):
+class InjectionResult(NamedTuple):
     """What became of one object that makes pods."""
 
     name: str
@@ -66,7 +66,7 @@ def workloads(document: Any) -> Iterator[Data]:
             yield from workloads(item)
 
 
-def inject(workload: Data, sidecar: SidecarContainer) -> Outcome:
+def inject(workload: Data, sidecar: SidecarContainer) -> InjectionResult:
     """Have the pods of an object run a sidecar beside their services.
 
     Raises:
@@ -75,7 +75,9 @@ def inject(workload: Data, sidecar: SidecarContainer) -> Outcome:
     name, template = _named(workload), _template(workload)
     pod = template["spec"]
     if pod.get("hostNetwork"):
-        return Outcome(name, "skipped", "hostNetwork: its ports are those of the whole machine")
+        return InjectionResult(
+            name, "skipped", "hostNetwork: its ports are those of the whole machine"
+        )
     claims = (workload.get("spec") or {}).get("volumeClaimTemplates") or ()
     volumes = {
         one["name"] for one in (*(pod.get("volumes") or ()), *(c["metadata"] for c in claims))
@@ -97,10 +99,10 @@ def inject(workload: Data, sidecar: SidecarContainer) -> Outcome:
         metadata["labels"] = {}
     metadata["labels"][LABEL[0]] = LABEL[1]
     word = "unchanged" if template == before else "injected"
-    return Outcome(name, word, "" if sidecar.variables else _unseen(pod))
+    return InjectionResult(name, word, "" if sidecar.variables else _unseen(pod))
 
 
-def remove(workload: Data) -> Outcome:
+def remove(workload: Data) -> InjectionResult:
     """Take out all that `inject` has added.
 
     Raises:
@@ -119,7 +121,7 @@ def remove(workload: Data) -> Outcome:
         del metadata["labels"]
         if not metadata:
             del template["metadata"]
-    return Outcome(name, "removed" if removed else "unchanged")
+    return InjectionResult(name, "removed" if removed else "unchanged")
 
 
 def _named(workload: Data) -> str:

@@ -13,8 +13,8 @@ import gzip
 import json
 import tempfile
 import zlib
-from collections.abc import Awaitable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
@@ -44,7 +44,7 @@ _VERSIONS = "/versions/"
 _MOVE = "`conveyor checkpoint ls` shows what there is"
 
 
-class Kept(NamedTuple):
+class StoredCheckpoint(NamedTuple):
     """A checkpoint as it is listed."""
 
     name: str
@@ -74,7 +74,7 @@ def shelf_of(place: str, pipeline: str) -> Shelf:
     return Shelf(_store(place), prefix, name)
 
 
-def listed(place: str) -> Sequence[Kept]:
+def listed(place: str) -> Sequence[StoredCheckpoint]:
     """Return the checkpoints in a folder or a bucket, the newest first.
 
     Raises:
@@ -97,19 +97,39 @@ def read(name: str, *, states: bool = False) -> Iterator[AnyCheckpoint]:
     Raises:
         OperationError: There is none, or it is not whole.
     """
-    with tempfile.TemporaryDirectory() as folder:
+    with _workspace() as directory:
+        yield told(_load(name, directory, states=states))
+
+
+@asynccontextmanager
+async def open_checkpoint(name: str) -> AsyncIterator[AnyCheckpoint]:
+    """Like `read`, for callers that run in an event loop."""
+    with _workspace() as directory:
+        with store_failures():
+            found = await _load(name, directory, states=False)
+        yield found
+
+
+@contextmanager
+def _workspace() -> Iterator[Path]:
+    """Provide a directory for downloads, and report a corrupt checkpoint as `RejectedError`."""
+    with tempfile.TemporaryDirectory() as directory:
         try:
-            if is_bucket(name):
-                found = told(_fetched(name, Path(folder)))
-            elif Path(name).is_file():
-                found = _opened(Path(name), Path(folder))
-            else:
-                raise MissingError(f"there is no file {name}", _MOVE)
-            if states:
-                told(found.fetch(found.stages))
-            yield found
+            yield Path(directory)
         except CheckpointError as error:
             raise RejectedError(str(error)) from error
+
+
+async def _load(name: str, directory: Path, *, states: bool) -> AnyCheckpoint:
+    if is_bucket(name):
+        found = await _fetched(name, directory)
+    elif await asyncio.to_thread(Path(name).is_file):
+        found = await asyncio.to_thread(_opened, Path(name), directory)
+    else:
+        raise MissingError(f"there is no file {name}", _MOVE)
+    if states:
+        await found.fetch(found.stages)
+    return found
 
 
 def told(work: Awaitable[T]) -> T:
@@ -183,19 +203,19 @@ async def _numbered(name: str, archive: Archive, number: str, folder: Path) -> C
     raise UnreadableObject(f"there is no checkpoint {name}")
 
 
-def _in_folder(folder: Path) -> Iterator[Kept]:
+def _in_folder(folder: Path) -> Iterator[StoredCheckpoint]:
     for path in folder.rglob(f"*{SUFFIX}"):
         size = path.stat().st_size
         try:
             yield _kept(f"{path}", _opened(path, path.parent))
         except CheckpointError:
-            yield Kept(f"{path}", "", 0, size, size)
+            yield StoredCheckpoint(f"{path}", "", 0, size, size)
 
 
-async def _in_bucket(url: str) -> list[Kept]:
+async def _in_bucket(url: str) -> list[StoredCheckpoint]:
     store = _store(url)
     keys = await store.list("")
-    found: list[Kept] = []
+    found: list[StoredCheckpoint] = []
     names = [key for key in keys if key.endswith(SUFFIX)]
     for first in range(0, len(names), READ_AT_ONCE):
         some = names[first : first + READ_AT_ONCE]
@@ -206,17 +226,17 @@ async def _in_bucket(url: str) -> list[Kept]:
         for one in await Archive(store, pipeline).versions():
             facts: Any = one.facts
             name = f"{url}#{pipeline}/{one.number}"
-            found.append(Kept(name, pipeline, facts["taken_ms"], one.size, one.size))
+            found.append(StoredCheckpoint(name, pipeline, facts["taken_ms"], one.size, one.size))
     return found
 
 
-def _in_object(name: str, body: bytes) -> Kept:
+def _in_object(name: str, body: bytes) -> StoredCheckpoint:
     try:
         return _kept(name, SharedCheckpoint(name, header_of(name, body)))
     except CheckpointError:
-        return Kept(name, "", 0, len(body), len(body))
+        return StoredCheckpoint(name, "", 0, len(body), len(body))
 
 
-def _kept(name: str, found: AnyCheckpoint) -> Kept:
+def _kept(name: str, found: AnyCheckpoint) -> StoredCheckpoint:
     header = found.header
-    return Kept(name, header.pipeline, header.taken_ms, found.new_bytes, found.size)
+    return StoredCheckpoint(name, header.pipeline, header.taken_ms, found.new_bytes, found.size)

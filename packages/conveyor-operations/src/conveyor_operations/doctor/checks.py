@@ -54,9 +54,9 @@ class Finding:
     """One thing that is not as it should be."""
 
     severity: Severity
-    about: str
-    what: str
-    move: str
+    subject: str
+    problem: str
+    remedy: str
 
 
 def examined(view: ClusterView) -> list[Finding]:
@@ -345,7 +345,7 @@ def _together(findings: Iterable[Finding]) -> Iterator[Finding]:
     """Make one of those that say the same about several processes."""
     names: defaultdict[tuple[Severity, str, str], list[str]] = defaultdict(list)
     for one in findings:
-        names[one.severity, one.what, one.move].append(one.about)
+        names[one.severity, one.problem, one.remedy].append(one.subject)
     for (severity, what, move), about in names.items():
         yield Finding(severity, _listed(about), what, move)
 

@@ -92,7 +92,7 @@ def _about(view: ClusterView) -> Iterator[str]:
     if view.hindrance:
         yield f"nothing can be agreed on: {view.hindrance}"
     for found in examined(view):
-        yield f"{found.severity}: {found.about}: {found.what}"
+        yield f"{found.severity}: {found.subject}: {found.problem}"
 
 
 def _explained(view: ClusterView) -> Iterator[str]:

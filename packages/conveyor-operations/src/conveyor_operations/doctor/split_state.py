@@ -17,7 +17,7 @@ from conveyor_operations.errors import (
 from conveyor_operations.overview.cluster import ClusterView
 
 
-async def divided_states(client: RouterAdminClient, view: ClusterView) -> list[Finding]:
+async def split_states(client: RouterAdminClient, view: ClusterView) -> list[Finding]:
     """Return a finding for each such transform.
 
     Of instances that cannot be asked now, or not by this user, nothing is known.

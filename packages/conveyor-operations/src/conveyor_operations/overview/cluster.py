@@ -13,6 +13,7 @@ from datetime import datetime
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError, NotFoundError
 from conveyor_grpc.wire import admin_pb2 as wire
+from conveyor_operations.errors import UnavailableError
 from conveyor_operations.overview.figures import seconds_of
 from conveyor_operations.overview.listing import pipeline_statuses
 
@@ -146,6 +147,17 @@ async def look(
     if _leading(members) is None and not trouble:
         members = await ask_all(client, endpoints)  # one was elected while the leader was asked
     return view_of(members, pipelines, sidecars, trouble)
+
+
+def require_available(view: ClusterView) -> None:
+    """Raise `UnavailableError` if the routers have no quorum or the leader did not respond."""
+    if view.hindrance:
+        raise UnavailableError("the routers cannot commit any changes at the moment", view.remedy)
+    if view.trouble:
+        raise UnavailableError(
+            f"the state of pipelines and sidecars is unknown: {view.trouble}",
+            "retry, or increase --timeout",
+        )
 
 
 def view_of(

@@ -43,7 +43,7 @@ LEAVES_OUT = " leaves out "
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class Cause:
     """One reason.
 
     Attributes:
@@ -76,7 +76,7 @@ class Explanation:
 
     sentence: str
     evidence: tuple[str, ...] = ()
-    others: tuple[Finding, ...] = ()
+    others: tuple[Cause, ...] = ()
     culprit: str = ""
     blocks: bool = False
     unknown: bool = False
@@ -128,28 +128,28 @@ def explain(status: PipelineStatusResponse) -> Explanation:
     )
 
 
-def _unreachable_letters(status: PipelineStatusResponse) -> Iterator[Finding]:
+def _unreachable_letters(status: PipelineStatusResponse) -> Iterator[Cause]:
     """Silent sidecars that run no stage, and only hold dead letters."""
     for silent in status.silent_sidecars:
         if not silent.stages:
-            yield Finding("dead letters", silence_sentence(silent), unknown=True)
+            yield Cause("dead letters", silence_sentence(silent), unknown=True)
 
 
-def checkpoint_findings(status: PipelineStatusResponse) -> Iterator[Finding]:
+def checkpoint_findings(status: PipelineStatusResponse) -> Iterator[Cause]:
     """Yield what is wrong with a pipeline's checkpoints. None of it holds records back."""
     for one in status.checkpoints:
         if one.failure:
-            yield Finding(
+            yield Cause(
                 "checkpoints",
                 f"no checkpoint is stored in {one.place}, and records do not wait for it: "
                 f"{one.failure}",
             )
         elif one.slow:
-            yield Finding(
+            yield Cause(
                 "checkpoints", f"{one.place} is slow: checkpoints wait for it, and records do not"
             )
         elif is_overdue(one):
-            yield Finding(
+            yield Cause(
                 "checkpoints",
                 f"a checkpoint is overdue in {one.place}: one was taken every "
                 f"{age(one.every_ms / 1_000)}",
@@ -203,23 +203,23 @@ def _explain_records(status: PipelineStatusResponse) -> Explanation:
     )
 
 
-def ranked_findings(status: PipelineStatusResponse) -> list[Finding]:
+def ranked_findings(status: PipelineStatusResponse) -> list[Cause]:
     """Return all findings, the worst first; the order of the walk is kept within each rank."""
     found = [*_silences(status), *_findings(status), *loss_findings(status)]
     return sorted(found, key=lambda finding: (not finding.unknown, not finding.blocks))
 
 
-def _silences(status: PipelineStatusResponse) -> Iterator[Finding]:
+def _silences(status: PipelineStatusResponse) -> Iterator[Cause]:
     """Sidecars that run stages and have no current report."""
     for silent in status.silent_sidecars:
         if silent.stages:
             check = "check that its process runs and can reach the routers: `conveyor get sidecars`"
             wait = "its next heartbeat is due within seconds"
             advice = check if silent.HasField("silent_ms") else wait
-            yield Finding(silent.stages[0], silence_sentence(silent), (advice,), unknown=True)
+            yield Cause(silent.stages[0], silence_sentence(silent), (advice,), unknown=True)
 
 
-def loss_findings(status: PipelineStatusResponse) -> Iterator[Finding]:
+def loss_findings(status: PipelineStatusResponse) -> Iterator[Cause]:
     """Yield the stages that have dead-lettered or dropped records in about the last minute."""
     for stage in reversed(status.stages):
         recent = stage.recent
@@ -229,7 +229,7 @@ def loss_findings(status: PipelineStatusResponse) -> Iterator[Finding]:
             succeeded = recent.records_out + recent.filtered
             every = not succeeded and recent.dead_lettered >= ALL_RECORDS_MIN
             error = f"; last error: {stage.total.last_error}" if stage.total.last_error else ""
-            yield Finding(
+            yield Cause(
                 stage.stage,
                 f"stage {stage.stage} dead-letters {'every record' if every else 'records'}: "
                 f"{count(recent.dead_lettered)} {window}{error}",
@@ -237,7 +237,7 @@ def loss_findings(status: PipelineStatusResponse) -> Iterator[Finding]:
                 blocks=every,
             )
         if recent.dropped:
-            yield Finding(
+            yield Cause(
                 stage.stage,
                 f"stage {stage.stage} drops records on an edge with `slow: drop`: "
                 f"{count(recent.dropped)} {window}",
@@ -245,7 +245,7 @@ def loss_findings(status: PipelineStatusResponse) -> Iterator[Finding]:
             )
 
 
-def stuck_findings(status: PipelineStatusResponse) -> Iterator[Finding]:
+def stuck_findings(status: PipelineStatusResponse) -> Iterator[Cause]:
     """Yield the stages whose calls keep failing or timing out."""
     graph, unknown = _Graph.of(status), unknown_stages(status)
     for stage in status.stages:
@@ -282,15 +282,15 @@ def with_disks(found: Explanation, view: ClusterView) -> Explanation:
         return found
     if not view.hindrance:
         others = [
-            Finding(each.name, f"{each.name} cannot write: {each.disk_obstacle}", (view.remedy,))
+            Cause(each.name, f"{each.name} cannot write: {each.disk_obstacle}", (view.remedy,))
             for each in hindered
         ]
         return replace(found, others=(*found.others, *others))
-    former = (Finding(found.culprit, found.sentence, found.evidence),) if found.culprit else ()
+    former = (Cause(found.culprit, found.sentence, found.evidence),) if found.culprit else ()
     return replace(explain_outage(view), others=(*former, *found.others))
 
 
-def _findings(status: PipelineStatusResponse) -> Iterator[Finding]:
+def _findings(status: PipelineStatusResponse) -> Iterator[Cause]:
     """What the rules find, sinks first."""
     graph, unknown = _Graph.of(status), unknown_stages(status)
     for stage in reversed(status.stages):
@@ -308,14 +308,14 @@ def _findings(status: PipelineStatusResponse) -> Iterator[Finding]:
                 yield _set_aside(edge)
         yield from (_with_backlog(finding, graph) for finding in _own(stage, graph))
     for span in status.imbalances:
-        yield Finding(
+        yield Cause(
             span.edge,
             f"edge {span.edge} does not deliver what is sent on it: {span.reason}",
             (f"{count(span.missing)} records missing, {count(span.surplus)} too many; sent again",),
         )
 
 
-def _own(stage: StageStatus, graph: _Graph) -> list[Finding]:
+def _own(stage: StageStatus, graph: _Graph) -> list[Cause]:
     """What is wrong with a stage itself, the worst first."""
     if (secret := _secret(stage)) is not None:
         return [secret]
@@ -328,7 +328,7 @@ def _own(stage: StageStatus, graph: _Graph) -> list[Finding]:
     return list(_busy(stage, graph))
 
 
-def _with_backlog(finding: Finding, graph: _Graph) -> Finding:
+def _with_backlog(finding: Cause, graph: _Graph) -> Cause:
     """Add what waits on the edges into the stage of a finding."""
     edges = graph.into.get(finding.place, ())
     backlogs = [backlog_sentence(edge) for edge in edges if edge.outstanding]
@@ -343,8 +343,8 @@ def backlog_sentence(edge: EdgeAccount) -> str:
     )
 
 
-def _vacant(stage: StageStatus, reason: str) -> Finding:
-    return Finding(
+def _vacant(stage: StageStatus, reason: str) -> Cause:
+    return Cause(
         stage.stage,
         f"stage {stage.stage} has no instance: no {stage.kind} {stage.service_name} can be used",
         (reason,) if repr(stage.stage) in reason else (),
@@ -352,9 +352,9 @@ def _vacant(stage: StageStatus, reason: str) -> Finding:
     )
 
 
-def _unreachable(edge: EdgeAccount) -> Finding:
+def _unreachable(edge: EdgeAccount) -> Cause:
     waiting, consumer = edge.lanes - edge.lanes_open, edge.edge.partition("->")[2]
-    return Finding(
+    return Cause(
         edge.edge,
         f"stage {consumer} does not take the lanes of edge {edge.edge}: its sidecar cannot be "
         "reached, or has another table",
@@ -363,9 +363,9 @@ def _unreachable(edge: EdgeAccount) -> Finding:
     )
 
 
-def _unspilled(edge: EdgeAccount) -> Finding:
+def _unspilled(edge: EdgeAccount) -> Cause:
     consumer = edge.edge.partition("->")[2]
-    return Finding(
+    return Cause(
         edge.edge,
         f"edge {edge.edge} cannot spill and drops nothing, so it blocks: {edge.spill_refused}",
         (f"stage {consumer} takes records more slowly than they come",),
@@ -373,10 +373,10 @@ def _unspilled(edge: EdgeAccount) -> Finding:
     )
 
 
-def _set_aside(edge: EdgeAccount) -> Finding:
+def _set_aside(edge: EdgeAccount) -> Cause:
     consumer = edge.edge.partition("->")[2]
     first, *others = edge.set_aside
-    return Finding(
+    return Cause(
         consumer,
         f"an instance of stage {consumer} fails far more than the others: {first}",
         (
@@ -386,13 +386,13 @@ def _set_aside(edge: EdgeAccount) -> Finding:
     )
 
 
-def _secret(stage: StageStatus) -> Finding | None:
+def _secret(stage: StageStatus) -> Cause | None:
     """No service is called while its sidecar lacks a secret of its `config`."""
     said = stage.total.last_error
     if not said.startswith(WAITS_FOR_SECRET):
         return None
     secret = said.removeprefix("waits for ")
-    return Finding(
+    return Cause(
         stage.stage,
         f"stage {stage.stage} waits for {secret}, which the sidecar beside {stage.service_name} "
         "does not have",
@@ -401,12 +401,12 @@ def _secret(stage: StageStatus) -> Finding | None:
     )
 
 
-def _deserted(stage: StageStatus) -> Finding | None:
+def _deserted(stage: StageStatus) -> Cause | None:
     """A service that went away leaves records behind."""
     total = stage.total
     if not total.deserted:
         return None
-    return Finding(
+    return Cause(
         stage.stage,
         f"stage {stage.stage} waits for its service {stage.service_name}, which does not answer",
         (
@@ -418,13 +418,13 @@ def _deserted(stage: StageStatus) -> Finding | None:
     )
 
 
-def _letters(stage: StageStatus) -> Finding | None:
+def _letters(stage: StageStatus) -> Cause | None:
     """Records may only end as dead letters once these are on disk."""
     refused = stage.total.letters_refused
     if not refused:
         return None
     said = stage.total.last_error.removeprefix("blocked: ") or "is the disk full?"
-    return Finding(
+    return Cause(
         stage.stage,
         f"stage {stage.stage} cannot store its dead letters, and drops nothing: {said}",
         (f"{count(refused)} records wait to be stored", *_held(stage)),
@@ -437,7 +437,7 @@ def is_stuck(counters: StageCounters) -> bool:
     return counters.stalled_ms >= STUCK_MS and counters.stalled_ms > counters.oldest_call_ms
 
 
-def _stuck(stage: StageStatus, graph: _Graph) -> Finding | None:
+def _stuck(stage: StageStatus, graph: _Graph) -> Cause | None:
     """Calls fail or time out, and no record succeeds in between."""
     total = stage.total
     waits = not (total.calls_open or total.put_off) and graph.is_victim(stage.stage)
@@ -447,7 +447,7 @@ def _stuck(stage: StageStatus, graph: _Graph) -> Finding | None:
     some = 0 < stalled < len(stage.instances)
     where = f" on {stalled} of {len(stage.instances)} instances" if some else ""
     error = f"; last error: {total.last_error}" if total.last_error else ""
-    return Finding(
+    return Cause(
         stage.stage,
         f"stage {stage.stage} is stuck{where}: service {stage.service_name} has not completed a "
         f"record for {age(total.stalled_ms / 1_000)}{error}",
@@ -466,13 +466,13 @@ def _completes_nothing(stage: StageStatus) -> bool:
     return recent.window_ms >= STUCK_MS and not completed
 
 
-def _retries(stage: StageStatus) -> Finding | None:
+def _retries(stage: StageStatus) -> Cause | None:
     """The service refuses records, or is busy."""
     total = stage.total
     if not total.put_off:
         return None
     said = f": {total.last_error}" if total.last_error else ""
-    return Finding(
+    return Cause(
         stage.stage,
         f"service {stage.service_name} of stage {stage.stage} fails or is busy; records are tried "
         f"again{said}",
@@ -480,13 +480,13 @@ def _retries(stage: StageStatus) -> Finding | None:
     )
 
 
-def _slow_call(stage: StageStatus) -> Finding | None:
+def _slow_call(stage: StageStatus) -> Cause | None:
     """The service takes long."""
     total = stage.total
     if total.oldest_call_ms < SLOW_CALL_MS:
         return None
     since = age(total.oldest_call_ms / 1000)
-    return Finding(
+    return Cause(
         stage.stage,
         f"service {stage.service_name} of stage {stage.stage} is slow: it has not answered a call "
         f"for {since}",
@@ -494,13 +494,13 @@ def _slow_call(stage: StageStatus) -> Finding | None:
     )
 
 
-def _unread(stage: StageStatus) -> Finding | None:
+def _unread(stage: StageStatus) -> Cause | None:
     """A source cannot read what it should."""
     total = stage.total
     if not total.unread:
         return None
     said = f": {total.last_error}" if total.last_error else ""
-    return Finding(
+    return Cause(
         stage.stage,
         f"source {stage.service_name} of stage {stage.stage} cannot read{said}",
         (
@@ -511,20 +511,20 @@ def _unread(stage: StageStatus) -> Finding | None:
     )
 
 
-def _busy(stage: StageStatus, graph: _Graph) -> Iterator[Finding]:
+def _busy(stage: StageStatus, graph: _Graph) -> Iterator[Cause]:
     """A stage that takes no more, or holds records for long, and can blame nobody."""
     edges, outgoing = graph.into.get(stage.stage, ()), graph.out_of.get(stage.stage, ())
     is_held_downstream = any(edge.oldest_outstanding_ms >= OLD_MS for edge in outgoing)
     starved = sum(edge.lanes_starved for edge in edges)
     lanes = sum(edge.lanes for edge in edges)
     if starved:
-        yield Finding(
+        yield Cause(
             stage.stage,
             f"stage {stage.stage} is the slowest: it takes records more slowly than they come",
             (f"{starved} of {lanes} lanes to it wait for credit", *_held(stage)),
         )
     elif stage.kind != "Source" and stage.total.oldest_open_ms >= OLD_MS and not is_held_downstream:
-        yield Finding(stage.stage, f"stage {stage.stage} holds records for long", _held(stage))
+        yield Cause(stage.stage, f"stage {stage.stage} holds records for long", _held(stage))
 
 
 def _held(stage: StageStatus) -> tuple[str, ...]:
