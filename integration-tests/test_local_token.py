@@ -79,9 +79,9 @@ async def test_each_token_goes_its_own_way_and_is_told_nowhere(tmp_path: Path) -
             service, _ = running.cluster.add_service("append", app("append_sink"), beside)
             running.cluster.start()
             await running.wait_for_services(1)
-            assert "in the clear" in await running.apply(IN_THE_CLEAR)
+            assert "in plaintext" in await running.apply(IN_THE_CLEAR)
             said = await running.apply(MANIFEST.replace("PORT", str(port)))
-            assert "in the clear" not in said
+            assert "in plaintext" not in said
             sidecar = service.environment["SIDECAR_ENDPOINT"]
             pushing = asyncio.create_task(
                 running.conveyor("push", "orders", str(lines), "--sidecar", sidecar)

@@ -120,12 +120,12 @@ def test_what_makes_records_come_again(running: Any) -> None:
     running.settle()
     other = (STAGES[0], {"id": "mid", "transform": "other"}, STAGES[2])
     (found,) = forecast(running, put(running, document(*other))).values()
-    assert found.repeated == "other services run 'mid'"
+    assert found.repeated == "'mid' will run on other service instances"
     absent = (STAGES[0], {"id": "mid", "transform": "absent"}, STAGES[2])
     (found,) = forecast(running, put(running, document(*absent))).values()
-    assert found.repeated == "other services run 'mid'"
+    assert found.repeated == "'mid' will run on other service instances"
     (found,) = forecast(running, put(running, document(STAGES[0], STAGES[2]))).values()
-    assert found.repeated == "its stages or edges are others"
+    assert found.repeated == "its stages or edges change"
     assert [one.stage for one in found.stages] == ["src", "out", "mid"]
 
 

@@ -131,7 +131,7 @@ def test_a_mass_expiry_is_held_back_and_reported(world):
     assert leader.at(25_000, beat=names[6:], confirm=False) == []
     held = leader.liveness.held
     assert [one.sidecar_id for one in held] == names[:6]
-    assert "6 of 10 sidecars fell silent within one lease" in held[0].reason
+    assert "6 of 10 sidecars stopped sending heartbeats within one lease" in held[0].reason
     assert held[0].silent_ms == 15_000
     # Without a quorum it is held for ever.
     for now in range(30_000, 120_000, 5_000):
@@ -148,7 +148,7 @@ def test_those_who_are_overdue_count_before_their_leases_end(world):
     for now in range(15_000, 30_000, 500):
         assert leader.at(now, beat=living) == []
     assert [one.sidecar_id for one in leader.liveness.held] == names[:6]
-    assert "6 of 7 sidecars fell silent within one lease" in leader.liveness.held[0].reason
+    assert "6 of 7 sidecars stopped sending heartbeats within one lease" in leader.liveness.held[0].reason
     recorded = [kind for now in range(30_000, 46_000, 500) for kind in leader.at(now, beat=living)]
     assert recorded == ["update_sidecar_health"] * 6
 

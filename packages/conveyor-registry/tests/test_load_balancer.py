@@ -80,7 +80,7 @@ def test_memory_is_bounded():
     balancer = LoadBalancer()
     for number in range(NAMES_MAX + 10):
         balancer.select([service("a", name=f"n{number}")])
-    assert len(balancer._places) == NAMES_MAX
+    assert len(balancer._rotations) == NAMES_MAX
 
 
 @pytest.mark.parametrize("method", ["select", "select_weighted"])

@@ -1,8 +1,8 @@
-"""The control plane of a cluster: who leads, who owns what, what is decided."""
+"""Cluster coordination: leader leases, work assignment, barriers, decisions and backups."""
 
 import lazy_loader
 
 __version__ = "0.3.0"
 
-# `__init__.pyi` says where each name is from; its module is imported when the name is first used.
+# `__init__.pyi` maps each name to its module, which is imported when the name is first used.
 __getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

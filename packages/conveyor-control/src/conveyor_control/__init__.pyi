@@ -1,4 +1,4 @@
-"""The control plane of a cluster: who leads, who owns what, what is decided."""
+"""Cluster coordination: leader leases, work assignment, barriers, decisions and backups."""
 
 from .assignment.ownership import Ownership, Served, VnodeWork
 from .assignment.rebalancer import Rebalancer

@@ -1,4 +1,4 @@
-"""The two times that the control plane knows, and what each may be used for."""
+"""Clocks: monotonic time for timeouts, and wall-clock time for display only."""
 
 from __future__ import annotations
 
@@ -7,27 +7,27 @@ from typing import NamedTuple, Protocol
 
 
 class Clock(Protocol):
-    """A source of time; tests and simulations bring their own."""
+    """A source of time. Tests and simulations supply their own."""
 
     def elapsed(self) -> float:
-        """Return seconds that only go forward, also while the machine sleeps. For time limits."""
+        """Return monotonic seconds, including time spent suspended. Used for timeouts."""
         ...
 
     def wall_ms(self) -> int:
-        """Return milliseconds since 1970, as far as this machine knows. For people to read."""
+        """Return the wall-clock time in Unix milliseconds. Used for display only."""
         ...
 
 
 class SystemClock(NamedTuple):
-    """The clock of this machine."""
+    """The operating system's clock."""
 
     def elapsed(self) -> float:
-        """Return the time since the machine started, sleep included."""
+        """Return the seconds since boot, including time spent suspended."""
         boot = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
         return time.clock_gettime(boot)
 
     def wall_ms(self) -> int:
-        """Return the wall clock's time."""
+        """Return the wall-clock time in Unix milliseconds."""
         return time.time_ns() // 1_000_000
 
 

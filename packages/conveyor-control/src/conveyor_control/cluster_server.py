@@ -1,7 +1,7 @@
-"""`ClusterServer`: the one port at which a node answers the others, for barriers and for scans.
+"""The gRPC server on which a node serves barriers and scans to its peers.
 
-What for: one address to publish, one identity to check, one place that ends what is under way. The
-address is published by whoever started the server, and only after it listens.
+A single port means one address to publish, one identity to verify and one place to cancel calls in
+flight. The code that starts the server publishes its address, once it is listening.
 """
 
 from __future__ import annotations
@@ -15,17 +15,21 @@ from conveyor_control.tls import ClusterTls, add_cluster_port
 from conveyor_raft.transport.channels import make_server
 
 _OPTIONS = (
-    ("grpc.so_reuseport", 0),  # a port that is taken is an error, not a share of it
+    ("grpc.so_reuseport", 0),  # Fail if the port is in use instead of sharing it.
     ("grpc.max_receive_message_length", 16 * 1024 * 1024),
     ("grpc.keepalive_time_ms", 30_000),
     ("grpc.keepalive_timeout_ms", 10_000),
     ("grpc.http2.min_ping_interval_without_data_ms", 10_000),
 )
-_ANY_HOST = {"", "0.0.0.0", "::", "[::]"}  # noqa: S104 - addresses that are no address to call
+_ANY_HOST = {"", "0.0.0.0", "::", "[::]"}  # noqa: S104 - wildcards cannot be advertised
 
 
 class ClusterServer:
-    """A gRPC server; `services` add themselves to it, as `add_..._to_server` functions do."""
+    """A gRPC server for cluster traffic.
+
+    Each of `services` is a function that adds a service to the server, such as
+    `RemoteStoreService.add_to`.
+    """
 
     def __init__(
         self, *services: Callable[[grpc.aio.Server], None], tls: ClusterTls | None = None
@@ -35,18 +39,18 @@ class ClusterServer:
         self._server: grpc.aio.Server | None = None
 
     async def start(self, bind: str, advertise_host: str | None = None) -> str:
-        """Listen at `host:port`, and return the address at which others reach it.
+        """Listen on `bind` (`host:port`), and return the address to advertise.
 
-        Port 0 is any free one. Without `advertise_host` that is the host of `bind`, or this
-        machine's name if `bind` names none.
+        Port 0 selects a free port. `advertise_host` defaults to the host of `bind`, or to this
+        machine's host name if that is a wildcard.
 
         Raises:
-            ValueError: `bind` is no `host:port`.
-            RuntimeError: it cannot be listened on.
+            ValueError: `bind` is not `host:port`.
+            RuntimeError: The address cannot be bound.
         """
         host, colon, port = bind.rpartition(":")
         if not colon or not port.isdecimal():
-            raise ValueError(f"{bind!r} is no address to listen on: it must be host:port")
+            raise ValueError(f"{bind!r} is not a valid listen address: it must be host:port")
         server = make_server(_OPTIONS)
         for add_service in self._services:
             add_service(server)
@@ -60,7 +64,7 @@ class ClusterServer:
         return f"{advertise_host}:{bound}"
 
     async def stop(self, grace: float = 1.0) -> None:
-        """Take no new calls, and end those that are under way after so many seconds."""
+        """Stop accepting calls, and cancel those still in flight after `grace` seconds."""
         if self._server is not None:
             await self._server.stop(grace)
             self._server = None

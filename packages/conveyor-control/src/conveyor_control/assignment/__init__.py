@@ -1,1 +1,1 @@
-"""Who owns what, and how ownership moves without loss."""
+"""Assign vnodes to nodes, and hand them over without losing state."""

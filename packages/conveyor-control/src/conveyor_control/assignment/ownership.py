@@ -1,12 +1,13 @@
-"""`Ownership`: one node does what the assignment says of it, and acknowledges it.
+"""The node side of assignments: follow the current assignment and acknowledge it.
 
-What for: a vnode is served by one node at a time, and only with the state that the last one left.
-Each look compares what this node has with what the newest snapshot gives it, so it does not matter
-how many versions were missed: a node that was frozen for an hour lets go of what others have now,
-and a restarted one brings back the state of all that it owns.
+A vnode is served by one node at a time, starting from the state that its previous owner left. Each
+poll reconciles this node's vnodes with the newest snapshot, so missed versions do not matter. A
+node that was frozen for an hour releases the vnodes that others now own, and a restarted node
+restores the state of all its vnodes.
 
-Nobody can stop a process that is frozen and wakes up, before it has looked. So whatever a node
-writes outside carries the vnode's term, and who receives it refuses a lower one than it has seen.
+A frozen process can resume work before its next poll, and nothing can prevent that. Every external
+write must therefore carry the vnode's term, and the receiver must reject a term lower than the
+highest it has seen.
 """
 
 from __future__ import annotations
@@ -26,44 +27,47 @@ _log = logging.getLogger(__name__)
 
 
 class VnodeWork(Protocol):
-    """What the application does with its vnodes. Each call may raise, and is then repeated.
+    """The application callbacks that `Ownership` invokes. A call that raises is retried.
 
-    A vnode is adopted, resumed, perhaps paused and resumed again, and released. `vnodes` are
-    numbers of vnodes with their terms.
+    A vnode is adopted, resumed, possibly paused and resumed again, and finally released. A `vnodes`
+    mapping gives the term of each vnode number.
     """
 
     async def adopt(self, vnodes: Mapping[int, int]) -> Collection[int]:
-        """Bring back the state of vnodes, from the last checkpoint, and take no input yet.
+        """Restore the state of vnodes from the last checkpoint, without consuming input.
 
-        Return those whose state is known now; the others are asked for again. A vnode of which the
-        checkpoint has nothing is new. One whose state could not be read is not: leave it out.
+        Return the vnodes whose state is now known; the others are retried. A vnode that is absent
+        from the checkpoint is new and counts as restored. Omit a vnode whose state could not be
+        read.
         """
         ...
 
     async def resume(self, vnodes: Mapping[int, int]) -> None:
-        """Take input from where the state says."""
+        """Start consuming input from the position recorded in the state."""
         ...
 
     async def pause(self, vnodes: Collection[int]) -> None:
-        """Take no more input, and finish what was taken, so that a checkpoint has all of it."""
+        """Stop consuming input and finish in-flight work, so that a checkpoint covers it."""
         ...
 
     async def release(self, vnodes: Collection[int]) -> None:
-        """Stop at once and forget: others own them, perhaps for long."""
+        """Stop immediately and discard the state. Other nodes may already own these vnodes."""
         ...
 
 
 class Served(NamedTuple):
-    """What this node takes input for: vnodes and their terms, by a version of the assignment."""
+    """The vnodes that a node is consuming input for, with their terms and assignment version."""
 
     version: int = 0
     vnodes: Mapping[int, int] = MappingProxyType({})
 
 
 class Ownership:
-    """The assignment as one node lives it: `run` does the work.
+    """Keeps one node's work in line with the assignment. Run `run` as a background task.
 
-    `served` says what came of it, `problem` what keeps this node from following, if anything does.
+    Attributes:
+        served: A `Watch` of the vnodes that this node is serving.
+        problem: A `Watch` of the error that prevents progress, or an empty string.
     """
 
     def __init__(
@@ -74,39 +78,41 @@ class Ownership:
         *,
         look_seconds: float = 2.0,
     ) -> None:
-        """Follow the assignment; where the store cannot tell of changes, look every so often."""
+        """Create the follower. A store without notifications is polled every `look_seconds`."""
         self.served = Watch(Served())
         self.problem = Watch("")
         self._node = node
         self._store = store
         self._work = work
         self._look_seconds = look_seconds
-        self._known: dict[int, int] = {}  # vnodes whose state is here, and their terms
-        self._resumed: dict[int, int] = {}  # those that the application takes input for
+        self._known: dict[int, int] = {}  # Adopted vnodes and their terms.
+        self._resumed: dict[int, int] = {}  # The vnodes that are consuming input.
         self._acknowledged = 0
 
     async def run(self) -> None:
-        """Follow the assignment until cancelled, which leaves the vnodes as they are."""
+        """Follow the assignment until cancelled. Cancellation does not release any vnode."""
         changes = self._store.changes(self._look_seconds)
         while True:
             changes.clear()
             settled, problem = False, ""
             try:
                 settled = await self.look()
-            except Exception as error:  # of the store, or of the application, which is asked again
+            except Exception as error:  # Store and application errors are both retried.
                 problem = f"{type(error).__name__}: {error}"
                 if self.problem.value != problem:
                     version = self.served.value.version
-                    _log.warning("cannot go on from assignment %d", version, exc_info=error)
+                    _log.warning(
+                        "cannot advance from assignment version %d", version, exc_info=error
+                    )
             self.problem.publish(problem)
             await changes.wait(None if settled else self._look_seconds)
 
     async def look(self) -> bool:
-        """Follow the newest assignment once; return whether nothing is left to be done.
+        """Reconcile with the newest assignment once, and return whether that is complete.
 
         Raises:
-            SnapshotError: the store does not say, or was not told; look again.
-            Exception: whatever the application raises.
+            SnapshotError: The assignment could not be read or acknowledged. Retry.
+            Exception: Any error that a `VnodeWork` callback raises.
         """
         snapshot = await self._store.load() or AssignmentSnapshot.empty()
         mine = snapshot.owned_by(self._node)
@@ -134,9 +140,9 @@ class Ownership:
         return True
 
     async def released(self) -> None:
-        """Wait until this node may go: others own all that it had, and have its state.
+        """Wait until other nodes own all of this node's vnodes and have restored their state.
 
-        Announce the node as `DRAINING` first; the leader then gives its vnodes to others.
+        First announce the node as `DRAINING`, so that the leader reassigns its vnodes.
         """
         changes = self._store.changes(self._look_seconds)
         while True:
@@ -149,7 +155,9 @@ class Ownership:
                 if snapshot.released(self._node, acknowledged):
                     return
             except SnapshotError as error:
-                _log.warning("does not know yet whether others have its vnodes: %s", error)
+                _log.warning(
+                    "cannot check whether this node's vnodes have been handed over: %s", error
+                )
             await changes.wait(None)
 
     def _serve(self, snapshot: AssignmentSnapshot, vnodes: Mapping[int, int]) -> None:

@@ -1,9 +1,9 @@
-"""`Rebalancer`: the leader's part in who owns what.
+"""The leader side of assignments: decide which node owns each vnode.
 
-What for: every node runs one; it acts while it holds the leader's token. Each second, and at once
-where a store tells of an acknowledgement, it looks at all members and the whole assignment, and
-does the next step of `core/rotation.py`. A step that fails, or that an earlier leader has left half
-done, is simply what the next look finds.
+Every node runs a `Rebalancer`, which acts only while the node holds the leader's fencing token. It
+examines all members and the whole assignment every second, or immediately when the store reports an
+acknowledgement, and takes the next step of `core/rotation.py`. The next poll picks up any step that
+failed or that a previous leader left incomplete.
 """
 
 from __future__ import annotations
@@ -25,7 +25,11 @@ _PRUNED_EVERY = 20
 
 
 class Rebalancer:
-    """Gives vnodes to nodes while this process leads. `status` says what it waits for."""
+    """Assigns vnodes to nodes while this process is the leader.
+
+    Attributes:
+        status: A `Watch` of the latest step, or of what the rebalancer is waiting for.
+    """
 
     def __init__(
         self,
@@ -39,18 +43,18 @@ class Rebalancer:
         look_seconds: float = 1.0,
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
-        """Lead when told to.
+        """Create a rebalancer. Run `run` as a background task on every node.
 
         Args:
-            store: The assignment.
-            members: All nodes that are known, this one included.
-            token: The fencing token if this node may act as the leader now, else None.
-            checkpoint: Takes one of the whole cluster, before vnodes are handed over: each of the
-                snapshot's `participants` has a part in it. Raises if it did not come about.
-            checkpoint_seconds: A checkpoint that takes longer has failed.
-            rotation: What decides; by default over 256 vnodes.
-            look_seconds: How often to look where nothing tells of changes.
-            clock: For time limits.
+            store: The store that holds the assignment.
+            members: Returns all known nodes, including this one.
+            token: Returns the fencing token if this node may act as the leader now, otherwise None.
+            checkpoint: Takes a cluster-wide checkpoint before vnodes are handed over. It must
+                include all of the snapshot's `participants`, and must raise if it fails.
+            checkpoint_seconds: The timeout of `checkpoint`.
+            rotation: The placement logic. The default uses 256 vnodes.
+            look_seconds: The polling interval.
+            clock: The clock for timeouts.
         """
         self.status = Watch("")
         self._store = store
@@ -63,23 +67,23 @@ class Rebalancer:
         self._clock = clock
 
     async def run(self) -> None:
-        """Lead whenever there is a token, until cancelled."""
+        """Rebalance whenever this node has a token, until cancelled."""
         changes = self._store.changes(self._look_seconds)
         while True:
             changes.clear()
             token = self._token()
             if token is None:
-                self.status.publish("another node leads")
+                self.status.publish("another node is the leader")
             else:
                 await self._try_look(token)
             await changes.wait(self._look_seconds)
 
     async def look(self, token: int) -> Step:
-        """Take the next step, if there is one, and return it.
+        """Take the next rebalancing step, if any, and return it.
 
         Raises:
-            SnapshotError: the assignment is not known, or perhaps not written; look again.
-            Fenced: somebody else leads.
+            SnapshotError: The assignment could not be read, or may not have been written. Retry.
+            Fenced: Another node is the leader.
         """
         snapshot = await self._store.load() or AssignmentSnapshot.empty()
         acknowledged = await self._store.acknowledged(snapshot.version, snapshot.awaited)
@@ -93,12 +97,12 @@ class Rebalancer:
                     await self._checkpoint(snapshot)
             except Exception as error:
                 _log.warning(
-                    "no checkpoint before a hand-over: %s: %s", type(error).__name__, error
+                    "the checkpoint before a handover failed: %s: %s", type(error).__name__, error
                 )
                 self._rotation.checkpoint_failed(snapshot.version)
                 return Step("the checkpoint failed")
         if self._token() != token:
-            raise Fenced(f"token {token} has run out; nothing was written")
+            raise Fenced(f"the lease with token {token} has expired; nothing was written")
         outcome = await self._store.save_if_version(step.write, snapshot.version)
         if not isinstance(outcome, Rotated):
             return Step(f"another leader wrote version {outcome.winner.version}")
@@ -112,6 +116,6 @@ class Rebalancer:
             step = await self.look(token)
         except (Fenced, SnapshotError) as error:
             if self.status.publish(str(error)):
-                _log.warning("the assignment stays as it is: %s", error)
+                _log.warning("cannot update the assignment: %s", error)
         else:
             self.status.publish(step.why)

@@ -1,12 +1,12 @@
-"""`AssignmentSnapshotStore`: the versions of the assignment, and who may write the next one.
+"""Versioned storage of the assignment, with compare-and-set writes and fencing.
 
-What for: leaders change, freeze and come back, and the stores that hold the assignment promise
-little. Of all that want to write version 8, one does, and it is one that has seen version 7; a
-leader whose time is over is told so, whatever it remembers.
+Leaders change, freeze and resume, and the underlying stores offer few guarantees. Of all writers
+that try to create version 8, exactly one succeeds, and it has seen version 7. A deposed leader gets
+`Fenced`, whatever it believes about its lease.
 
-The versions are a row of `NumberedObjects`, so no number is ever used twice. Beside them stand the
-acknowledgements: one empty object for each node and version, which a successor of the leader finds
-as the leader did.
+The versions are stored as `NumberedObjects`, so a version number is never reused. Each
+acknowledgement is an empty object named after the node and version, so a new leader sees the same
+acknowledgements as its predecessor.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ _SURE_SECONDS = 30.0
 
 
 class Rotated(NamedTuple):
-    """The snapshot is in force."""
+    """The snapshot was written and is now current."""
 
     snapshot: AssignmentSnapshot
 
 
 class Conflict(NamedTuple):
-    """Nothing was written: somebody was faster. Adopt the winner, and decide anew."""
+    """Another writer won, and nothing was written. Decide again based on `winner`."""
 
     winner: AssignmentSnapshot
 
@@ -50,27 +50,27 @@ RotateOutcome: TypeAlias = Rotated | Conflict
 
 
 class AssignmentSnapshotStore:
-    """The assignment as one node reads and writes it."""
+    """Reads, writes and acknowledges the versions of the assignment."""
 
     def __init__(self, store: ControlStore, *, clock: Clock = SYSTEM_CLOCK) -> None:
         self.store = store
         self._clock = clock
         self._row = NumberedObjects(store, SNAPSHOTS, clock=clock)
         self._newest = AssignmentSnapshot.empty()
-        self._newest_at = 0.0  # when that was surely the newest
-        self._acknowledged: tuple[int, set[NodeId]] = 0, set()  # a version, and who is known to
+        self._newest_at = 0.0  # When `_newest` was last confirmed.
+        self._acknowledged: tuple[int, set[NodeId]] = 0, set()  # A version and its known acks.
 
     async def load(self) -> AssignmentSnapshot | None:
-        """Return the newest version, or None if there never was one.
+        """Return the newest version, or None if no assignment has ever been written.
 
         Raises:
-            SnapshotError: `Io`, or `Json` if the newest version cannot be read. Go on with what you
-                have; it is not the same as having no assignment.
+            SnapshotError: `Io` if the store failed, or `Json` if the newest version is unreadable.
+                Keep the current assignment; do not treat the error as an empty one.
         """
         began = self._clock.elapsed()
         with _told():
             if self._newest.version and began - self._newest_at < _SURE_SECONDS:
-                # What has followed it since cannot have been deleted yet: one read tells.
+                # A successor written since then cannot have been pruned yet, so one read is enough.
                 following = await self._row.read(self._newest.version + 1)
                 if following is None and self._clock.elapsed() - began < _SURE_SECONDS:
                     self._newest_at = began
@@ -84,33 +84,34 @@ class AssignmentSnapshotStore:
         return self._newest
 
     async def load_version(self, version: int) -> AssignmentSnapshot | None:
-        """Return one version, or None if it was never written, or is deleted.
+        """Return a version, or None if it was never written or has been pruned.
 
         Raises:
-            SnapshotError: as `load`.
+            SnapshotError: See `load`.
         """
         with _told():
             body = await self._row.read(version)
         return None if body is None else self._read(NumberedObject(version, body))
 
     async def save_if_absent(self, snapshot: AssignmentSnapshot) -> AssignmentSnapshot | None:
-        """Write a version unless it was written before, as the first nodes of a cluster do.
+        """Write a version unless it exists, for example to bootstrap a cluster.
 
-        Returns the snapshot as it is stored, or None if another one has that version; load that.
+        Returns:
+            The stored snapshot, or None if the version already exists. In that case, call `load`.
 
         Raises:
-            SnapshotError: as `save_if_version`.
-            Fenced: as `save_if_version`.
+            SnapshotError: See `save_if_version`.
+            Fenced: See `save_if_version`.
         """
         outcome = await self.save_if_version(snapshot, snapshot.version - 1)
         return outcome.snapshot if isinstance(outcome, Rotated) else None
 
     async def save_if_version(self, snapshot: AssignmentSnapshot, prior: int) -> RotateOutcome:
-        """Write the successor of version `prior`, if that is still the newest.
+        """Write the successor of version `prior`, if `prior` is still the newest.
 
         Raises:
-            Fenced: a leader with a newer token has written since; stop acting as the leader.
-            SnapshotError: `Io`; its cause says whether the snapshot may be in force.
+            Fenced: A leader with a newer token has written a version. Stop acting as the leader.
+            SnapshotError: `Io`. Its cause tells whether the snapshot may have been written.
         """
         if snapshot.version != prior + 1 or prior < 0:
             raise SnapshotError.Io(
@@ -122,21 +123,25 @@ class AssignmentSnapshotStore:
             seen = await self.load_version(prior) or AssignmentSnapshot.empty()
         _check_token(snapshot, seen)
         if snapshot.draining and not snapshot.previous and seen.version == prior:
-            # Its writer said only who is to own what. Nothing moves before it is handed over.
+            # The writer specified only the target owners. Add the current owners, who keep their
+            # vnodes until the handover.
             snapshot = seen.next(snapshot.vnodes, draining=True, token=snapshot.token)
         return await self._write(snapshot)
 
     async def fence(self, token: int) -> AssignmentSnapshot | None:
-        """Write the newest version once more, so that nothing of an earlier writer can follow it.
+        """Rewrite the newest version with `token`, to lock out earlier leaders.
 
-        A new leader does it before it ends its predecessors' epochs and begins its own; and again
-        when it does not know what became of a version that it wrote itself. Without that, work
-        could get a new owner by yesterday's leader while today's one commits what the old owner
-        does. Returns the version in force; None if there is no assignment yet, and so no fence.
+        A new leader must call this before it aborts its predecessors' epochs and starts its own,
+        and again whenever the outcome of one of its own writes is unknown. Otherwise a former
+        leader could reassign a vnode while the current leader commits the old owner's work.
+
+        Returns:
+            The current version, or None if there is no assignment yet. In that case nothing is
+                fenced.
 
         Raises:
-            Fenced: a leader with a newer token has written; stop acting as the leader.
-            SnapshotError: as `save_if_version`; call it again.
+            Fenced: A leader with a newer token has written a version. Stop acting as the leader.
+            SnapshotError: See `save_if_version`. Retry the call.
         """
         while (newest := await self.load()) is not None:
             acknowledged = await self.acknowledged(newest.version, newest.awaited)
@@ -164,14 +169,15 @@ class AssignmentSnapshotStore:
         return Conflict(self._newest)
 
     async def replace_damaged(self, token: int = 0) -> AssignmentSnapshot:
-        """If the newest version is damaged, write its successor from the last one that is not.
+        """Supersede a damaged newest version with a copy of the last readable one.
 
-        For people, when an error has sent them here: nodes that read the damaged version before
-        it was damaged learn of the successor, and no version is ever two things.
+        This is a manual repair for operators. It writes a new version instead of overwriting the
+        damaged one, so a version number never has two meanings, and nodes that read it before the
+        damage see the change.
 
         Raises:
-            SnapshotError: there is nothing to go back to, or a newer release wrote the newest.
-            Fenced: `token` is older than the last good version's.
+            SnapshotError: No version is readable, or a newer release wrote the newest one.
+            Fenced: `token` is older than that of the last readable version.
         """
         with _told():
             newest = await self._row.newest()
@@ -185,22 +191,24 @@ class AssignmentSnapshotStore:
             if good:
                 break
         if newest is None or good is None:
-            raise SnapshotError.Io(f"{SNAPSHOTS} has no version to go back to; restore a backup")
+            raise SnapshotError.Io(f"{SNAPSHOTS} has no readable version; restore a backup")
         if good.version == newest.number:
             return good
-        owners = good.owners  # with a new term each, so that all begin from the last checkpoint
+        # Every vnode gets a new term, so all restart from the last checkpoint.
+        owners = good.owners
         again = AssignmentSnapshot(newest.number + 1, owners, previous=owners, token=token)
         _check_token(again, good)
         outcome = await self._write(again)
         return outcome.snapshot if isinstance(outcome, Rotated) else outcome.winner
 
     async def prune_before(self, version: int) -> None:
-        """Delete old versions and their acknowledgements, as far as nobody can need them.
+        """Delete the versions before `version`, and their acknowledgements.
 
-        The newest ten stay, and whatever was replaced within the last ten minutes, and version 1.
+        Version 1, the newest ten versions and recently superseded versions are always retained (see
+        `NumberedObjects`).
 
         Raises:
-            SnapshotError: `Io`; the next call takes what is left.
+            SnapshotError: `Io`. The next call deletes the rest.
         """
         if version < 1:
             return
@@ -211,18 +219,19 @@ class AssignmentSnapshotStore:
             await self.store.delete(old)
 
     async def acknowledge(self, version: int, node: NodeId) -> None:
-        """Record that a node has done what a version asks of it. Again is the same as once.
+        """Record that a node has carried out a version. The call is idempotent.
 
         Raises:
-            SnapshotError: `Io`; do it again.
+            SnapshotError: `Io`. Retry the call.
         """
         with _told():
             await self.store.create(_ack(version, node), b"")
 
     async def acknowledged(self, version: int, awaited: Collection[NodeId]) -> frozenset[NodeId]:
-        """Return who of `awaited` has acknowledged a version.
+        """Return the nodes in `awaited` that have acknowledged a version.
 
-        Where the store's list is behind, it may be fewer; never are all missed who have.
+        If the store's listing lags, the result may be incomplete, but it is always complete once
+        all awaited nodes have acknowledged.
 
         Raises:
             SnapshotError: `Io`.
@@ -236,21 +245,23 @@ class AssignmentSnapshotStore:
                 found.update(node for node in awaited if _ack(version, node) in listed)
                 for node in sorted(set(awaited) - found):
                     if await self.store.read(_ack(version, node)) is None:
-                        break  # not all, then; who else is there shows the next list
+                        break  # Not all have acknowledged. The next listing shows the rest.
                     found.add(node)
         return frozenset(found.intersection(awaited))
 
     def changes(self, look_seconds: float) -> Changes:
-        """Return when to look again, for snapshots and acknowledgements."""
+        """Return a notifier for new snapshots and acknowledgements."""
         return Changes(self.store, _ALL, look_seconds)
 
     def _read(self, stored: NumberedObject) -> AssignmentSnapshot:
         try:
             snapshot = AssignmentSnapshot.from_json(stored.body)
             if snapshot.version != stored.number:
-                raise ValueError(f"it says that it is version {snapshot.version}")
+                raise ValueError(f"it contains version {snapshot.version}")
         except ValueError as error:
-            remedy = "" if isinstance(error, NewerRelease) else "; `replace_damaged` goes back to"
+            remedy = (
+                "" if isinstance(error, NewerRelease) else "; call `replace_damaged` to return to"
+            )
             remedy = remedy and f"{remedy} the last good version"
             raise SnapshotError.Json(
                 f"{self._row.key(stored.number)} cannot be read as an assignment: {error}{remedy}"
@@ -268,12 +279,12 @@ def _ack(version: int, node: NodeId) -> str:
 
 def _version_of(key: str) -> int:
     match = re.match(rf"{ACKNOWLEDGEMENTS}/v(\d{{16}})/", key)
-    return int(match[1]) if match else 2**64  # what is not of the row is left alone
+    return int(match[1]) if match else 2**64  # Never prune keys in an unknown format.
 
 
 @contextmanager
 def _told() -> Iterator[None]:
-    """Tell a store's error as one of the assignment, which names the store's."""
+    """Wrap a `StoreError` in `SnapshotError.Io`."""
     try:
         yield
     except StoreError as error:

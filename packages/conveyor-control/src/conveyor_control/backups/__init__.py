@@ -1,1 +1,1 @@
-"""Large files in versions, and the backups of a Raft cluster."""
+"""Versioned archives of large files, and backups of a Raft cluster."""

@@ -1,17 +1,14 @@
-"""`Archive`: the versions of one large file in a store, such as the backups of a cluster.
+"""Store versions of one large file, such as the backups of a cluster.
 
-    archive = Archive(open_store("s3://backups/prod"), "routers")
-    await archive.save(path, {"pipelines": 12}, token=token)
-    await archive.fetch(await archive.newest(), path)
+Invariants:
 
-Rules kept:
-
-* A version is its record, and that is written last: nobody finds a file of which a part is missing.
-* Every byte has been compared with its digest before a fetched file has its name.
-* Who saves has a fencing token. Once a newer one was used, an older one saves nothing, so a leader
-  that lost its cluster does not put its past before the present.
-* What is old is deleted version by version, and what a saver left behind when it died, too, once it
-  is a day old by the clock of the one who deletes.
+- A version exists once its record exists, and the record is written last, so readers never see a
+  partial file.
+- A fetched file gets its final name only after every byte has been verified against its digest.
+- Each save carries a fencing token. Once a newer token has been used, older ones are rejected, so a
+  deposed leader cannot publish stale data as the newest version.
+- Pruning deletes whole versions. It also deletes the parts left by a crashed writer, after the
+  pruning process has observed them for a day.
 """
 
 from __future__ import annotations
@@ -42,26 +39,35 @@ _TRIES = 5
 
 
 class ArchivedFile(NamedTuple):
-    """One version, as its record says it."""
+    """The metadata of one archived version."""
 
     number: int
     token: int
     created_ms: int
-    """By the clock of who saved it."""
+    """The creation time on the writer's clock."""
     size: int
     sha256: str
     parts: tuple[str, ...]
-    """The digests of the parts, as they are stored."""
+    """The SHA-256 digests of the stored (compressed) parts."""
     folder: str
     facts: Mapping[str, Any]
-    """What the saver says of it."""
+    """Arbitrary metadata supplied by the writer."""
 
 
 class Archive:
-    """The versions at one prefix of a store. Several processes may use it at once."""
+    """The versions of one large file, under a prefix of a store.
+
+    Several processes can use an archive concurrently.
+
+    ```python
+    archive = Archive(open_store("s3://backups/prod"), "routers")
+    await archive.save(path, {"pipelines": 12}, token=token)
+    await archive.fetch(await archive.newest(), path)
+    ```
+    """
 
     def __init__(self, store: ControlStore, prefix: str, *, clock: Clock = SYSTEM_CLOCK) -> None:
-        """Look at an archive; it begins with the first file that is saved."""
+        """Open an archive. It is created by the first `save`."""
         self._store = store
         self._prefix = prefix.strip("/")
         self._clock = clock
@@ -69,12 +75,13 @@ class Archive:
         self._leftovers: dict[str, float] = {}
 
     async def save(self, path: Path, facts: Mapping[str, Any], *, token: int) -> ArchivedFile:
-        """Add a file as the newest version; `facts` are anything that JSON can hold.
+        """Upload a file as the newest version. `facts` is any JSON-compatible metadata.
 
         Raises:
-            Fenced: somebody has saved with a newer token.
-            StoreError: it is not saved, or nobody knows; what is there is whole in any case.
-            OSError: the file cannot be read.
+            Fenced: A version with a newer token exists.
+            StoreError: The file was not saved, or the outcome is unknown. No partial version is
+                visible in either case.
+            OSError: The file cannot be read.
         """
         newest = await self.newest()
         self._refuse_older(token, newest)
@@ -97,17 +104,17 @@ class Archive:
         return await self._record(version, newest)
 
     async def newest(self) -> ArchivedFile | None:
-        """Return the newest version; None if nothing was ever saved.
+        """Return the newest version, or None if the archive is empty.
 
         Raises:
-            StoreUnavailable: the store does not answer.
-            UnreadableObject: its record is not one, or a newer release wrote it.
+            StoreUnavailable: The store is unavailable.
+            UnreadableObject: The version's record is damaged or was written by a newer release.
         """
         found = await self._records.newest()
         return None if found is None else _decode(self._records.key(found.number), found)
 
     async def versions(self, limit: int = 100) -> list[ArchivedFile]:
-        """Return the newest versions whose files are there, the newest first."""
+        """Return up to `limit` versions whose files still exist, newest first."""
         newest = await self.newest()
         folders = set(map(_folder_of, await self._store.list(f"{self._prefix}/files/")))
         found: list[ArchivedFile] = []
@@ -123,12 +130,12 @@ class Archive:
         return found
 
     async def fetch(self, version: ArchivedFile, path: Path) -> None:
-        """Write a version into a file, which appears whole or not at all.
+        """Download a version to `path`. The file is created atomically.
 
         Raises:
-            UnreadableObject: a part is missing or damaged; take another version.
-            StoreUnavailable: the store does not answer.
-            OSError: the file cannot be written.
+            UnreadableObject: A part is missing or damaged. Use another version.
+            StoreUnavailable: The store is unavailable.
+            OSError: The file cannot be written.
         """
         temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}.tmp")
         whole = hashlib.sha256()
@@ -145,10 +152,10 @@ class Archive:
             temporary.unlink(missing_ok=True)
 
     async def prune(self, keep: int) -> None:
-        """Delete all but the newest `keep` versions, and what dead savers have left.
+        """Delete all but the newest `keep` versions, and the parts of abandoned uploads.
 
         Raises:
-            StoreUnavailable: something is left for the next time.
+            StoreUnavailable: Pruning is incomplete. The next call deletes the rest.
         """
         newest = await self.newest()
         if newest is None:
@@ -167,7 +174,7 @@ class Archive:
         await self._store.delete(key for key in known if _folder_of(key) in gone)
         await self._records.prune(newest.number - keep + 1)
 
-    # ------------------------------------------------------------------ inside
+    # Internals
 
     def _refuse_older(self, token: int, newest: ArchivedFile | None) -> None:
         refuse_older(token, 0 if newest is None else newest.token, self._prefix)
@@ -180,10 +187,10 @@ class Archive:
                 return version._replace(number=1 if newest is None else newest.number + 1)
             newest = _decode(self._records.key(winner.number), winner)
             self._refuse_older(version.token, newest)
-        raise StoreUnavailable(f"others save to {self._prefix} all the time; try again")
+        raise StoreUnavailable(f"too many concurrent saves to {self._prefix}; retry later")
 
     async def _recorded(self, newest: int, keep: int) -> set[str]:
-        """Return the folders of the versions that are too old."""
+        """Return the directories of the versions that are older than the newest `keep`."""
         folders = set()
         for number in range(newest - keep, 0, -1):
             if (body := await self._records.read(number)) is None:
@@ -196,12 +203,12 @@ class Archive:
 
 
 def _folder_of(key: str) -> str:
-    """Return which version's folder a part is in."""
+    """Return the version directory that a part belongs to."""
     return key.split("/")[-2]
 
 
 def _read_parts(file: BinaryIO, whole: Any) -> list[tuple[bytes, int]]:
-    """Read and compress the next parts; return each with its length in the file."""
+    """Read and compress the next parts. Return each with its uncompressed length."""
     parts = []
     for data in islice(iter(partial(file.read, PART_BYTES), b""), PARTS_AT_ONCE):
         whole.update(data)
@@ -211,13 +218,13 @@ def _read_parts(file: BinaryIO, whole: Any) -> list[tuple[bytes, int]]:
 
 def _write_part(file: BinaryIO, whole: Any, stored: bytes | None, digest: str, key: str) -> None:
     if stored is None:
-        raise UnreadableObject(f"{key} is missing; take another version")
+        raise UnreadableObject(f"{key} is missing; use another version")
     data = None
     if hashlib.sha256(stored).hexdigest() == digest:
         with suppress(zlib.error):
             data = zlib.decompress(stored)
     if data is None:
-        raise UnreadableObject(f"{key} is damaged; take another version")
+        raise UnreadableObject(f"{key} is damaged; use another version")
     whole.update(data)
     file.write(data)
 
@@ -229,10 +236,10 @@ def _encode(version: ArchivedFile) -> bytes:
 
 
 def _decode(key: str, found: NumberedObject) -> ArchivedFile:
-    """Return the version of a record.
+    """Decode the record of a version.
 
     Raises:
-        UnreadableObject: it says what is wrong, and where.
+        UnreadableObject: The record is damaged or was written by a newer release.
     """
     try:
         fields = json.loads(found.body)
@@ -241,4 +248,4 @@ def _decode(key: str, found: NumberedObject) -> ArchivedFile:
         known = {name: fields[name] for name in ArchivedFile._fields if name != "number"}
         return ArchivedFile(number=found.number, **known)._replace(parts=tuple(known["parts"]))
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise UnreadableObject(f"{key} is no record of an archive: {error!r}") from error
+        raise UnreadableObject(f"{key} is not a valid archive record: {error!r}") from error

@@ -1,14 +1,10 @@
-"""`ClusterBackups`: backups of a Raft cluster in a store that outlives it.
+"""Backups of a Raft cluster, in a store outside the cluster.
 
-    backups = ClusterBackups(open_store("s3://backups/prod"))
-    async with RemoteNode("10.0.0.1:50052") as node:
-        await backups.take(node)
-
-Rules kept: the fencing token of a backup is the last entry that it holds, as the state counts them
-(the *visible* index). That never goes back, not with a new leader and not when a backup is restored
-into a new cluster, which leaves a gap for what the old one may still have done. So the present
-never gives way to the past: not to a deposed leader, nor to a cluster that was replaced and still
-runs somewhere.
+The fencing token of a backup is the *visible* index of its last entry, as the state machine counts
+entries. That index never decreases, either across a leader change or when a backup is restored into
+a new cluster, because a restore skips ahead to leave room for entries that the old cluster may
+still have committed. A newer backup is therefore never superseded by a deposed leader, or by a
+replaced cluster that is still running.
 """
 
 from __future__ import annotations
@@ -28,7 +24,14 @@ PREFIX = "cluster-backups"
 
 
 class ClusterBackups:
-    """The backups of one cluster, the newest last. Any number of processes may use them."""
+    """The backups of one Raft cluster. Any number of processes can use them concurrently.
+
+    ```python
+    backups = ClusterBackups(open_store("s3://backups/prod"))
+    async with RemoteNode("10.0.0.1:50052") as node:
+        await backups.take(node)
+    ```
+    """
 
     def __init__(self, store: ControlStore, *, clock: Clock = SYSTEM_CLOCK) -> None:
         self.archive = Archive(store, PREFIX, clock=clock)
@@ -36,16 +39,17 @@ class ClusterBackups:
     async def take(
         self, node: RemoteNode, description: str = "", attachments: Mapping[str, str] | None = None
     ) -> ArchivedFile:
-        """Add a backup of everything that was acknowledged before this call.
+        """Back up everything that the cluster acknowledged before this call.
 
-        Returns the newest one as it is if nothing has happened since, unless there are
-        `attachments`, which the header of the backup keeps by name.
+        `attachments` are named strings to store in the backup's header. If there are none and the
+        state has not changed, the newest existing backup is returned instead.
 
         Raises:
-            Fenced: what is kept is newer than this cluster's state: another cluster goes on from
-                there.
-            StoreError: it is not kept, or nobody knows; older ones are.
-            RaftError: the node could not take it.
+            Fenced: The store holds a backup that is newer than this cluster's state, so another
+                cluster has taken over from it.
+            StoreError: The backup was not stored, or the outcome is unknown. Older backups are
+                intact.
+            RaftError: The node could not create the backup.
         """
         info = await node.create_backup(description)
         try:
@@ -62,7 +66,7 @@ class ClusterBackups:
             await node.delete_backup(info.snapshot_id)
 
     async def add(self, backup: BackupFile) -> ArchivedFile:
-        """Add a backup that is in a file; raises as `take`."""
+        """Upload an existing backup file. Raises the same store errors as `take`."""
         state = backup.header.state
         facts: dict[str, object] = {
             "backup_id": backup.header.backup_id,
@@ -78,13 +82,13 @@ class ClusterBackups:
         return await self.archive.save(backup.path, facts, token=state.visible_index)
 
     async def fetch(self, path: Path, number: int | None = None) -> BackupFile:
-        """Write a backup into a file, checked: the newest one, or that with a number.
+        """Download and verify the backup with the given number, or the newest one.
 
         Raises:
-            LookupError: there is none.
-            UnreadableObject: it is damaged; take another one.
-            StoreUnavailable: the store does not answer.
-            BackupError: what was kept is no backup.
+            LookupError: There is no such backup.
+            UnreadableObject: The backup is damaged. Use another one.
+            StoreUnavailable: The store is unavailable.
+            BackupError: The archived file is not a backup.
         """
         for version in await self.archive.versions():
             if number in {None, version.number}:

@@ -1,17 +1,12 @@
-"""`DocumentCatalog`: what is applied to a router cluster, saved outside as soon as it changes.
+"""Save the routers' documents outside the cluster as soon as they change.
 
-    catalog = DocumentCatalog(open_store("s3://backups/prod"))
-    await catalog.save(state, index)                      # the leader, with each change
-    with_documents(backup, await catalog.newest(), path)  # whoever restores
+A backup of the whole state is large and can be minutes old. Pipelines and service documents are
+what operators have changed since then, so they are saved separately and incrementally.
 
-What for: a backup of the whole state is large and minutes old. Pipelines and services' documents
-are what people have decided since, so they are saved by themselves, each change for what it costs.
-
-Rules kept: what is written says up to which entry of the log it is complete, by the index that the
-state machine sees. That index is the fencing token, as it is for `ClusterBackups`: it rises with
-each leader, because each begins with an entry of his own, and a cluster that was restored from a
-backup counts on above the former one. So an older truth never takes the place of a newer one,
-whoever writes late.
+Each save records the log index up to which it is complete, as the state machine counts entries. As
+in `ClusterBackups`, that index is the fencing token. It increases with every leader, because each
+leader starts by appending an entry, and a restored cluster continues above the indexes of the old
+one. A late write therefore never replaces newer data.
 """
 
 from __future__ import annotations
@@ -42,26 +37,34 @@ _log = logging.getLogger(__name__)
 
 
 class DocumentCatalog:
-    """The newest documents of one cluster. Its leader saves, and anybody may read."""
+    """The latest documents of a router cluster. The leader writes; any process can read.
+
+    ```python
+    catalog = DocumentCatalog(open_store("s3://backups/prod"))
+    await catalog.save(state, index)  # on the leader, after each change
+    with_documents(backup, await catalog.newest(), path)  # when restoring
+    ```
+    """
 
     def __init__(self, store: ControlStore, *, clock: Clock = SYSTEM_CLOCK) -> None:
         self._catalog = CatalogManifestStore(store, prefix=PREFIX, clock=clock)
-        self._saved: dict[str, str] = {}  # what was last saved from here
+        self._saved: dict[str, str] = {}  # The entries that this object last saved.
 
     async def save(
         self, state: RouterState, index: int, touched: Iterable[Subject] | None = None
     ) -> None:
-        """Save what a state says of what was touched since the last call, all or nothing.
+        """Atomically save the documents in `touched`, as they are in `state`.
 
-        `index` is that up to which the state has everything. Without `touched` all is compared with
-        what is saved; a leader begins so, and after an error. From then on older ones are refused.
+        `index` is the log index up to which `state` is complete. If `touched` is None, all
+        documents are compared with the saved ones, and writes with older indexes are rejected from
+        then on. A leader must do this for its first save and after any error.
 
         Raises:
-            Fenced: what is saved is newer than this state: another leader, or another cluster, goes
-                on from there.
-            CatalogManifestError: it is not saved, or nobody knows.
+            Fenced: The saved documents are newer than `state`, so another leader or cluster has
+                taken over.
+            CatalogManifestError: The documents were not saved, or the outcome is unknown.
         """
-        applied = applied_to(state, touched)  # at once: with the next `await` the state goes on
+        applied = applied_to(state, touched)  # Read now: the state changes at any `await`.
         texts: dict[str, str | None] = {}
         for place, (name, one) in enumerate(applied.items(), 1):
             texts[name] = None if one is None else entry_text(one)
@@ -74,18 +77,18 @@ class DocumentCatalog:
             self._note(changes)
 
     async def newest(self) -> CatalogManifest | None:
-        """Return what is saved, None if nothing ever was; its `token` is the index it belongs to.
+        """Return the saved documents, or None if there are none. `token` is their log index.
 
         Raises:
-            CatalogManifestError: it is not known.
+            CatalogManifestError: The documents could not be read.
         """
         return await self._catalog.load()
 
     async def prune(self) -> None:
-        """Delete changes that nobody needs.
+        """Delete the stored changes that are no longer needed.
 
         Raises:
-            CatalogManifestError: something is left for the next time.
+            CatalogManifestError: Pruning is incomplete. The next call deletes the rest.
         """
         await self._catalog.prune()
 
@@ -95,7 +98,7 @@ class DocumentCatalog:
         try:
             manifest = await self._catalog.load() or CatalogManifest()
         except CatalogManifestError.Json as error:
-            _log.warning("the saved documents are written anew: %s", error)
+            _log.warning("rewriting the saved documents because they are unreadable: %s", error)
             await self._catalog.replace_damaged(CatalogManifest(entries=entries), token=index)
         else:
             manifest.entries = entries
@@ -111,14 +114,14 @@ class DocumentCatalog:
 
 
 def with_documents(backup: BackupFile, manifest: CatalogManifest, path: Path) -> BackupFile:
-    """Write a backup into `path` that has the documents of a catalog, and else is as it was.
+    """Write a copy of a backup to `path`, with its documents replaced by a catalog's.
 
-    Blocking: call it from a thread.
+    This function blocks; call it in a thread.
 
     Raises:
-        UnreadableObject: an entry is no document of routers.
-        BackupError: the backup is of a newer release, or none of routers, or has changed; or the
-            disk refused. There is no file.
+        UnreadableObject: A catalog entry is not a router document.
+        BackupError: The backup is from a newer release, is not a router backup, or has been
+            modified, or the disk write failed. No file is left behind.
     """
     layer: SessionLayer[RouterCommand, Outcome, RouterState] = SessionLayer(RouterStateMachine())
     try:

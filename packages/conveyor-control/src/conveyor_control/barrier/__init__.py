@@ -1,1 +1,1 @@
-"""Checkpoints of a whole cluster: barriers, epochs, and whether an epoch is committed."""
+"""Cluster-wide checkpoints: barriers, epoch numbers and commit decisions."""

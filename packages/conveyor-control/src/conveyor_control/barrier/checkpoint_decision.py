@@ -1,20 +1,21 @@
-"""`CheckpointDecisionStore`: whether an epoch is committed. One cell for each, written once.
+"""Write-once commit decisions for checkpoint epochs.
 
-What for: the last step of two-phase commit. All have prepared; now either every sink commits, or
-none does, whoever dies, sleeps or is cut off in between. So the outcome is an object that exists
-before anybody acts on it: Commit and Abort are both written by create-if-absent, and the first one
-counts.
+This is the decision step of two-phase commit. Once all participants have prepared, either every
+sink commits or none does, regardless of crashes, pauses and partitions. The outcome is therefore
+stored in an object (a *cell*) before any node acts on it. Both Commit and Abort are written with
+create-if-absent, and the first write wins.
 
-Rules kept:
+Invariants:
 
-* Who wants an outcome, whether leader or participant, writes it and then does what the cell says,
-  which may be the opposite.
-* No cell means that nothing is decided. A participant that has waited long enough writes Abort; it
-  never infers it, and neither from an error. A write whose outcome is unclear is read again.
-* An epoch is committed at most once: its attempt 2 can only commit after attempt 1 was aborted.
-* Cells go when all who took part have acknowledged them, and what they said stays in a low-water
-  mark. A process that was frozen over this, and finds its cell free again, is told the mark's
-  answer: a cell counts only if the mark, as seen within `write_seconds` of it, is below.
+- A leader or participant that wants an outcome writes it, and then obeys the stored decision, which
+  may be the opposite.
+- A missing cell means undecided. A participant that times out writes Abort; it never infers Abort
+  from a timeout or an error. After a write with an unknown outcome, the cell is read back.
+- An epoch is committed at most once: attempt 2 can commit only after attempt 1 was aborted.
+- Cells are pruned after all participants have acknowledged them, and their verdicts are summarised
+  in a low-water mark. A process that was frozen during pruning and finds its cell missing gets the
+  verdict from the mark. A cell is valid only if the mark, read within `write_seconds` of it, is
+  below its epoch.
 """
 
 from __future__ import annotations
@@ -47,39 +48,39 @@ T = TypeVar("T")
 EPOCH_MAX = 10**16 - 1
 ATTEMPT_MAX = 9_999
 PRUNED_AT_ONCE = 1_000
-"""How many cells one call of `prune_before` puts away."""
+"""The maximum number of cells that one call of `prune_before` prunes."""
 _AT_ONCE = 32
-"""How many cells are read or written side by side."""
+"""The number of cells that are read or written concurrently."""
 _PAUSE_SECONDS = 0.05
 _PAUSE_SECONDS_MAX = 2.0
 
 
 class Verdict(StrEnum):
-    """What is decided on an epoch."""
+    """The outcome of an epoch: Commit or Abort."""
 
     Commit = "Commit"
     Abort = "Abort"
 
 
 class Decision(NamedTuple):
-    """What a cell says, and who wrote it."""
+    """The verdict on one attempt of an epoch, and the node that wrote it."""
 
     epoch: int
     verdict: Verdict
     attempt: int = 1
-    """How often this epoch was begun, from 1."""
+    """The attempt number, starting at 1."""
     checkpoint_id: int = 0
     assignment_version: int = 0
     token: int = 0
-    """The fencing token under which the writer acted; 0 if it did not lead."""
+    """The writer's fencing token, or 0 if the writer was not the leader."""
     decided_by: NodeId = UNASSIGNED
     participants: tuple[NodeId, ...] = ()
-    """Who has to know of it before the cell may go."""
+    """The nodes that must acknowledge the decision before it can be pruned."""
     final: bool = False
-    """Whether no later attempt of this epoch can commit, either."""
+    """Whether later attempts of this epoch are also prevented from committing."""
     reason: str = ""
     decided_at_ms: int = 0
-    """The writer's wall clock, for people to read."""
+    """The writer's wall-clock time, for information only."""
 
     @property
     def committed(self) -> bool:
@@ -87,16 +88,16 @@ class Decision(NamedTuple):
         return self.verdict is Verdict.Commit
 
     def encode(self) -> bytes:
-        """Return the cell's text; nodes are texts, as not every reader has 64 bits for a number."""
+        """Serialise to JSON. Node IDs are strings, since some parsers lack 64-bit integers."""
         nodes = {"decided_by": str(self.decided_by), "participants": [*map(str, self.participants)]}
         return json.dumps({**self._asdict(), **nodes}).encode()
 
     @classmethod
     def decode(cls, body: bytes, where: str) -> Decision:
-        """Read a cell.
+        """Parse a stored decision. `where` names it in error messages.
 
         Raises:
-            UnreadableObject: it is none, or one of a newer release.
+            UnreadableObject: The object is damaged or was written by a newer release.
         """
         found = JsonObject(body, where)
         verdict = found.text("verdict")
@@ -118,7 +119,18 @@ class Decision(NamedTuple):
 
 
 class CheckpointDecisionStore:
-    """The decisions of one checkpoint sequence, below `prefix` in a store."""
+    """Stores one write-once Commit or Abort decision per epoch and attempt.
+
+    The first decision written for an attempt wins. Always act on the decision that `decide`
+    returns, not on the one you proposed.
+
+    ```python
+    decisions = CheckpointDecisionStore(store)
+    decision = await decisions.decide(Decision(epoch, Verdict.Commit))
+    if decision.committed:
+        ...
+    ```
+    """
 
     def __init__(
         self,
@@ -130,10 +142,17 @@ class CheckpointDecisionStore:
         keep_seconds: float = 600.0,
         write_seconds: float = 30.0,
     ) -> None:
-        """Look at the decisions in `store`.
+        """Open the decisions under `prefix` in `store`.
 
-        A store that fails is asked again for `patience` seconds before a call raises. The store's
-        lists may be behind by almost `keep_seconds`, as in `NumberedObjects`.
+        Args:
+            store: The store that holds the decisions.
+            prefix: The key prefix of this checkpoint sequence.
+            clock: The clock for timeouts.
+            timeout: Seconds for which a failing store is retried before a call raises, and for
+                which `wait` waits before it writes `abort`.
+            keep_seconds: The store's listings must lag by less than this, as in `NumberedObjects`.
+            write_seconds: How long a reading of the low-water mark stays valid.
+            patience: An alias of `timeout`, kept for compatibility.
         """
         self._store = store
         self._clock = clock
@@ -155,17 +174,17 @@ class CheckpointDecisionStore:
         self._mark = LowWaterMark()
         self._mark_number = 0
         self._mark_seen_at = float("-inf")
-        self._closed_since = (0, 0.0)  # the mark's `closed`, and when this process saw it first
+        self._closed_since = (0, 0.0)  # The mark's `closed` and when it was first seen.
 
-    # ------------------------------------------------------------------ decide and ask
+    # Deciding and reading
 
     async def decide(self, wanted: Decision) -> Decision:
-        """Write a decision unless there is one, and return the one in force. Do what it says.
+        """Write a decision unless one exists, and return the decision that is in effect.
 
         Raises:
-            DecisionError: it is not known which is in force, ours or another. Hold what waits for
-                it, and call this again with the same arguments.
-            ValueError: the epoch or attempt is out of range.
+            DecisionError: The outcome is unknown. Neither commit nor abort; retry with the same
+                arguments.
+            ValueError: The epoch or attempt is out of range.
         """
         key = self._key(wanted.epoch, wanted.attempt)
         if wanted.attempt > 1:
@@ -182,10 +201,10 @@ class CheckpointDecisionStore:
                 return found
 
     async def read(self, epoch: int, attempt: int = 1) -> Decision | None:
-        """Return what is decided, or None: nothing is, and either may come.
+        """Return the decision, or None if the attempt is still undecided.
 
         Raises:
-            DecisionError: the store does not tell. That is no Abort.
+            DecisionError: The decision could not be read. This does not mean Abort.
         """
         while True:
             put_away = await self._put_away(epoch, attempt)
@@ -198,13 +217,12 @@ class CheckpointDecisionStore:
     async def wait(
         self, epoch: int, attempt: int = 1, *, abort: Decision | None = None
     ) -> Decision:
-        """Wait until it is decided, however long the store is away, and return the decision.
+        """Wait for a decision and return it, retrying through store outages.
 
-        With `abort` there is a limit, the store's `patience`: after it that decision is written,
-        unless there is one by then.
+        If `abort` is given and there is no decision after `timeout` seconds, `abort` is proposed.
 
         Raises:
-            DecisionError.Json: the cell cannot be read by this release.
+            DecisionError.Json: This release cannot read the decision.
         """
         changed = self._store.watch(self._cells)
         deadline = self._clock.elapsed() + self._patience
@@ -224,10 +242,10 @@ class CheckpointDecisionStore:
             pause = min(pause * 2, _PAUSE_SECONDS_MAX)
 
     async def record_committed(self, epoch: int) -> bool:
-        """Commit an epoch; True: this call did, False: it was committed before.
+        """Commit an epoch. Return True if this call committed it, False if it already was.
 
         Raises:
-            DecisionError: it is not known, or somebody has aborted the epoch.
+            DecisionError: The epoch was aborted, or the outcome is unknown.
         """
         this_call = f"recorded by call {secrets.token_hex(8)}"
         wanted = Decision(epoch, Verdict.Commit, reason=this_call)
@@ -237,18 +255,21 @@ class CheckpointDecisionStore:
         return found.reason == this_call
 
     async def is_committed(self, epoch: int) -> bool:
-        """Whether the epoch's first attempt is committed. False may change; use `wait` to act."""
+        """Return whether the epoch's first attempt is committed.
+
+        False can mean undecided, so use `wait` if you need to act on the result.
+        """
         found = await self.read(epoch)
         return found is not None and found.committed
 
     async def settle(self, first: int, before: int, by: Decision) -> Decision | None:
-        """Abort whatever is undecided from epoch `first` on, and return the newest committed one.
+        """Abort the undecided epochs in `range(first, before)`; return the newest commit.
 
-        For a new leader: afterwards nobody can commit an epoch in this range that is not committed
-        now, however late a predecessor wakes up. `by` says who does it, and why.
+        A new leader calls this. Afterwards no further epoch in the range can be committed, even by
+        a predecessor that resumes much later. `by` supplies the writer and reason of the aborts.
 
         Raises:
-            DecisionError: it is not known; begin nothing, and call it again.
+            DecisionError: The outcome is unknown. Retry before starting any new epoch.
         """
         newest = None
         for start in range(first, before, _AT_ONCE):
@@ -258,7 +279,7 @@ class CheckpointDecisionStore:
         return newest
 
     async def _end(self, epoch: int, by: Decision) -> Decision:
-        """Return the attempt that was committed, or after which none can be."""
+        """Return the committed attempt of an epoch, or its final abort."""
         attempt = 1
         while True:
             ended = by._replace(epoch=epoch, attempt=attempt, verdict=Verdict.Abort, final=True)
@@ -267,31 +288,32 @@ class CheckpointDecisionStore:
                 return found
             attempt += 1
 
-    # ------------------------------------------------------------------ put away
+    # Pruning
 
     async def acknowledge(self, member: NodeId, through: int) -> None:
-        """Say that a member has done what is decided up to an epoch, and has nothing open there.
+        """Record that a member has carried out all decisions up to epoch `through`.
 
-        For a member that was removed for good, somebody else may say it.
+        Another node may acknowledge on behalf of a member that was permanently removed.
 
         Raises:
-            DecisionError: it may not be written; say it again.
+            DecisionError: The acknowledgement may not have been written. Retry the call.
         """
-        self._key(through, 1)  # refuses what is out of range
+        self._key(through, 1)  # Raises if the epoch is out of range.
         said = f"{self._acknowledged}{member}/"
         key = f"{said}{through:016}"
         await self._ask(f"write {key}", lambda: self._store.create(key, b""))
-        with suppress(StoreError):  # Older ones are no harm.
+        with suppress(StoreError):  # Leftover older acknowledgements are harmless.
             await self._store.delete([old for old in await self._store.list(said) if old < key])
 
     async def prune_before(self, before: int, members: Collection[NodeId] = ()) -> int:
-        """Put decisions below an epoch away, and return how many cells have gone.
+        """Prune the decisions below an epoch, and return how many were deleted.
 
-        Only those go that all participants, and `members`, have acknowledged, and not before the
-        store's lists are surely up to date: call it now and then.
+        A decision is pruned only after its participants and `members` have acknowledged it.
+        Deletion happens in a later call, once the store's listings are certain to be current, so
+        call this periodically.
 
         Raises:
-            DecisionError: the store does not answer; what is left is taken next time.
+            DecisionError: The store is unavailable. The next call prunes the rest.
         """
         try:
             await self._look_at_mark()
@@ -299,14 +321,14 @@ class CheckpointDecisionStore:
                 return await self._resolve()
             await self._close(min(before, EPOCH_MAX), members)
         except StoreError as error:
-            raise DecisionError.Io(f"no decisions were put away: {error}") from error
+            raise DecisionError.Io(f"cannot prune decisions: {error}") from error
         return 0
 
     async def _close(self, before: int, members: Collection[NodeId]) -> None:
-        """Take no new decision on epochs that all have acknowledged."""
+        """Close the epochs that all members have acknowledged to new decisions."""
         acknowledged = await self._acknowledgements()
         before = min([before, *(acknowledged.get(member, -1) + 1 for member in members)])
-        # What lies below the mark was written too late, and nobody has to know of it.
+        # A cell below the mark was written too late and has no effect.
         listed = [c for c in await self._listed_cells(before) if c[0] >= self._mark.closed]
         if len(listed) > PRUNED_AT_ONCE:
             before = listed[PRUNED_AT_ONCE][0]
@@ -323,7 +345,7 @@ class CheckpointDecisionStore:
             await self._raise_mark(self._mark.close(before, commits))
 
     async def _resolve(self) -> int:
-        """Write down the final answers, once no list can lack a cell that was there at closing."""
+        """Record the final verdicts, once listings include every cell written before closing."""
         closed, since = self._closed_since
         if self._clock.elapsed() - since < self._keep_seconds:
             return 0
@@ -343,17 +365,17 @@ class CheckpointDecisionStore:
     async def _acknowledgements(self) -> dict[NodeId, int]:
         names = map(self._acknowledged_name.fullmatch, await self._store.list(self._acknowledged))
         pairs = sorted((NodeId(int(name[1])), int(name[2])) for name in names if name)
-        return dict(pairs)  # the last, and so the highest, of each
+        return dict(pairs)  # Sorting leaves each member's highest epoch.
 
     async def _listed_cells(self, before: int) -> list[tuple[int, int]]:
         names = map(self._cell_name.fullmatch, await self._store.list(self._cells))
         cells = ((int(name[1]), int(name[2])) for name in names if name)
         return sorted(cell for cell in cells if cell[0] < before)
 
-    # ------------------------------------------------------------------ single steps
+    # Internals
 
     async def _after_earlier_attempt(self, wanted: Decision) -> Decision:
-        """End the attempt before; if it was committed, this one can only be aborted."""
+        """Abort the previous attempt. If it committed or was final, this one must abort."""
         reason = f"attempt {wanted.attempt} has begun"
         ended = wanted._replace(attempt=wanted.attempt - 1, verdict=Verdict.Abort, reason=reason)
         earlier = await self.decide(ended._replace(final=False))
@@ -363,7 +385,7 @@ class CheckpointDecisionStore:
         return wanted._replace(verdict=Verdict.Abort, reason=reason, final=True)
 
     async def _put_away(self, epoch: int, attempt: int) -> Decision | None:
-        """Return what the low-water mark says; None if the epoch is not below it."""
+        """Return the verdict from the low-water mark, or None if the epoch is not below it."""
         if not self._mark_is_fresh():
             await self._ask("read the low-water mark", self._look_at_mark)
         mark = self._mark
@@ -371,8 +393,8 @@ class CheckpointDecisionStore:
             return None
         if epoch < mark.known_from:
             raise DecisionError(
-                f"epoch {epoch} is so old that nobody knows what was decided; the oldest answer is"
-                f" that on epoch {mark.known_from}. Restore from a newer one"
+                f"the decision on epoch {epoch} is no longer retained; restore from epoch "
+                f"{mark.known_from} or later"
             )
         committed = mark.committed_attempt(epoch)
         if committed is None and epoch >= mark.resolved:
@@ -380,8 +402,8 @@ class CheckpointDecisionStore:
             if found is not None and not found.committed:
                 return found
             raise DecisionError.Io(
-                f"epoch {epoch} is being put away, and it is not yet known whether it was decided"
-                f" before; ask again in {self._keep_seconds:.0f} s"
+                f"epoch {epoch} is being pruned and its verdict is not final yet; retry in "
+                f"{self._keep_seconds:.0f} s"
             )
         verdict = Verdict.Commit if committed == attempt else Verdict.Abort
         return Decision(epoch, verdict, attempt, final=True, reason="from the low-water mark")
@@ -405,12 +427,12 @@ class CheckpointDecisionStore:
         try:
             return None if body is None else Decision.decode(body, key)
         except UnreadableObject as error:
-            raise DecisionError.Json(f"{error}; let a newer release read it") from error
+            raise DecisionError.Json(f"{error}; try reading it with a newer release") from error
 
     async def _read_cells(
         self, keys: Sequence[tuple[int, int]]
     ) -> AsyncGenerator[tuple[tuple[int, int], Decision]]:
-        """Yield the decisions that are there, in the order of their epochs and attempts."""
+        """Yield the decisions that exist, ordered by epoch and attempt."""
         for start in range(0, len(keys), _AT_ONCE):
             some = keys[start : start + _AT_ONCE]
             cells = await asyncio.gather(*(self._read_cell(*key) for key in some))
@@ -419,7 +441,7 @@ class CheckpointDecisionStore:
                     yield key, cell
 
     async def _ask(self, what: str, call: Callable[[], Awaitable[T]]) -> T:
-        """Ask the store until it answers, for `patience` seconds."""
+        """Call the store, retrying with backoff for up to `timeout` seconds."""
         deadline = self._clock.elapsed() + self._patience
         pause = _PAUSE_SECONDS
         while True:
@@ -429,14 +451,14 @@ class CheckpointDecisionStore:
                 raise DecisionError.Json(str(error)) from error
             except (StoreUnavailable, UnknownOutcome) as error:
                 if self._clock.elapsed() + pause > deadline:
-                    raise DecisionError.Io(f"could not {what}; ask again later: {error}") from error
+                    raise DecisionError.Io(f"cannot {what}; retry later: {error}") from error
             await asyncio.sleep(pause)
             pause = min(pause * 2, _PAUSE_SECONDS_MAX)
 
     def _key(self, epoch: int, attempt: int) -> str:
         if not (0 <= epoch <= EPOCH_MAX and 1 <= attempt <= ATTEMPT_MAX):
             raise ValueError(
-                f"epochs go from 0 to {EPOCH_MAX} and attempts from 1 to {ATTEMPT_MAX},"
-                f" not {epoch}, {attempt}"
+                f"the epoch must be 0 to {EPOCH_MAX} and the attempt 1 to {ATTEMPT_MAX}, not "
+                f"{epoch}, {attempt}"
             )
         return f"{self._cells}{epoch:016}.{attempt:04}.json"

@@ -1,16 +1,15 @@
-"""`BarrierCoordinator`: leads a cluster through the barrier of a checkpoint, or follows.
+"""Run checkpoint barriers across a cluster, as the leader or as a participant.
 
-What for: the leader announces a round, waits until all have captured their state, and says what was
-decided; the others hear it and acknowledge. The rules are in `core.barrier_rounds`; here are the
-two ways between nodes. Once connected, nodes call each other, Prepare is pushed at once, and slots
-in a `ClusterKv` are for those who missed a call. Without a server, the slots are the only way.
+The leader announces a round, waits until all participants have captured their state, and announces
+the decision. The protocol rules are in `core.barrier_rounds`; this module implements the two
+transports. Once connected, nodes use direct RPCs, and the slots of a `ClusterKv` are a fallback for
+nodes that missed a call. Without a server, the slots are the only transport.
 
-Rules kept:
+Invariants:
 
-* No call takes longer than its limit, none waits for a slot, and calls to several nodes wait for
-  the slowest one, not for the sum.
-* A round ends as soon as it cannot succeed: when one refuses, or has left.
-* Who does not count is told so, and counted in `refusals`.
+- Every RPC has a timeout and never waits for a slot write. Calls to several nodes run concurrently.
+- A round ends as soon as it cannot succeed, that is, when a participant rejects it or leaves.
+- A message from an invalid sender is rejected and counted in `refusals`.
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ from conveyor_control.tls import ClusterTls
 from conveyor_control.watch import Watch
 
 _ALSO_REFUSED_SECONDS = 0.05
-"""After one refusal the others have so long to tell theirs: the first is rarely the cause."""
+"""How long to wait for further rejections after the first, which is rarely the root cause."""
 _PAUSE_SECONDS = 0.05
 _PAUSE_SECONDS_MAX = 1.0
 _GONE = {NodeState.LEFT, NodeState.SUSPECTED}
@@ -63,20 +62,24 @@ _logger = logging.getLogger(__name__)
 
 
 class BarrierLimits(NamedTuple):
-    """How long things may take, in seconds."""
+    """Timeouts and polling intervals of barriers, in seconds."""
 
     call: float = 3.0
-    """One announcement to one node."""
+    """The timeout of one announcement to one node."""
     capture: float = 30.0
-    """How long one Prepare waits for a node's answer before it is asked again."""
+    """How long one Prepare call waits for a response before it is retried."""
     poll: float = 0.05
-    """Between two looks at the slots, where they are the only way."""
+    """The polling interval for slots when they are the only transport."""
     poll_beside_calls: float = 0.5
-    """Between two looks at the slots, where nodes call each other."""
+    """The polling interval for slots when nodes also use direct RPCs."""
 
 
 class BarrierCoordinator:
-    """One node's part in barriers, as their leader or as a participant."""
+    """One node's endpoint for checkpoint barriers, as the leader or as a participant.
+
+    The leader calls `announce` and `wait_for_quorum`. Participants receive announcements through
+    `observe` or `announcement_watch`, and respond with `ack`.
+    """
 
     def __init__(
         self,
@@ -85,7 +88,7 @@ class BarrierCoordinator:
         limits: BarrierLimits | None = None,
         tls: ClusterTls | None = None,
     ) -> None:
-        """Take part by these slots. `tls` is the process's own, unless another one is given."""
+        """Create a coordinator on `kv`. `tls` defaults to the process-wide setting."""
         self._kv = kv
         self._tls = tls
         self._limits = limits or BarrierLimits()
@@ -95,13 +98,13 @@ class BarrierCoordinator:
         self._link: BarrierLink | None = None
         self._server: ClusterServer | None = None
         self.channels = PeerChannels(tls)
-        """The connections to other nodes."""
+        """The gRPC channels to other nodes."""
         self._slots = SlotWriter(kv)
         self._heard = HeardRounds()
         self._newest: Watch[BarrierAnnouncement | None] = Watch(None)
         self._rounds: Watch[tuple[BarrierAnnouncement, ...]] = Watch(())
         self._answers: Watch[tuple[BarrierAck, ...]] = Watch(())
-        self._looked_at: dict[NodeId, str | None] = {}  # slots that have told all they say
+        self._looked_at: dict[NodeId, str | None] = {}  # Slot contents already processed.
         self._said: dict[RoundId, BarrierAnnouncement] = {}
         self._prepares: dict[tuple[RoundId, NodeId], asyncio.Task[BarrierAck | None]] = {}
         self.refusals = Refusals(_logger)
@@ -112,20 +115,21 @@ class BarrierCoordinator:
         members: Watch[list[NodeInfo]],
         holder: Callable[[int], Awaitable[NodeId | None]] | None = None,
     ) -> None:
-        """Say who this node is, and whom it may hear.
+        """Set this node's ID and the members whose announcements it accepts.
 
-        `holder` returns who may speak in a term, or None if nobody may; it is asked once for each
-        new one, and always for term 0, which needs no lease. Without it, members are believed what
-        their term is, and in term 0 the lowest active id leads.
+        `holder` returns the leader of a term, or None if the term has none. It is called once for
+        each new term, and for every message in term 0, which needs no lease. Without `holder`, the
+        term that a member claims is trusted, and the leader in term 0 is the active member with the
+        lowest ID.
         """
         self._me = instance_id
         self._members = members
         self._holder = holder
 
     def connect(self, link: BarrierLink) -> None:
-        """Call other nodes from now on, and let slots be written in the background."""
+        """Use `link` for direct calls from now on, and write slots in the background."""
         if self._me == UNASSIGNED:
-            raise ValueError("set_leader_election comes before connect: callers say who they are")
+            raise ValueError("call set_leader_election before connect, to set this node's ID")
         self._link = link
         self._slots.start()
 
@@ -135,19 +139,23 @@ class BarrierCoordinator:
         advertise_host: str | None = None,
         query_handler: QueryHandlerSlot | None = None,
     ) -> str:
-        """Answer other nodes at `host:port`, publish the address, and call them from now on.
+        """Listen on `bind` (`host:port`), publish the address, and switch to direct RPCs.
 
-        Returns the published address. With a slot for a `query_handler` scans are answered at the
-        same port, if the extra `scan` is installed.
+        If `query_handler` is given and the `scan` extra is installed, the same port also serves
+        scans.
+
+        Returns:
+            The published address.
 
         Raises:
-            ValueError: `bind` is no `host:port`, nobody has said who this node is, or it runs.
-            RuntimeError: it cannot be listened on; no address was published.
+            ValueError: `bind` is not `host:port`, `set_leader_election` was not called, or the
+                server is already running.
+            RuntimeError: The address cannot be bound. Nothing was published.
         """
         if self._me == UNASSIGNED:
-            raise ValueError("set_leader_election comes first: nodes say who they are")
+            raise ValueError("call set_leader_election before start_server, to set this node's ID")
         if self._server is not None:
-            raise ValueError("this node answers already; a process has one cluster server")
+            raise ValueError("the cluster server of this node is already running")
         services: list[Callable[[grpc.aio.Server], None]] = [
             partial(serve_barriers, listener=self, tls=self._tls)
         ]
@@ -163,7 +171,7 @@ class BarrierCoordinator:
         return address
 
     async def close(self) -> None:
-        """End what is under way."""
+        """Cancel calls in flight, close all connections and stop the server."""
         for task in self._prepares.values():
             task.cancel()
         await asyncio.gather(*self._prepares.values(), return_exceptions=True)
@@ -173,18 +181,18 @@ class BarrierCoordinator:
         if self._server is not None:
             await self._server.stop()
 
-    # ------------------------------------------------------------------ lead
+    # Leader
 
     async def announce(self, said: BarrierAnnouncement) -> tuple[NodeId, ...]:
-        """Tell all participants; return who has not confirmed it within the limit of a call.
+        """Send an announcement, and return the participants that did not confirm it in time.
 
-        Those hear it later, from a slot or from the decision. Prepare is confirmed by its answer
-        alone, for which `wait_for_quorum` waits.
+        Those participants learn of it later, from a slot or from the stored decision. This method
+        does not wait for responses to Prepare; use `wait_for_quorum` for that.
 
         Raises:
-            Fenced: a newer leader has begun; stop leading.
-            BarrierRefused: the opposite was announced before.
-            StoreError: slots are the only way, and this one was not written.
+            Fenced: A newer leader exists. Stop acting as the leader.
+            BarrierRefused: The opposite outcome was already announced.
+            StoreError: Slots are the only transport, and the slot could not be written.
         """
         self._take(self._me, said)
         self._said[said.round] = said
@@ -206,9 +214,10 @@ class BarrierCoordinator:
     async def wait_for_quorum(
         self, epoch: int, expected: Collection[NodeId], deadline: float
     ) -> QuorumOutcome:
-        """Return what came of the Prepare that was announced for an epoch; it never raises.
+        """Wait for the `expected` nodes to respond to an epoch's Prepare.
 
-        It takes `deadline` seconds at most, and less if it is clear before.
+        Returns as soon as the outcome is known, and after at most `deadline` seconds. Failures are
+        returned as `TimedOut` or `Failed`, never raised.
         """
         rounds = [said for said in self._said.values() if said.epoch == epoch]
         newest = max(rounds, key=lambda said: said.order, default=None)
@@ -237,10 +246,10 @@ class BarrierCoordinator:
         return outcome
 
     async def max_announced(self) -> tuple[int, int] | None:
-        """Return the highest (epoch, checkpoint id) in any visible slot.
+        """Return the highest `(epoch, checkpoint_id)` in any visible slot, or None.
 
         Raises:
-            StoreError: the slots cannot be read.
+            StoreError: The slots cannot be read.
         """
         highest: tuple[int, int] | None = None
         for node, text in await self._kv.scan(ANNOUNCEMENT_KEY):
@@ -249,22 +258,22 @@ class BarrierCoordinator:
                     highest = max(highest or (0, 0), (said.epoch, said.checkpoint_id))
         return highest
 
-    # ------------------------------------------------------------------ follow
+    # Participant
 
     def announcement_watch(self) -> Watch[BarrierAnnouncement | None] | None:
-        """Return the newest announcement as it comes; None if nobody calls this node."""
+        """Return a watch of the newest announcement, or None without direct RPCs."""
         return None if self._link is None else self._newest
 
     def rounds_watch(self) -> Watch[tuple[BarrierAnnouncement, ...]]:
-        """Return the last announcement of each recent round, the newest round first."""
+        """Return a watch of the last announcement of each recent round, newest first."""
         return self._rounds
 
     async def observe(self, leader: NodeId) -> BarrierAnnouncement | None:
-        """Look into a leader's slot, and return the newest announcement that has come by any way.
+        """Read a leader's slot, and return the newest announcement from any transport.
 
         Raises:
-            UnreadableObject: the slot is damaged, and nothing else has come.
-            StoreError: the slots cannot be read.
+            UnreadableObject: The slot is damaged, and no other announcement has arrived.
+            StoreError: The slots cannot be read.
         """
         text = await self._kv.read_from(leader, ANNOUNCEMENT_KEY)
         if text == self._looked_at.get(leader):
@@ -281,10 +290,12 @@ class BarrierCoordinator:
         return self._newest.value
 
     async def ack(self, ack: BarrierAck) -> None:
-        """Answer a Prepare. The first answer stands, but what was accepted may still be refused.
+        """Respond to a Prepare.
+
+        The first response is final, except that an acceptance can still be changed to a rejection.
 
         Raises:
-            StoreError: slots are the only way, and this one was not written.
+            StoreError: Slots are the only transport, and the slot could not be written.
         """
         self._heard.answer(ack)
         answers = self._heard.answers()
@@ -292,7 +303,7 @@ class BarrierCoordinator:
         await self._write_slot(ACK_KEY, encode_slot(answers))
 
     async def answer_prepare(self, sender: NodeId, said: BarrierAnnouncement) -> BarrierAck:
-        """Be asked by a leader; see `BarrierListener`."""
+        """Handle a leader's Prepare call. See `BarrierListener`."""
         await self.hear(sender, said)
         ended = f"epoch {said.epoch} is over"
         async with asyncio.timeout(self._limits.capture):
@@ -305,11 +316,11 @@ class BarrierCoordinator:
                 await self._answers.changed(_PAUSE_SECONDS_MAX)
 
     async def hear(self, sender: NodeId, said: BarrierAnnouncement) -> None:
-        """Be told by a leader; see `BarrierListener`."""
+        """Handle any other announcement from a leader. See `BarrierListener`."""
         await self._check_sender(sender, said)
         self._take(sender, said)
 
-    # ------------------------------------------------------------------ single steps
+    # Internals
 
     def _take(self, sender: NodeId, said: BarrierAnnouncement) -> None:
         heard = self._heard.hear(sender, said)
@@ -321,23 +332,25 @@ class BarrierCoordinator:
             self._rounds.publish(rounds)
 
     def _refuse(self, sender: NodeId, heard: Heard) -> None:
-        self.refusals.add(str(heard.refusal), f"an announcement by node {sender}: {heard.reason}")
+        self.refusals.add(str(heard.refusal), f"announcement from node {sender}: {heard.reason}")
         if heard.refusal in {Refusal.OLD_TERM, Refusal.OTHER_LEADER}:
             raise Fenced(heard.reason)
         raise BarrierRefused(heard.reason)
 
     async def _check_sender(self, sender: NodeId, said: BarrierAnnouncement) -> None:
-        """Hear members only, and only who may lead."""
+        """Reject a sender that is not a member or not the leader of its term."""
         if self._members is None:
             return
         known = {member.node_id: member.state for member in self._members.value}
         if known.get(sender, NodeState.LEFT) is NodeState.LEFT and sender != self._me:
-            reason = f"node {sender} is no member that node {self._me} knows"
+            reason = f"node {sender} is not a member known to node {self._me}"
             self._refuse(sender, Heard(refusal=Refusal.STRANGER, reason=reason))
         if said.term > self._heard.term or not said.term:
             holder = await self._holder_of(said.term, sender)
             if holder != sender:
-                reason = f"node {holder or 'nobody'} may speak in term {said.term}, not {sender}"
+                reason = (
+                    f"the leader of term {said.term} is {holder or 'unknown'}, not node {sender}"
+                )
                 self._refuse(sender, Heard(refusal=Refusal.OTHER_LEADER, reason=reason))
 
     async def _holder_of(self, term: int, sender: NodeId) -> NodeId | None:
@@ -348,7 +361,7 @@ class BarrierCoordinator:
         return sender if term else leader_of(active | {self._me})
 
     def _others(self) -> list[NodeId]:
-        """Return whom a leader calls: who lives, in whatever state it is."""
+        """Return the other members that have not left and are not suspected to have failed."""
         members = self._members.value if self._members else []
         return [m.node_id for m in members if m.node_id != self._me and m.state not in _GONE]
 
@@ -370,7 +383,7 @@ class BarrierCoordinator:
         return tuple(unconfirmed)
 
     def _prepare(self, node: NodeId, said: BarrierAnnouncement) -> asyncio.Task[BarrierAck | None]:
-        """Return the call that asks a node, which may be under way already."""
+        """Return the task that sends Prepare to a node, starting it if necessary."""
         key = (said.round, node)
         task = self._prepares.get(key)
         if task is None or task.cancelled() or (task.done() and task.result() is None):
@@ -384,7 +397,7 @@ class BarrierCoordinator:
             self._prepares.pop(key).cancel()
 
     async def _ask(self, node: NodeId, said: BarrierAnnouncement) -> BarrierAck | None:
-        """Ask a node until it answers; None if it has not after the time for one capture."""
+        """Retry Prepare until the node responds. Return None after the capture timeout."""
         link, pause = self._link, _PAUSE_SECONDS
         assert link is not None
         with suppress(TimeoutError):
@@ -407,11 +420,11 @@ class BarrierCoordinator:
             pass
         refusal = quorum.record(node, answer)
         if refusal is not None:
-            self.refusals.add(refusal, f"node {node} answered for {tuple(answer.round)}")
+            self.refusals.add(refusal, f"node {node} responded for round {tuple(answer.round)}")
         changed.set()
 
     async def _count_slots(self, quorum: Quorum, changed: asyncio.Event) -> None:
-        """Look for answers in the slots, again and again."""
+        """Poll the slots for responses until cancelled."""
         seen: dict[NodeId, str] = {}
         pause = self._limits.poll_beside_calls if self._link else self._limits.poll
         while True:
@@ -433,10 +446,10 @@ class BarrierCoordinator:
             if answer.round != quorum.round or node == self._me:
                 continue
             if quorum.record(node, answer) is not None:
-                self.refusals.add(Refusal.STRANGER, f"node {node} answered, and was not asked")
+                self.refusals.add(Refusal.STRANGER, f"unexpected response from node {node}")
 
     async def _count_members(self, quorum: Quorum, changed: asyncio.Event) -> None:
-        """Give up those who leave or are taken for dead while the round waits for them."""
+        """Stop waiting for participants that leave or are suspected to have failed."""
         if self._members is None:
             return
         async for members in self._members.values():

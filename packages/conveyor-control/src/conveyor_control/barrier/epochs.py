@@ -1,9 +1,9 @@
-"""`EpochAllocator`: numbers for epochs that nobody has used, whoever leads.
+"""Allocate epoch numbers that stay unique across leader changes.
 
-What for: a new leader must neither use a number of its predecessor again, nor restore an epoch
-while that predecessor, which may only be slow, commits a newer one. So numbers are reserved in a
-row of objects, a few at a time, together with the token of the leader that may use them; and who
-takes over first ends whatever epoch its predecessors may have begun.
+A new leader must not reuse a predecessor's number. It must also not restore one epoch while a slow
+predecessor commits a newer one. Numbers are therefore reserved in blocks, in a sequence of objects
+that also records the leader's fencing token. A leader that takes over first settles every epoch
+that its predecessors may have started.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from conveyor_control.store.numbered import NumberedObjects
 
 
 class _Reservation(NamedTuple):
-    """What the newest object of the row says."""
+    """The contents of the newest reservation object."""
 
     token: int = 0
     open_from: int = 1
     """The oldest epoch that may be undecided."""
     free_from: int = 1
-    """The first epoch that nobody may use yet."""
+    """The first epoch that is not reserved."""
     committed: int = 0
-    """The newest epoch below `open_from` that was committed; 0: none."""
+    """The newest committed epoch below `open_from`, or 0 if there is none."""
 
 
 class EpochAllocator:
-    """The leader's source of epochs. Everybody else leaves it alone."""
+    """Allocates unique epoch numbers. Only the leader uses it, starting with `take_over`."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class EpochAllocator:
         reserve: int = 16,
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
-        """Reserve so many epochs at a time; a new leader has to end as many, at most."""
+        """Reserve `reserve` epochs at a time. A new leader must settle about that many."""
         self._row = NumberedObjects(store, prefix, clock=clock, auto_prune=True)
         self._decisions = decisions
         self._reserve = reserve
@@ -55,18 +55,20 @@ class EpochAllocator:
         self._next = 0
         self._open: set[int] = set()
         self._committed = 0
-        self._wanted: tuple[_Reservation, bytes] | None = None  # written, perhaps
+        self._wanted: tuple[_Reservation, bytes] | None = None  # A write with an unknown outcome.
 
     async def take_over(self, token: int, leader: NodeId = UNASSIGNED) -> int:
-        """Begin to lead under a fencing token; return the newest committed epoch, 0 for none.
+        """Take over as leader, and return the newest committed epoch, or 0 if there is none.
 
-        That is what all have to restore; no epoch before the next `allocate` can be committed now.
+        All nodes must restore that epoch. No other epoch allocated before this call can be
+        committed afterwards.
 
         Raises:
-            Fenced: a newer leader has begun.
-            StoreError, DecisionError: it is not known; call it again before anything else.
+            Fenced: A newer leader has taken over.
+            StoreError: The outcome is unknown. Retry before doing anything else.
+            DecisionError: The outcome is unknown. Retry before doing anything else.
         """
-        self._number, self._wanted = 0, None  # until it is known that this leader goes on
+        self._number, self._wanted = 0, None  # Block `allocate` until the takeover succeeds.
         while True:
             newest = await self._row.newest()
             last = _decode(newest.body) if newest else _Reservation()
@@ -85,14 +87,14 @@ class EpochAllocator:
         return self._committed
 
     async def allocate(self) -> int:
-        """Return an epoch that nobody has ever had.
+        """Return an epoch number that has never been allocated before.
 
         Raises:
-            Fenced: somebody else has taken over; stop leading.
-            StoreError: none could be reserved; call it again.
+            Fenced: Another leader has taken over. Stop acting as the leader.
+            StoreError: No epoch could be reserved. Retry the call.
         """
         if not self._number:
-            raise Fenced("this process has not taken over; take_over comes first")
+            raise Fenced("this process has not taken over as leader; call take_over first")
         if self._next == self._reserved.free_from:
             await self._reserve_more()
         epoch, self._next = self._next, self._next + 1
@@ -100,7 +102,7 @@ class EpochAllocator:
         return epoch
 
     def decided(self, decision: Decision) -> None:
-        """Hear what came of an epoch, so that a successor need not ask for it."""
+        """Record the outcome of an epoch, so that the next leader need not look it up."""
         self._open.discard(decision.epoch)
         if decision.committed:
             self._committed = max(self._committed, decision.epoch)
@@ -115,7 +117,7 @@ class EpochAllocator:
         newest = await self._row.append(self._number, body)
         if newest is not None and newest.body != body:
             self._number = 0
-            raise Fenced(f"token {more.token} is old: another leader has begun")
+            raise Fenced(f"token {more.token} is stale: another leader has taken over")
         self._reserved, self._number, self._wanted = more, self._number + 1, None
 
 
@@ -124,5 +126,5 @@ def _encode(reservation: _Reservation) -> bytes:
 
 
 def _decode(body: bytes) -> _Reservation:
-    found = JsonObject(body, "the newest reservation of epochs")
+    found = JsonObject(body, "the newest epoch reservation")
     return _Reservation(*(found.integer(name) for name in _Reservation._fields))

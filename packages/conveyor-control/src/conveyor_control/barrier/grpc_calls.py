@@ -1,8 +1,11 @@
-"""How barriers travel between two nodes by gRPC: the leader's calls, and what answers them.
+"""The gRPC transport for barriers: the leader's client and the participant's servicer.
 
-Each call has a limit, so a node that swallows packets costs its own time and nobody else's. What
-went wrong is one of three things: `ConnectionError`, nobody knows whether it was heard, so it may
-be said again; `Fenced`, a newer leader has begun; `BarrierRefused`, the other node's own reason.
+Every call has a timeout, so an unresponsive node delays only its own call. A call fails with one of
+three errors:
+
+- `ConnectionError`: it is unknown whether the message arrived. It is safe to resend.
+- `Fenced`: a newer leader exists.
+- `BarrierRefused`: the other node rejected the message, with its own reason.
 """
 
 from __future__ import annotations
@@ -41,39 +44,39 @@ _UNKNOWN = {
 
 
 class BarrierListener(Protocol):
-    """The node that is called. Both raise `Fenced` or `BarrierRefused`."""
+    """The receiver of barrier calls. Both methods may raise `Fenced` or `BarrierRefused`."""
 
     async def answer_prepare(self, sender: NodeId, said: BarrierAnnouncement) -> BarrierAck:
-        """Return this node's answer as soon as there is one.
+        """Wait for this node's response to a Prepare, and return it.
 
         Raises:
-            TimeoutError: there is none yet; ask again.
+            TimeoutError: There is no response yet. The leader should retry.
         """
         ...
 
     async def hear(self, sender: NodeId, said: BarrierAnnouncement) -> None:
-        """Take any other announcement."""
+        """Handle an announcement of any phase other than Prepare."""
         ...
 
 
 class BarrierLink(Protocol):
-    """The way from a leader to the other nodes.
+    """The transport from a leader to the other nodes.
 
-    Both calls take at most so many seconds, and raise `ConnectionError`, `Fenced` or
+    Both methods time out after `seconds`, and may raise `ConnectionError`, `Fenced` or
     `BarrierRefused`.
     """
 
     async def prepare(self, to: NodeId, said: BarrierAnnouncement, seconds: float) -> BarrierAck:
-        """Say Prepare, and return the other node's answer."""
+        """Send Prepare and return the other node's response."""
         ...
 
     async def announce(self, to: NodeId, said: BarrierAnnouncement, seconds: float) -> None:
-        """Say any other phase."""
+        """Send an announcement of any other phase."""
         ...
 
 
 class GrpcBarrierLink:
-    """Calls other nodes at the addresses that they have published."""
+    """A `BarrierLink` that calls other nodes at their published addresses."""
 
     def __init__(self, me: NodeId, kv: ClusterKv, channels: PeerChannels) -> None:
         self._kv = kv
@@ -81,7 +84,7 @@ class GrpcBarrierLink:
         self._metadata = ((NODE_ID_HEADER, str(me)),)
 
     async def prepare(self, to: NodeId, said: BarrierAnnouncement, seconds: float) -> BarrierAck:
-        """Say Prepare, and return the other node's answer."""
+        """Send Prepare and return the other node's response."""
         answer = await self._call("Prepare", to, said, seconds)
         return BarrierAck(
             answer.epoch,
@@ -94,7 +97,7 @@ class GrpcBarrierLink:
         )
 
     async def announce(self, to: NodeId, said: BarrierAnnouncement, seconds: float) -> None:
-        """Say any other phase."""
+        """Send an announcement of any other phase."""
         await self._call("Announce", to, said, seconds)
 
     async def _call(
@@ -103,7 +106,7 @@ class GrpcBarrierLink:
         try:
             address = await published_address(self._kv, to)
         except StoreError as error:
-            raise ConnectionError(f"where node {to} is cannot be read: {error}") from error
+            raise ConnectionError(f"cannot look up the address of node {to}: {error}") from error
         if address is None:
             raise ConnectionError(f"node {to} has published no address")
         message = wire.BarrierAnnouncement(
@@ -122,14 +125,14 @@ class GrpcBarrierLink:
                 return await call(message, timeout=seconds, metadata=self._metadata)
             except grpc.aio.AioRpcError as error:
                 if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
-                    await self._channels.evict(to)  # packets may vanish on this connection alone
+                    await self._channels.evict(to)  # Only this connection may be broken.
                 _raise(to, address, error)
 
 
 def _raise(to: NodeId, address: str, error: grpc.aio.AioRpcError) -> NoReturn:
     details = error.details() or error.code().name
     if error.code() in _UNKNOWN:
-        raise ConnectionError(f"node {to} at {address} does not answer: {details}") from error
+        raise ConnectionError(f"node {to} at {address} is not responding: {details}") from error
     if error.code() is grpc.StatusCode.FAILED_PRECONDITION:
         raise Fenced(f"node {to}: {details}") from error
     raise BarrierRefused(f"node {to}: {details}") from error
@@ -178,7 +181,7 @@ class _Servicer(BarrierServicer):
 def serve_barriers(
     server: grpc.aio.Server, listener: BarrierListener, tls: ClusterTls | None = None
 ) -> None:
-    """Let a server that has not started yet answer the leader's calls."""
+    """Add the barrier service to a server that has not been started yet."""
     add_BarrierServicer_to_server(_Servicer(listener, tls), server)
 
 

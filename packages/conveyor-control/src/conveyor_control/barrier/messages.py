@@ -1,12 +1,12 @@
-"""What is said about a checkpoint barrier: announcements, acknowledgements, and what came of them.
+"""Barrier messages: announcements, acknowledgements and round outcomes.
 
-What for: a leader asks all participants to capture their state at one point of the streams
-(Prepare), tells them when all have (Aligned: they may go on), and in the end whether the epoch is
-committed. A message only says what was decided; `CheckpointDecisionStore` decides it.
+The leader asks all participants to capture their state at the same point in their streams
+(Prepare), tells them when all have done so and may continue (Aligned), and finally announces Commit
+or Abort. Messages only report the decision; `CheckpointDecisionStore` is authoritative.
 
-A round is an epoch in one attempt under one assignment, and every message names all three, and the
-term (the fencing token) of the leader that speaks. The JSON of older releases lacks some of these
-fields and stays readable.
+A round is identified by an epoch, an attempt and an assignment version. Every message carries all
+three, and announcements also carry the leader's term (its fencing token). JSON from older releases
+lacks some of these fields and can still be read.
 """
 
 from __future__ import annotations
@@ -23,30 +23,32 @@ from conveyor_control.errors import UnreadableObject
 from conveyor_control.members import NodeId
 
 ANNOUNCEMENT_KEY = "control:barrier"
-"""The slot in which a leader's last announcements stand, for those who missed them."""
+"""The slot that holds a leader's recent announcements, for nodes that missed them."""
 ACK_KEY = "control:barrier-ack"
-"""The slot in which a participant's last acknowledgements stand."""
+"""The slot that holds a participant's recent acknowledgements."""
 SLOT_MESSAGES_MAX = 8
-"""How many of them, if they fit: more than rounds are ever open at once."""
+"""The maximum number of messages in a slot. Fewer rounds than this are ever open at once."""
 _ERROR_BYTES_MAX = 400
-"""How much of a refusal's reason stands in a slot; a call carries it whole."""
+"""The length to which a rejection's reason is truncated in a slot."""
 
 
 class Phase(StrEnum):
-    """What an announcement is about, in this order; of Commit and Abort only one comes."""
+    """The phases of a round, in order. A round ends with either Commit or Abort."""
 
     Prepare = "Prepare"
-    """Capture your state here, and acknowledge."""
+    """Participants must capture their state and acknowledge."""
     Aligned = "Aligned"
-    """All have captured it: go on with the records. Nothing can be restored from it yet."""
+    """All participants have captured their state and may resume. The epoch is not restorable
+    yet.
+    """
     Commit = "Commit"
-    """It is durable everywhere, and decided: commit the sinks."""
+    """The checkpoint is durable everywhere and committed. Participants must commit their sinks."""
     Abort = "Abort"
-    """It will not be committed."""
+    """The checkpoint will not be committed."""
 
     @property
     def ends_round(self) -> bool:
-        """Whether nothing comes after it."""
+        """Whether this is the last phase of a round."""
         return self in {Phase.Commit, Phase.Abort}
 
 
@@ -54,7 +56,7 @@ _ORDER = {Phase.Prepare: 0, Phase.Aligned: 1, Phase.Commit: 2, Phase.Abort: 2}
 
 
 class RoundId(NamedTuple):
-    """One try to checkpoint one epoch, under one assignment."""
+    """Identifies one attempt to checkpoint an epoch under one assignment version."""
 
     epoch: int
     attempt: int = 1
@@ -63,39 +65,39 @@ class RoundId(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class BarrierAnnouncement:
-    """What a leader says to all participants."""
+    """A message from the leader to all participants."""
 
     epoch: int
     checkpoint_id: int
     phase: Phase
     flags: int = 0
     min_watermark_ms: int | None = None
-    """The event time that all sources have reached, where it is known: on Aligned and Commit."""
+    """The minimum watermark of all sources, if known. Set for Aligned and Commit."""
     attempt: int = 1
     assignment_version: int = 0
     term: int = 0
-    """The leader's fencing token; 0 where no lease is in use."""
+    """The leader's fencing token, or 0 if no lease is in use."""
 
     @property
     def round(self) -> RoundId:
-        """Which round it belongs to."""
+        """The round that this announcement belongs to."""
         return RoundId(self.epoch, self.attempt, self.assignment_version)
 
     @property
     def order(self) -> tuple[int, RoundId, int]:
-        """What makes one announcement newer than another."""
+        """A sort key that orders announcements from oldest to newest."""
         return self.term, self.round, _ORDER[self.phase]
 
     def releases(self, epoch: int) -> bool:
-        """Whether streams that have stopped at an epoch's barrier may go on now."""
+        """Return whether streams that are paused at the barrier of `epoch` may resume."""
         return self.epoch > epoch or (self.epoch == epoch and self.phase is not Phase.Prepare)
 
     @classmethod
     def read(cls, message: JsonObject) -> BarrierAnnouncement:
-        """Read the fields of a message; raises `UnreadableObject`."""
+        """Parse an announcement. Raises `UnreadableObject` if it is invalid."""
         phase = message.text("phase")
         if phase not in {*Phase}:
-            raise UnreadableObject(f"{message.where}: {phase!r:.40} is no phase")
+            raise UnreadableObject(f"{message.where}: {phase!r:.40} is not a valid phase")
         return cls(
             message.integer("epoch"),
             message.integer("checkpoint_id"),
@@ -110,21 +112,21 @@ class BarrierAnnouncement:
 
 @dataclass(frozen=True, slots=True)
 class BarrierAck:
-    """What a participant answers to Prepare: that it has captured its state, or why it cannot."""
+    """A participant's response to Prepare: it has captured its state, or why it cannot."""
 
     epoch: int
     ok: bool
     error: str | None = None
     local_watermark_ms: int | None = None
-    """The event time that its sources have reached; None: it does not know yet, or is idle."""
+    """The watermark of the participant's sources, or None if it is unknown or they are idle."""
     attempt: int = 1
     assignment_version: int = 0
     idle: bool = False
-    """Whether its sources have nothing to read, so that nobody waits for their time."""
+    """Whether the participant's sources are idle and must not hold back the watermark."""
 
     @property
     def round(self) -> RoundId:
-        """Which round it belongs to."""
+        """The round that this response belongs to."""
         return RoundId(self.epoch, self.attempt, self.assignment_version)
 
     @classmethod
@@ -136,7 +138,7 @@ class BarrierAck:
         local_watermark_ms: int | None = None,
         idle: bool = False,
     ) -> BarrierAck:
-        """Answer a Prepare; with an `error` it is a refusal."""
+        """Create the response to a Prepare. Passing `error` makes it a rejection."""
         return cls(
             prepare.epoch,
             error is None,
@@ -149,7 +151,7 @@ class BarrierAck:
 
     @classmethod
     def read(cls, message: JsonObject) -> BarrierAck:
-        """Read the fields of a message; raises `UnreadableObject`."""
+        """Parse a response. Raises `UnreadableObject` if it is invalid."""
         return cls(
             message.integer("epoch"),
             message.flag("ok"),
@@ -162,9 +164,9 @@ class BarrierAck:
 
 
 def encode_slot(messages: Sequence[BarrierAnnouncement] | Sequence[BarrierAck]) -> str:
-    """Return a slot's text: the newest message, with as many of the others inside it as fit.
+    """Encode the newest message for a slot, with as many earlier messages as fit.
 
-    It is no longer than any `ClusterKv` takes, gossip included.
+    The result fits the value size limit of every `ClusterKv`, including gossip.
     """
     newest, *earlier = [_stated(message) for message in messages[:SLOT_MESSAGES_MAX]]
     while True:
@@ -176,7 +178,7 @@ def encode_slot(messages: Sequence[BarrierAnnouncement] | Sequence[BarrierAck]) 
 
 
 def _stated(message: BarrierAnnouncement | BarrierAck) -> dict[str, object]:
-    """Return a message's fields without those that say what is understood anyway."""
+    """Return a message's fields, omitting defaults and truncating a long error."""
     values = {field.name: getattr(message, field.name) for field in fields(message)}
     error = values.get("error")
     while error and len(json.dumps(error)) > _ERROR_BYTES_MAX:
@@ -186,33 +188,35 @@ def _stated(message: BarrierAnnouncement | BarrierAck) -> dict[str, object]:
 
 
 def decode_slot(text: str, where: str) -> list[JsonObject]:
-    """Return the messages in a slot, the newest first.
+    """Return the messages in a slot, newest first.
 
     Raises:
-        UnreadableObject: it is damaged, or no slot of this kind.
+        UnreadableObject: The slot is damaged or has another format.
     """
     newest = JsonObject(text, where)
     earlier = newest.items("earlier")[: SLOT_MESSAGES_MAX - 1]
     return [newest, *(JsonObject(json.dumps(message), where) for message in earlier)]
 
 
-# ---------------------------------------------------------------------- what comes of a round
+# Outcomes of a round
 
 
 @dataclass(frozen=True, slots=True)
 class Reached:
-    """All have captured their state."""
+    """All expected participants have captured their state."""
 
     acks: tuple[NodeId, ...]
     min_follower_watermark_ms: int | None = None
-    """The least that any of them has reported; None if none has."""
+    """The lowest watermark that a participant reported, or None if none reported one."""
     without_watermark: tuple[NodeId, ...] = ()
-    """Who has reported none and is not idle: it may hold events of any age."""
+    """The participants that are not idle but reported no watermark. They may hold events of any
+    age.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class TimedOut:
-    """Somebody is silent, cannot be reached, or has left."""
+    """At least one participant did not respond, was unreachable or left the cluster."""
 
     got: tuple[NodeId, ...]
     missing: tuple[NodeId, ...]
@@ -220,7 +224,7 @@ class TimedOut:
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """Somebody has refused: who, and why."""
+    """At least one participant rejected the Prepare. `failures` has each node and reason."""
 
     failures: tuple[tuple[NodeId, str], ...]
 

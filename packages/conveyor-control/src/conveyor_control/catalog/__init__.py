@@ -1,1 +1,1 @@
-"""Definitions that every node builds up in one order."""
+"""A shared catalog of definitions that every node applies in the same order."""

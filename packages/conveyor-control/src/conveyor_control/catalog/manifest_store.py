@@ -1,15 +1,16 @@
-"""`CatalogManifestStore`: one catalog for all nodes, whoever changes it and whoever was away.
+"""A catalog of named definitions, shared by all nodes.
 
-What for: a new node rebuilds from it what the others have, and running ones follow it. Two nodes
-that create different objects at the same moment both get theirs, in one order everywhere; two that
-change the same object do not overwrite each other unawares.
+A new node rebuilds its objects from the catalog, and running nodes follow its changes. If two nodes
+create different objects concurrently, both succeed and every node sees the same order. If they
+change the same object, one gets a conflict instead of silently overwriting the other.
 
-The catalog is a row of changes (`core/catalog.py`), and now and then one that also has the whole
-catalog, so that a reader need not go back further and older ones can be deleted. All that is stored
-can be read by whoever can read the store: definitions should name secrets, not spell them.
+The catalog is stored as a sequence of changes (`core/catalog.py`). Periodically a change also
+includes a full copy, so that readers need not go back further and older changes can be deleted.
+Anyone with read access to the store can read the definitions, so they should reference secrets
+instead of containing them.
 
-Where one leader alone writes a catalog, each change shows his fencing token. Once one was accepted,
-an older one is refused, and so is who has none.
+If only the leader writes a catalog, each change carries its fencing token. Once a token has been
+accepted, changes with an older token or with none are rejected.
 """
 
 from __future__ import annotations
@@ -40,25 +41,35 @@ CATALOG = "catalog/changes"
 _READS_AT_ONCE = 16
 _COMPRESSED_FROM = 64 * 1024
 _CHANGE_BYTES_MAX = 32 * OBJECT_BYTES_MAX
-"""The longest change that is read, uncompressed."""
+"""The maximum uncompressed size of a change that is read."""
 _RACES_MAX = 20
 
 
 class CatalogConflictError(CatalogManifestError):
-    """Objects were changed by others; nothing was written. Load, look at them, and save again."""
+    """Another node changed the same objects, and nothing was written. Reload and retry."""
 
     def __init__(self, conflicts: Sequence[CatalogConflict]) -> None:
-        """Name the objects."""
+        """Create the error from the list of conflicts."""
         self.conflicts = conflicts
         names = ", ".join(conflict.name for conflict in conflicts[:10])
         super().__init__(
-            f"{names}: changed by others since this node last looked, and nothing was written;"
-            " load the catalog, decide what is right, and save again"
+            f"{names}: changed by another node since the last load, so nothing was written; "
+            "reload the catalog, resolve the conflict and save again"
         )
 
 
 class CatalogManifestStore:
-    """The catalog as one node knows it. What it saves is based on what it has last loaded."""
+    """Reads and writes a shared catalog of named definitions.
+
+    Writes use optimistic concurrency control: a write conflicts if another node has changed the
+    same object since this one last loaded it.
+
+    ```python
+    catalog = CatalogManifestStore(store)
+    await catalog.put(CatalogManifestEntry("orders", "CREATE SOURCE orders"))
+    manifest = await catalog.load()
+    ```
+    """
 
     def __init__(
         self,
@@ -68,37 +79,41 @@ class CatalogManifestStore:
         whole_every: int = 64,
         prefix: str = CATALOG,
     ) -> None:
-        """Look at a catalog. Each `whole_every`th change has all of it, or fewer if it is large."""
+        """Open a catalog.
+
+        A full copy is stored every `whole_every` changes, or less often for a large catalog.
+        """
         self._store = store
         self._whole_every = whole_every
         self._clock = clock
         self._row = NumberedObjects(store, prefix, clock=clock)
         self._catalog = Catalog()
-        self._seen = Catalog()  # what the caller has been shown
+        self._seen = Catalog()  # The version that the caller has seen.
         self._changes_since_whole = 0
         self._lock = asyncio.Lock()
 
     async def load(self) -> CatalogManifest | None:
-        """Return all objects, or None if there never was a catalog.
+        """Return all objects, or None if the catalog has never been written.
 
         Raises:
-            CatalogManifestError: `Io`, or `Json` if a change cannot be read. Do not serve from what
-                you have as if it were all.
+            CatalogManifestError: `Io` if the store failed, or `Json` if a change is unreadable. Do
+                not assume that the previously loaded catalog is complete.
         """
         async with self._lock:
             self._seen = await self._newest()
         return self._seen.manifest() if self._seen.version else None
 
     async def save(self, manifest: CatalogManifest, *, token: int = 0) -> None:
-        """Make the catalog what the manifest says, compared with what it was loaded from.
+        """Write the differences between a manifest and the version it was loaded from.
 
-        A new manifest is compared with what this node last knew. Objects that others have created
-        since stay, and so do their changes. A new `token` is written even if nothing differs.
+        A newly constructed manifest is compared with the version that this node last saw.
+        Concurrent changes to other objects are preserved. A new `token` is written even if there
+        are no differences.
 
         Raises:
-            CatalogConflictError: others have changed the same objects; nothing was written.
-            CatalogManifestError: `Io`; its cause says whether it may be written.
-            Fenced: a change with a newer token was accepted; nothing was written.
+            CatalogConflictError: Another node changed the same objects. Nothing was written.
+            CatalogManifestError: `Io`. Its cause tells whether the change may have been written.
+            Fenced: A change with a newer token was accepted. Nothing was written.
         """
         async with self._lock:
             seen = manifest.seen or self._seen
@@ -107,40 +122,40 @@ class CatalogManifestStore:
             manifest.seen = seen.updated((wish.name for wish in wishes), self._catalog)
 
     async def put(self, *entries: CatalogManifestEntry) -> None:
-        """Create objects, or change them, all or none. Raises as `save`."""
+        """Create or replace objects atomically. Raises the same errors as `save`."""
         await self.change(_definitions(entries))
 
     async def drop(self, *names: str) -> None:
-        """Remove objects, all or none; what is not there is no error. Raises as `save`."""
+        """Remove objects atomically, ignoring missing ones. Raises the same errors as `save`."""
         await self.change(dict.fromkeys(names))
 
     async def change(self, definitions: Mapping[str, str | None], *, token: int = 0) -> None:
-        """Create, change and remove (None) objects by name, all or none. Raises as `save`."""
+        """Set objects by name atomically; None removes. Raises the same errors as `save`."""
         async with self._lock:
             await self._write(self._seen.wishes(definitions), token, strict=True)
 
     async def declare(self, entries: Iterable[CatalogManifestEntry]) -> list[CatalogConflict]:
-        """Add what a starting node's own configuration has, where the cluster has nothing to say.
+        """Add the objects of a starting node's configuration that the catalog has never had.
 
-        Returns the conflicts: the cluster has another definition, or has dropped the object. The
-        cluster's word stands; tell the operator.
+        Returns:
+            The conflicts: objects that the catalog defines differently or has dropped. The catalog
+                takes precedence, so report them to the operator.
 
         Raises:
-            CatalogManifestError: `Io`, `Json`.
-            Fenced: a leader writes this catalog; nobody else does.
+            CatalogManifestError: `Io` or `Json`.
+            Fenced: The catalog is fenced, so only the leader may write it.
         """
         async with self._lock:
             return await self._write(Catalog().wishes(_definitions(entries)), 0, strict=False)
 
     async def replace_damaged(self, manifest: CatalogManifest, *, token: int = 0) -> None:
-        """Write the whole catalog anew, whatever the changes before say.
+        """Replace the whole catalog, ignoring all earlier changes.
 
-        When an error has sent its reader here: with a manifest of a node that still runs, or of a
-        backup.
+        Use this to repair an unreadable catalog, with a manifest from a running node or a backup.
 
         Raises:
             CatalogManifestError: `Io`, or `Json` if a newer release wrote the newest change.
-            Fenced: the newest change that can be read had a newer token.
+            Fenced: The newest readable change has a newer token.
         """
         async with self._lock:
             with _told():
@@ -151,21 +166,21 @@ class CatalogManifestStore:
             whole = Catalog(number).after(definitions, self._clock.wall_ms(), token)
             change = CatalogChange({}, whole.updated_at_ms, whole, token)
             if not await self._append(number, change):
-                raise CatalogManifestError.Io("somebody has changed the catalog meanwhile")
+                raise CatalogManifestError.Io("the catalog was changed concurrently")
             self._catalog = self._seen = whole
 
     async def prune(self) -> None:
-        """Delete changes that are part of a whole catalog and that nobody can need.
+        """Delete the changes that a later full copy has made unnecessary.
 
         Raises:
-            CatalogManifestError: `Io`; the next call takes what is left.
+            CatalogManifestError: `Io`. The next call deletes the rest.
         """
         async with self._lock:
             with _told():
                 await self._row.prune(self._catalog.version - self._changes_since_whole)
 
     def changes(self, look_seconds: float) -> Changes:
-        """Return when to load again."""
+        """Return a notifier for changes to the catalog."""
         return Changes(self._store, f"{self._row.prefix}/", look_seconds)
 
     async def _write(
@@ -187,10 +202,10 @@ class CatalogManifestStore:
                 self._keep(after, change)
                 self._show(wishes, catalog)
                 return conflicts
-        raise CatalogManifestError.Io("others change the catalog all the time; try again later")
+        raise CatalogManifestError.Io("too many concurrent changes to the catalog; retry later")
 
     async def _newest(self) -> Catalog:
-        """Read what this node does not know yet."""
+        """Read the changes that this node has not seen, and return the current catalog."""
         with _told():
             newest = await self._row.newest()
         if newest is None:
@@ -201,7 +216,7 @@ class CatalogManifestStore:
             return self._catalog
         known, number = self._catalog.version, newest.number
         change = self._read(newest)
-        changes = [change]  # newest first
+        changes = [change]  # Newest first.
         while change.whole is None and number - 1 > known:
             earlier = range(max(known + 1, number - _READS_AT_ONCE), number)
             bodies = await self._bodies(earlier)
@@ -218,7 +233,7 @@ class CatalogManifestStore:
         return self._catalog
 
     async def _newest_token(self, newest: NumberedObject | None) -> int:
-        """Return the token of the newest change that can be read; 0 if there is none."""
+        """Return the token of the newest readable change, or 0 if there is none."""
         while newest is not None:
             try:
                 return self._read(newest).token
@@ -231,7 +246,7 @@ class CatalogManifestStore:
         return 0
 
     async def _bodies(self, numbers: range) -> dict[int, bytes]:
-        """Read several changes at once; what is not there any more is empty."""
+        """Read several changes concurrently. A missing change has an empty body."""
         with _told():
             bodies = await asyncio.gather(*(self._row.read(number) for number in numbers))
         return {number: body or b"" for number, body in zip(numbers, bodies, strict=True)}
@@ -239,11 +254,12 @@ class CatalogManifestStore:
     async def _append(self, after: int, change: CatalogChange) -> bool:
         body = await _stored(change)
         if len(body) > OBJECT_BYTES_MAX and change.changes:
-            # Too much for one object: readers go on to put it together from the changes.
+            # The full copy does not fit in one object, so readers keep replaying the changes.
             body = await _stored(change._replace(whole=None))
         if len(body) > OBJECT_BYTES_MAX:
             raise CatalogManifestError.Io(
-                f"a change of {len(body)} bytes is too large for one object; change less at once"
+                f"a change of {len(body)} bytes is too large for one object; split it into "
+                "smaller changes"
             )
         with _told():
             return await self._row.append(after, body) is None
@@ -253,8 +269,8 @@ class CatalogManifestStore:
         self._changes_since_whole = 0 if change.whole else self._changes_since_whole + 1
 
     def _show(self, wishes: Iterable[Wish], before: Catalog) -> None:
-        """Remember that the caller knows these objects, and no others that came meanwhile."""
-        if self._seen is before:  # nothing has
+        """Mark these objects as seen by the caller, but not concurrent changes to others."""
+        if self._seen is before:  # There were no concurrent changes.
             self._seen = self._catalog
         else:
             self._seen = self._seen.updated((wish.name for wish in wishes), self._catalog)
@@ -263,27 +279,27 @@ class CatalogManifestStore:
         try:
             return CatalogChange.from_json(stored.number, _as_written(stored.body))
         except ValueError as error:
-            remedy = "`replace_damaged` writes the catalog anew from a node that still has it"
+            remedy = "call `replace_damaged` on a node that still has the catalog to rewrite it"
             if isinstance(error, NewerRelease):
-                remedy = "until then this node goes without the catalog"
+                remedy = "this node cannot use the catalog until it is upgraded"
             raise CatalogManifestError.Json(
                 f"{self._row.key(stored.number)} cannot be read: {error}; {remedy}"
             ) from error
 
 
 async def _stored(change: CatalogChange) -> bytes:
-    """Return the change as it is stored: JSON, compressed if it is long."""
+    """Serialise a change to JSON, compressed if it is large."""
     body = change.to_json(secrets.token_hex(8))
     return body if len(body) < _COMPRESSED_FROM else await asyncio.to_thread(zlib.compress, body, 1)
 
 
 def _as_written(body: bytes) -> bytes:
-    """Return the JSON of a stored change.
+    """Return the JSON of a stored change, decompressing it if necessary.
 
     Raises:
-        ValueError: what was compressed is damaged, or longer than any change.
+        ValueError: The compressed data is damaged or exceeds the size limit.
     """
-    if not body.startswith(b"x"):  # as all does that zlib writes, and no JSON object
+    if not body.startswith(b"x"):  # zlib output starts with `x`; a JSON object never does.
         return body
     inflating = zlib.decompressobj()
     try:
@@ -291,7 +307,7 @@ def _as_written(body: bytes) -> bytes:
     except zlib.error as error:
         raise ValueError(f"it is damaged: {error}") from None
     if not inflating.eof:
-        raise ValueError("it is cut off, or too long")
+        raise ValueError("it is truncated or too long")
     return written
 
 
@@ -301,7 +317,7 @@ def _definitions(entries: Iterable[CatalogManifestEntry]) -> dict[str, str | Non
 
 @contextmanager
 def _told() -> Iterator[None]:
-    """Tell a store's error as one of the catalog, which names the store's."""
+    """Wrap a `StoreError` in `CatalogManifestError.Io`."""
     try:
         yield
     except StoreError as error:

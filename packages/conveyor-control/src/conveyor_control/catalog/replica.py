@@ -1,11 +1,11 @@
-"""`CatalogReplica`: what this node has created is what the catalog says, now and later.
+"""Keep a node's local objects in sync with the catalog.
 
-What for: a new node creates what the others have, a running one follows each change, and neither
-claims to be ready while something is missing. Each look compares the newest catalog with what has
-been created here, so it does not matter what was missed.
+A new node creates all objects, and a running node follows each change. A node is not ready while
+any object is missing. Each poll reconciles the local objects with the newest catalog, so missed
+changes do not matter.
 
-An object that fails does not keep others from working. Whatever could not be created is tried again
-when something else has succeeded, because it may need that, and later with each look.
+One failing object does not block the others. A failed object is retried after another one succeeds,
+because it may depend on that object, and again at every poll.
 """
 
 from __future__ import annotations
@@ -24,16 +24,20 @@ _log = logging.getLogger(__name__)
 
 
 class ReplicaState(NamedTuple):
-    """How far a node is. It is `ready` if it has all that the catalog has."""
+    """The progress of a `CatalogReplica`. It is `ready` once it has every object."""
 
     version: int = 0
     problems: tuple[tuple[str, str], ...] = ()
-    """Names and what is wrong with each: it failed, or it names one that did."""
+    """`(name, problem)` for each object that failed or that references a failed object."""
     ready: bool = False
 
 
 class CatalogReplica:
-    """Follows the catalog; `state` says what came of it."""
+    """Applies a catalog to this node through callbacks. Run `run` as a background task.
+
+    Attributes:
+        state: A `Watch` of the current `ReplicaState`.
+    """
 
     def __init__(
         self,
@@ -43,26 +47,26 @@ class CatalogReplica:
         *,
         look_seconds: float = 5.0,
     ) -> None:
-        """Follow `store` with what the application does.
+        """Create a replica.
 
         Args:
             store: The catalog.
-            create: Creates an object, or replaces it where there is one of that name. Raises if it
-                cannot; what was there before is then as good as gone.
-            drop: Removes one; it need not be there.
-            look_seconds: How often to look where the store cannot tell of changes.
+            create: Creates an object, or replaces one with the same name. If it raises, the
+                previous object is considered lost.
+            drop: Removes an object, which may not exist.
+            look_seconds: The polling interval if the store has no change notifications.
         """
         self.state = Watch(ReplicaState())
         self._store = store
         self._create = create
         self._drop = drop
         self._look_seconds = look_seconds
-        self._here: dict[str, str | None] = {}  # None: it may be there in part
+        self._here: dict[str, str | None] = {}  # None means possibly partly created.
 
     async def run(self) -> None:
         """Follow the catalog until cancelled."""
         changes = self._store.changes(self._look_seconds)
-        unknown = ""  # why the catalog is not known; told once
+        unknown = ""  # The last load error, so that it is logged only once.
         while True:
             changes.clear()
             settled = False
@@ -71,15 +75,19 @@ class CatalogReplica:
                 unknown = ""
             except CatalogManifestError as error:
                 if unknown != str(error):
-                    _log.warning("the catalog stays at %d: %s", self.state.value.version, error)
+                    _log.warning(
+                        "cannot load the catalog, staying at version %d: %s",
+                        self.state.value.version,
+                        error,
+                    )
                 unknown = str(error)
             await changes.wait(None if settled else self._look_seconds)
 
     async def look(self) -> ReplicaState:
-        """Follow the newest catalog once, and return what came of it.
+        """Reconcile with the newest catalog once, and return the resulting state.
 
         Raises:
-            CatalogManifestError: the catalog is not known; nothing has changed.
+            CatalogManifestError: The catalog could not be loaded. Nothing was changed.
         """
         manifest = await self._store.load() or CatalogManifest()
         wanted = {entry.name: entry for entry in manifest.entries}
@@ -99,7 +107,7 @@ class CatalogReplica:
         problems = errors | _dependents(manifest, errors)
         state = ReplicaState(manifest.version, tuple(problems.items()), not problems)
         if self.state.publish(state) and problems:
-            _log.error("%d objects of the catalog do not work here: %s", len(problems), problems)
+            _log.error("%d catalog objects failed on this node: %s", len(problems), problems)
         return state
 
     async def _try(self, entry: CatalogManifestEntry, errors: dict[str, str]) -> bool:
@@ -115,7 +123,7 @@ class CatalogReplica:
 
 
 def _dependents(manifest: CatalogManifest, broken: dict[str, str]) -> dict[str, str]:
-    """Return the objects that name a broken one, directly or through others."""
+    """Return the objects that reference a failed object, directly or indirectly."""
     found: dict[str, str] = {}
     new = set(broken)
     while new:
@@ -123,6 +131,6 @@ def _dependents(manifest: CatalogManifest, broken: dict[str, str]) -> dict[str, 
         new = set()
         for name, ddl in ((entry.name, entry.ddl) for entry in manifest.entries):
             if name not in broken and name not in found and (needs := pattern.search(ddl)):
-                found[name] = f"names {needs[0]}, which does not work here"
+                found[name] = f"references {needs[0]}, which failed on this node"
                 new.add(name)
     return found
