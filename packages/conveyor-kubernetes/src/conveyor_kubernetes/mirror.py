@@ -1,10 +1,10 @@
-"""Has the routers run what `Pipeline` objects say, and writes back what became of it.
+"""Reconciles `Pipeline` objects with the routers, and writes the results to their status.
 
-It remembers nothing that counts: each round compares all objects with all pipelines of the routers
-and does what is missing, so it goes on after any interruption, and mends what others have changed.
-A round follows every change on either side, and comes at least every `ROUND_S`.
+The reconciliation is level-triggered: each round compares all objects with all pipelines and
+applies the differences. It therefore resumes after any interruption and reverts changes made
+elsewhere. A round runs after every change on either side, and at least every `ROUND_S`.
 
-An object that fails holds up no other: it waits a little, and has its turn after the rest.
+An object that fails does not block the others. It is retried after a delay, last in the round.
 """
 
 from __future__ import annotations
@@ -44,17 +44,17 @@ from conveyor_registry.model import DocumentRefused
 
 ROUND_S = 10.0
 BREATH_S = 0.2
-"""Between two rounds, so that many changes make few of them."""
+"""The minimum pause between rounds, which batches bursts of changes."""
 RETRY_S = 2.0
-"""After which an object is tried again that one of the two sides has failed on."""
+"""The delay before retrying an object after an error from Kubernetes or the routers."""
 ASK_AGAIN_S = 30.0
-"""After which a refused document is offered again: what it lacked may be there."""
+"""The delay before resubmitting a rejected document, in case its dependencies now exist."""
 
 _log = logging.getLogger(__name__)
 
 
 class Mirror:
-    """Joins the objects of Kubernetes to the routers."""
+    """Keeps the routers' pipelines in sync with the Kubernetes objects."""
 
     def __init__(self, objects: PipelineObjects, routers: RouterAdminClient) -> None:
         self._objects = objects
@@ -62,13 +62,13 @@ class Mirror:
         self._refused: dict[Key, tuple[str, float, str]] = {}
         """For each object: the digest and confirmations that were rejected, when, and why."""
         self._failed: dict[Key, float] = {}
-        """For each object whose last turn has failed: when."""
+        """The time of the failure, for each object whose last reconciliation failed."""
         self._silent = False
         self.reaches_routers = False
-        """Whether they have answered in the last round."""
+        """Whether the routers responded in the last round."""
 
     async def run(self) -> None:
-        """Make rounds, for ever."""
+        """Reconcile until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._hear(), name="routers' events")
             while True:
@@ -82,7 +82,7 @@ class Mirror:
                     pass
 
     async def _hear(self) -> None:
-        """Have a round follow each change of a pipeline at the routers."""
+        """Trigger a round whenever a pipeline changes on the routers."""
         while True:
             try:
                 async with aclosing(self._routers.watch_events(kind="Pipeline")) as events:
@@ -96,7 +96,7 @@ class Mirror:
             listed = await self._routers.list("Pipeline")
         except ControlError as error:
             self.reaches_routers = False
-            self._say(f"the routers do not answer: {error}")
+            self._say(f"cannot list the pipelines on the routers: {error}")
             await self._tell_the_new(str(error))
             return
         self.reaches_routers, self._silent = True, False
@@ -110,55 +110,56 @@ class Mirror:
             try:
                 await self._settle(key, known[key], there.get(key))
             except ControlError as error:
-                self._fail(key, f"the routers do not take it now: {error}")
+                self._fail(key, f"the request to the routers failed: {error}")
                 await self._tell(known[key], str(error))
             except httpx2.HTTPError as error:
-                self._fail(key, f"the Kubernetes API does not take a change of it: {error}")
+                self._fail(key, f"cannot update the object in Kubernetes: {error}")
             else:
                 self._failed.pop(key, None)
                 continue
-            if time.monotonic() - began > ROUND_S:  # what was listed is too old to act on
+            if time.monotonic() - began > ROUND_S:  # The listing is now too old to act on.
                 return
 
     def _fail(self, key: Key, text: str) -> None:
         if key not in self._failed:
-            _log.warning("%s: %s; it is tried again", "/".join(key), text)
+            _log.warning("%s: %s; retrying", "/".join(key), text)
         self._failed[key] = time.monotonic()
 
     async def _tell_the_new(self, reason: str) -> None:
-        """Say in objects that have no status yet why they have none."""
+        """Write the reason to all objects that have no status yet."""
         for written in list(self._objects.known.values()):
             if "status" not in written:
                 await self._tell(written, reason)
 
     async def _tell(self, written: Object, reason: str) -> None:
-        """Say in an object why the routers do not do what it asks; the rest of its status stays."""
+        """Set the reason in an object's status, and keep the other fields."""
         status = {"phase": "Unknown", **(written.get("status") or {}), "reason": reason}
         try:
             await self._objects.write_status(written, status)
         except httpx2.HTTPError as error:
-            self._say(f"the Kubernetes API does not take a status: {error}")
+            self._say(f"cannot write a status to Kubernetes: {error}")
 
     def _say(self, text: str) -> None:
         if not self._silent:
-            _log.warning("%s; it is tried again", text)
+            _log.warning("%s; retrying", text)
         self._silent = True
 
     async def _settle(self, key: Key, written: Object, there: admin_pb2.Resource | None) -> None:
-        """Do what is missing for one object."""
+        """Reconcile one object."""
         meta = written["metadata"]
         held = FINALIZER in (meta.get("finalizers") or ())
         if "deletionTimestamp" in meta:
             if held:
                 await self._end(written, there)
             return
-        was_ours = "version" in (written.get("status") or ())  # whoever has changed it since
+        # Even if another client changed it since.
+        was_ours = "version" in (written.get("status") or ())
         if there is not None and not is_ours(there) and not was_ours:
             await self._objects.write_status(written, status_of(None, written, FOREIGN))
             return
         if not held:
             await self._objects.hold(written, held=True)
-            return  # which is a change, so there is another round
+            return  # Adding the finalizer triggers another round.
         hindrance = await self._declare(key, written, there)
         if hindrance is not None:
             await self._objects.write_status(written, status_of(there, written, hindrance))
@@ -166,10 +167,11 @@ class Mirror:
     async def _declare(
         self, key: Key, written: Object, there: admin_pb2.Resource | None
     ) -> str | None:
-        """Have the routers hold the object's document.
+        """Apply the object's document if the routers do not have it yet.
 
         Returns:
-            Why they do not; nothing if they do; None if a later round will tell.
+            The reason for a rejection, "" if the routers are up to date, or None if a later round
+                will report the result.
         """
         try:
             document = document_of(written)
@@ -193,17 +195,17 @@ class Mirror:
             if answer.outcome != admin_pb2.APPLY_OUTCOME_REFUSED:
                 self._refused.pop(key, None)
                 self._objects.changed.set()
-                _log.info("%s has version %d", "/".join(key), answer.version)
+                _log.info("%s applied as version %d", "/".join(key), answer.version)
                 for effect in answer.effects:
                     _log.warning("%s: %s", "/".join(key), effect.message)
                 return None
             reason = how_to_confirm(answer, allowed) + told(errors_in(answer), written)
         self._refused[key] = (offer, time.monotonic(), reason)
-        _log.info("%s is refused: %s", "/".join(key), reason)
+        _log.info("%s was rejected: %s", "/".join(key), reason)
         return reason
 
     async def _end(self, written: Object, there: admin_pb2.Resource | None) -> None:
-        """Delete the pipeline of a deleted object; let the object go when it has ended."""
+        """Delete the pipeline of a deleted object, and remove the finalizer once it is gone."""
         if there is None or not is_ours(there):
             await self._objects.hold(written, held=False)
             return

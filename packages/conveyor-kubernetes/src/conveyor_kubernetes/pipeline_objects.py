@@ -1,8 +1,7 @@
-"""The `Pipeline` objects of a Kubernetes cluster: what there is, and what is written back.
+"""A cache of the cluster's `Pipeline` objects, and updates to their status and finalizers.
 
-A namespace is listed, then watched from there on, and all of that begins again after `CYCLE_S`. So
-a change that a watch has missed, a watch too old to go on (410) and a connection that died in
-silence cost a minute at most.
+Each namespace is listed and then watched, and the cycle restarts every `CYCLE_S`. This bounds the
+delay from a missed event, an expired watch (410) or a silently dropped connection to one minute.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ ALL = "*"
 CYCLE_S = 60.0
 PAUSE_S = 2.0
 FINALIZER = f"{GROUP}/pipeline"
-"""Keeps a deleted object until its pipeline has ended."""
+"""Keeps a deleted object until its pipeline has stopped."""
 
 Key = tuple[str, str]
 """Namespace and name."""
@@ -36,17 +35,17 @@ _log = logging.getLogger(__name__)
 
 
 class PipelineObjects:
-    """The objects as they were last seen; `changed` is set whenever that is news."""
+    """The last seen state of the objects. `changed` is set on every update."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
         self.known: dict[Key, Object] = {}
         self.changed = asyncio.Event()
         self.readable: set[str] = set()
-        """Of the namespaces that are followed: those that the API lets be read."""
+        """The watched namespaces that the API currently allows reading."""
 
     async def follow(self, namespace: str = ALL) -> None:
-        """Keep `known` up to date, for ever."""
+        """Keep `known` up to date until cancelled."""
         silent = False
         while True:
             try:
@@ -58,7 +57,9 @@ class PipelineObjects:
                 if not _is_usual(error):
                     self.readable.discard(namespace)
                     if not silent:
-                        _log.warning("the Kubernetes API cannot be read: %s", error or repr(error))
+                        _log.warning(
+                            "cannot read from the Kubernetes API: %s", error or repr(error)
+                        )
                     silent = True
                 await asyncio.sleep(PAUSE_S)
 
@@ -83,7 +84,7 @@ class PipelineObjects:
                 self.changed.set()
 
     async def write_status(self, written: Object, status: Status) -> None:
-        """Write a status, unless the object has it."""
+        """Write an object's status if it has changed."""
         old = written.get("status") or {}
         if old == status:
             return
@@ -91,9 +92,9 @@ class PipelineObjects:
         await self._patch(_RESOURCE.Status, written, {"status": {**status, **absent}})
 
     async def hold(self, written: Object, *, held: bool) -> None:
-        """Put our finalizer on an object, or take it off; those of others stay.
+        """Add or remove the controller's finalizer, and keep any others.
 
-        Nothing happens if the object has changed since: then it will be looked at again.
+        Does nothing if the object has changed in the meantime. That change triggers another round.
         """
         meta = written["metadata"]
         others = [one for one in meta.get("finalizers") or () if one != FINALIZER]
@@ -119,7 +120,7 @@ def _key(one: Object) -> Key:
 
 
 def _is_usual(error: httpx2.HTTPError) -> bool:
-    """Whether a watch was too old, or too early: a server fills its cache on the first request."""
+    """Return whether a watch merely expired, or started before the server's cache was ready."""
     if isinstance(error, ApiError):
         return _is(error, _GONE)
     return isinstance(error, httpx2.HTTPStatusError) and error.response.status_code == _LATER

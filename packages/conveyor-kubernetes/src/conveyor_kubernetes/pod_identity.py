@@ -1,8 +1,8 @@
-"""As whom the controller speaks to secured routers: an operator, by its pod's service account.
+"""The controller's operator certificate, obtained with its pod's service account token.
 
-The certificate lives in memory. Kubernetes keeps the pod's token new, so the next certificate is
-got as the first one was, after a third of its life; while no router answers it is good for the
-rest.
+The certificate is kept in memory. Kubernetes rotates the token, so the controller simply joins
+again after a third of the certificate's lifetime. If no router responds, it keeps using the current
+certificate.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ class PodIdentity:
     """The certificate of this process.
 
     Args:
-        routers: Who gives it.
-        token: File with the pod's service-account token for the audience `conveyor`.
-        authorities: PEM file with the authorities of the routers.
+        routers: The addresses of the routers that issue it.
+        token: The file with the pod's service account token for the audience `conveyor`.
+        authorities: A PEM file with the routers' CAs.
     """
 
     def __init__(self, routers: Sequence[str], token: Path, authorities: Path) -> None:
@@ -48,7 +48,7 @@ class PodIdentity:
         self._said = ""
 
     async def security(self) -> CallSecurity:
-        """Return what calls to routers need, as soon as a router has given a certificate."""
+        """Wait for the first certificate, and return the TLS settings for calls to routers."""
         while self._presented is None:
             await self._join()
             if self._presented is None:
@@ -56,14 +56,14 @@ class PodIdentity:
         return CallSecurity(router_name(TRUST_DOMAIN), self._newest)
 
     async def keep_new(self) -> None:
-        """Get the next certificate in time, for as long as the process lives."""
+        """Renew the certificate when it is due, until cancelled."""
         while True:
             await asyncio.sleep(LOOK_S)
             if time.time() > self._got_at + RENEWED_AFTER * LIFETIME_S:
                 await self._join()
 
     async def _join(self) -> None:
-        """Ask for a certificate once; say why there is none."""
+        """Request a certificate once, and log a failure unless it repeats the previous one."""
         try:
             answer = await join_as_pod(
                 self._routers,
@@ -76,7 +76,7 @@ class PodIdentity:
         except (ControlError, OSError) as error:
             if self._said != str(error):
                 self._said = str(error)
-                _log.warning("the routers give no certificate yet, and are asked again: %s", error)
+                _log.warning("cannot get a certificate from the routers; retrying: %s", error)
             return
         self._said = ""
         self._presented = Presented(answer.authorities, key_pem(self._key), answer.certificate)

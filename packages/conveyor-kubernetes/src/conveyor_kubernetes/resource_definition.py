@@ -1,10 +1,11 @@
-"""The definition of `Pipeline` in Kubernetes, made from the schema of manifests.
+"""Generates the `Pipeline` CustomResourceDefinition from the manifest schema.
 
-Kubernetes knows less of JSON Schema: no references, no alternatives, one type for each value; it
-drops keys without a value. What it cannot check (exactly one service for a stage, graphs without
-cycles) the routers check, and the object's status says what they found. It writes no defaults into
-objects, so that a later release may have others; they stand in the descriptions, which
-`kubectl explain` shows.
+Kubernetes supports only structural schemas: no references, no alternatives and one type per value.
+It also drops keys with null values. The routers check what Kubernetes cannot, such as one service
+per stage and acyclic graphs, and the controller reports their findings in the object's status.
+
+The CRD sets no defaults, so that a later release can change them. They appear in the descriptions,
+which `kubectl explain` shows.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ API_VERSION = f"{GROUP}/{VERSION}"
 Schema = dict[str, Any]
 
 ANY_VALUE = "x-kubernetes-preserve-unknown-fields"
-"""Stands instead of a type where several are right."""
+"""Replaces `type` for values that may have several types."""
 
 _KEPT = ("description", "enum", "maxItems", "maxLength", "maxProperties", "minItems", "minLength")
 _OF_NUMBERS = ("minimum", "maximum")
@@ -28,25 +29,31 @@ _OF_NUMBERS = ("minimum", "maximum")
 STATUS: Schema = {
     "type": "object",
     "properties": {
-        "phase": {"type": "string", "description": "What `conveyor get pipelines` says."},
-        "version": {"type": "integer", "description": "How often the document has changed."},
+        "phase": {
+            "type": "string",
+            "description": "The pipeline's phase, as in `conveyor get pipelines`.",
+        },
+        "version": {
+            "type": "integer",
+            "description": "The pipeline's version, which increases with each change.",
+        },
         "since": {
             "type": "string",
             "format": "date-time",
-            "description": "When the phase or the document changed last.",
+            "description": "When the phase or the document last changed.",
         },
         "reason": {
             "type": "string",
-            "description": "Why the pipeline waits, or the routers refuse it.",
+            "description": "Why the pipeline is waiting, or why the routers rejected it.",
         },
         "observedGeneration": {
             "type": "integer",
-            "description": "The generation of this object that the status is about.",
+            "description": "The generation of this object that the status describes.",
         },
     },
 }
 COLUMNS = (("Phase", "string"), ("Version", "integer"), ("Since", "date"), ("Reason", "string"))
-"""What `kubectl get pipelines` shows after the name, as `conveyor get pipelines` does."""
+"""The columns of `kubectl get pipelines`, which match `conveyor get pipelines`."""
 
 
 def definition() -> dict[str, Any]:
@@ -86,16 +93,17 @@ def definition() -> dict[str, Any]:
 
 
 def _structural(schema: Schema, models: dict[str, Schema]) -> Schema:
-    """Return a schema in the words of Kubernetes."""
+    """Convert a JSON Schema to a Kubernetes structural schema."""
     if "$ref" in schema:
         model = models[schema["$ref"].rpartition("/")[2]]
         schema = {**model, **{key: value for key, value in schema.items() if key != "$ref"}}
-    if "anyOf" in schema:  # a value, or none
+    if "anyOf" in schema:  # An optional value.
         (value,) = (one for one in schema["anyOf"] if one != {"type": "null"})
         rest = {key: one for key, one in schema.items() if key != "anyOf"}
         return _structural({**_resolved(value, models), **rest}, models)
     kinds = schema["type"] if isinstance(schema["type"], list) else [schema["type"]]
-    if {"string", "number", "boolean"} <= set(kinds):  # a text that needs no quotes
+    # A string that may be written without quotes.
+    if {"string", "number", "boolean"} <= set(kinds):
         return {ANY_VALUE: True}
     found: Schema = {"type": kinds[0], **{key: schema[key] for key in _KEPT if key in schema}}
     default = schema.get("default")

@@ -1,4 +1,4 @@
-"""Between an object in Kubernetes and a document of the routers, both ways."""
+"""Converts Kubernetes objects to pipeline documents, and pipelines to object statuses."""
 
 from __future__ import annotations
 
@@ -18,23 +18,22 @@ Object = dict[str, Any]
 Status = dict[str, Any]
 
 MARK = ("app.kubernetes.io/managed-by", "conveyor-kubernetes")
-"""The label by which the routers' documents show where they are written."""
+"""The label that marks a pipeline as managed by this controller."""
 FOREIGN = (
-    "a pipeline of this name was applied by hand, and stays as it is; rename this object, or hand"
-    f" the pipeline over: `conveyor apply` it with the label {MARK[0]}: {MARK[1]}"
+    "a pipeline with this name already exists and is not managed by the controller; rename this "
+    "object, or let the controller adopt the pipeline by running `conveyor apply` on it with the "
+    f"label {MARK[0]}: {MARK[1]}"
 )
 ALLOW_RESET = "conveyor.dev/allow-reset"
-"""The annotation with the IDs of the stages, separated by commas, that may lose their data."""
+"""The annotation that lists the stages whose data may be discarded, as comma-separated IDs."""
 REASON_CHARACTERS_MAX = 2_000
 
 
 def document_of(written: Object) -> Pipeline:
-    """Return the document that an object asks for.
-
-    Values are taken as they are: there is no environment that `${NAME}` could come from.
+    """Return the pipeline document for an object. `${NAME}` is not expanded.
 
     Raises:
-        DocumentRefused: with every problem found.
+        DocumentRefused: The object is invalid. The exception lists every problem.
     """
     meta = written["metadata"]
     known_by = {"name": meta["name"], "namespace": meta["namespace"], "labels": dict([MARK])}
@@ -49,9 +48,9 @@ def document_of(written: Object) -> Pipeline:
 
 
 def allowed_resets(written: Object) -> tuple[str, ...]:
-    """Return the stages whose reset an object confirms, as the routers take them.
+    """Return the stages whose reset an object confirms, in the format of `allow_reset`.
 
-    The annotation names stages, so that one left in place does not allow other losses later.
+    The annotation names individual stages, so a leftover one cannot authorize other data loss.
     """
     meta = written["metadata"]
     stages = (meta.get("annotations") or {}).get(ALLOW_RESET, "").replace(",", " ").split()
@@ -59,7 +58,7 @@ def allowed_resets(written: Object) -> tuple[str, ...]:
 
 
 def how_to_confirm(answer: admin_pb2.AppliedDocument, allowed: Collection[str]) -> str:
-    """Return what begins the reason of a rejection that needs a confirmation; else nothing."""
+    """Return a prefix for the rejection reason that says how to confirm a reset, or ""."""
     stages = dict.fromkeys(one.stage for one in answer.effects if one.needs_confirmation)
     if all(f"{answer.namespace}/{answer.name}/{stage}" in allowed for stage in stages):
         return ""
@@ -67,7 +66,7 @@ def how_to_confirm(answer: admin_pb2.AppliedDocument, allowed: Collection[str]) 
 
 
 def _with_texts(spec: Any) -> Any:
-    """Return a spec in whose `config` numbers and flags are texts, as they are in a manifest."""
+    """Return a copy of a spec with `config` numbers and booleans as strings, as in manifests."""
     spec = copy.deepcopy(spec)
     for stage in (spec or {}).get("stages") or ():
         config = stage.get("config") or {}
@@ -78,12 +77,12 @@ def _with_texts(spec: Any) -> Any:
 
 
 def is_ours(resource: admin_pb2.Resource) -> bool:
-    """Tell whether a document of the routers was written from an object."""
+    """Return whether a pipeline is managed by this controller."""
     return _labels(resource).get(MARK[0]) == MARK[1]
 
 
 def rests_briefly(resource: admin_pb2.Resource) -> bool:
-    """Tell whether a pipeline is in a pause that ends by itself, as for a checkpoint."""
+    """Return whether a pipeline is in a pause that ends automatically, as for a checkpoint."""
     return not resource.pipeline.enabled and seconds_of(_labels(resource)) is not None
 
 
@@ -92,12 +91,12 @@ def _labels(resource: admin_pb2.Resource) -> dict[str, str]:
 
 
 def status_of(resource: admin_pb2.Resource | None, written: Object, hindrance: str = "") -> Status:
-    """Return what an object's status should be.
+    """Return the desired status of an object.
 
     Args:
-        resource: what the routers have under the object's name.
-        written: the object.
-        hindrance: why that is not what the object says.
+        resource: The routers' pipeline with the object's name, if any.
+        written: The object.
+        hindrance: Why the object's spec was not applied.
     """
     status: Status = {"observedGeneration": written["metadata"].get("generation", 0)}
     if resource is None:
@@ -105,7 +104,9 @@ def status_of(resource: admin_pb2.Resource | None, written: Object, hindrance: s
     summary = resource.pipeline
     reason = summary.reason or ("" if summary.enabled else "disabled")
     if hindrance:
-        reason = f"version {resource.version} goes on, because the change is refused: {hindrance}"
+        reason = (
+            f"the change was rejected, so version {resource.version} stays in effect: {hindrance}"
+        )
     return {
         **status,
         "phase": summary.phase,
@@ -116,7 +117,7 @@ def status_of(resource: admin_pb2.Resource | None, written: Object, hindrance: s
 
 
 def told(problems: Iterable[Problem], written: Object) -> str:
-    """Return what is wrong with an object, in the words of `conveyor apply`."""
+    """Format an object's problems as `conveyor apply` does."""
     lines = []
     for problem in problems:
         where = render_path(as_written(problem.path, written.get("spec")))
@@ -125,7 +126,7 @@ def told(problems: Iterable[Problem], written: Object) -> str:
 
 
 def errors_in(answer: admin_pb2.AppliedDocument) -> list[Problem]:
-    """Return why the routers refuse a document."""
+    """Return the errors for which the routers rejected a document."""
     return [
         Problem.error(parse_path(one.path), one.message, one.nearest or None)
         for one in answer.problems

@@ -1,4 +1,4 @@
-"""Puts all services of a router on a server."""
+"""Registers the router's gRPC services on a server."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ IDENTITY_SERVICE = "conveyor.control.v1.IdentityService"
 
 
 def add_services(server: Server, plane: ControlPlane) -> None:
-    """Add the four services to `server`, before it starts."""
+    """Add the four control-plane services to `server`. Call it before the server starts."""
     target = server.open()
     registry_pb2_grpc.add_RegistryServiceServicer_to_server(RegistryServicer(plane), target)
     sidecar_pb2_grpc.add_SidecarServiceServicer_to_server(SidecarServicer(plane), target)
@@ -43,7 +43,7 @@ def add_services(server: Server, plane: ControlPlane) -> None:
 
 
 def add_settings_service(server: Server, settings: LiveSettings[RouterSettings]) -> None:
-    """Add what shows and changes the settings of this router."""
+    """Add the service for this router's live settings."""
     settings_pb2_grpc.add_SettingsServicer_to_server(SettingsServicer(settings), server.open())
     server.offers([SETTINGS_SERVICE])
 
@@ -51,7 +51,7 @@ def add_settings_service(server: Server, settings: LiveSettings[RouterSettings])
 def add_identity_service(
     server: Server, plane: ControlPlane, own: OwnIdentity, security: RouterSecuritySection
 ) -> IdentityServicer:
-    """Add what gives certificates; of secured routers only."""
+    """Add the service that issues certificates. Only secured routers have it."""
     servicer = IdentityServicer(plane, own, security)
     identity_pb2_grpc.add_IdentityServiceServicer_to_server(servicer, server.open())
     server.offers([IDENTITY_SERVICE])

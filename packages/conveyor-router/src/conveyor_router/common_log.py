@@ -1,13 +1,13 @@
-"""The log as the services of a router use it: nothing enters it that a member cannot read.
+"""Keeps commands out of the Raft log until every member can read them.
 
-What for: a router stops at a command that its release does not know. Each member says up to which
-level it knows them (`conveyor_raft.router.levels`); routers of the first release say nothing. What
-the first release knows is proposed without asking anybody.
+A router stops when it meets a command that its release does not know. Each member therefore reports
+its command level (`conveyor_raft.router.levels`). Routers of the first release report none, and
+commands of that release are proposed without a check.
 
-Rules kept: what a newer release has brought is proposed only if every member of the present
-configuration, with a vote or without, knows it. A member that cannot be reached counts with what it
-said last; of one that has said nothing yet, nothing is assumed that the agreed state does not need
-already. All routers ask, so that the next leader has heard those that are away when it begins.
+A newer command is proposed only if every current member, voter or learner, supports it. An
+unreachable member counts with its last reported level. A member that has never reported is assumed
+to support only what the replicated state already requires. All routers poll, so that a new leader
+knows the levels of members that are unavailable when it takes over.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from conveyor_raft.status import NodeEvent
 
 ASK_INTERVAL_S = 10.0
 FRESH_S = 1.0
-"""For so long an answer is not asked for again."""
+"""How long a member's response is reused without polling again."""
 ASK_TIMEOUT_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
 class _Heard:
-    """What a member has said."""
+    """A member's last response."""
 
     level: int
     version: str
@@ -43,7 +43,7 @@ class _Heard:
 
 
 class CommonLog:
-    """A `RaftPort`: one router's node, with the check before each proposal."""
+    """A `RaftPort` that checks the command level before each proposal."""
 
     def __init__(
         self,
@@ -57,29 +57,29 @@ class CommonLog:
 
     @property
     def is_leader(self) -> bool:
-        """Whether proposals are accepted here."""
+        """Whether this node accepts proposals."""
         return self._node.is_leader
 
     async def state(self) -> RouterState:
-        """Return the applied state; valid until the next await."""
+        """Return the applied state, which is valid until the next await."""
         return await self._node.state()
 
     def watch(self) -> AsyncIterator[NodeEvent]:
-        """Return the newest levels of leadership and applied index, until shutdown."""
+        """Yield changes of leadership and applied index, until shutdown."""
         return self._node.watch()
 
     async def propose(self, command: RouterCommand, *, timeout: float | None = None) -> Outcome:
-        """Have a command agreed and applied.
+        """Propose a command and wait until it is applied.
 
         Raises:
-            RefusedError: a member does not know it; the message says which, and what to do.
-            RaftError: as `RaftNode.propose`.
+            RefusedError: A member does not support the command. The message names it.
+            RaftError: As for `RaftNode.propose`.
         """
         await self.check(command)
         return await self._node.propose(command, timeout=timeout)
 
     async def check(self, command: RouterCommand) -> None:
-        """Raise `RefusedError` unless all members know a command."""
+        """Raise `RefusedError` unless all members support a command."""
         state = await self._node.state()
         level = level_of(command, state)
         if level > levels.FIRST and (why := await self._missing(level, state)):
@@ -87,10 +87,10 @@ class CommonLog:
             kinds = {
                 str(getattr(one, "kind", "")) for one in parts if level_of(one, state) == level
             }
-            raise RefusedError(f"not all routers can read this {', '.join(sorted(kinds))}: {why}")
+            raise RefusedError(f"not all routers support {', '.join(sorted(kinds))}: {why}")
 
     async def run(self) -> None:
-        """Ask the other members now and then, until cancelled."""
+        """Poll the other members periodically, until cancelled."""
         try:
             while True:
                 await self._ask_all()
@@ -100,9 +100,9 @@ class CommonLog:
                 await self._channel.close()
 
     async def _missing(self, level: int, state: RouterState) -> str:
-        """Say which members do not know a level, and what to do; empty: all do."""
+        """Describe the members that do not support a level. Return "" if all do."""
         in_use = level_in_use(state)
-        # A member that is silent would hold up each proposal, and its answer is not needed.
+        # Poll only if needed, because an unresponsive member would delay every proposal.
         if level > in_use or any(one.level < level for one in self._heard.values()):
             await self._ask_all()
         found = []
@@ -122,7 +122,7 @@ class CommonLog:
         return [one for one in self._node.members if one.node_id != self._node.node_id]
 
     async def _ask_all(self) -> None:
-        """Hear every other member that can be reached and was not heard just now."""
+        """Poll every other member whose last response is not fresh."""
         now_s = asyncio.get_running_loop().time()
         others = self._others()
         self._heard = {one: heard for one, heard in self._heard.items() if one in others}

@@ -1,9 +1,9 @@
-"""What the services of one router share: its node, what the leader hears, and when it may answer.
+"""The state that a router's services share: the Raft node and the leader's soft state.
 
-Questions about agreed facts and everything that changes them go to the leader, and only once it
-has caught up with all that earlier leaders agreed on: `leader_state` and `propose` refuse before.
-Whoever leads calls `begin_leading` when that is so. Tables for sidecars and the status of a node
-come from what this node has applied, whatever its role.
+Reads and writes of the replicated state go to the leader, which serves them only after it has
+applied everything that earlier leaders committed. Until `begin_leading` has confirmed that,
+`leader_state` and `propose` reject calls. Any router serves sidecar tables and its own status from
+its applied state.
 """
 
 from __future__ import annotations
@@ -42,14 +42,14 @@ from conveyor_router.state_feed import StateFeed
 ORIGINS_MAX = 1_024
 TOLD_TABLES_MAX = 10_000
 IMBALANCE_SHOWN_MS = 3_600_000
-"""For so long a pipeline's status tells that an edge did not balance."""
+"""How long a pipeline's status reports an audit mismatch on an edge."""
 
 RouterNode = RaftNode[RouterCommand, Outcome, RouterState]
 
 
 @dataclass(frozen=True, slots=True)
 class ControlPlaneOptions:
-    """What the routers' settings say and sidecars are told."""
+    """The router settings that the services need or pass on to sidecars."""
 
     sidecar_heartbeat_ms: int = 5_000
     sidecar_lease_ms: int = 15_000
@@ -61,36 +61,34 @@ class ControlPlaneOptions:
     propose_timeout_s: float = 5.0
     version: str = ""
     credentials: Credentials | None = None
-    """As whom this router speaks, where everybody has a certificate."""
+    """This router's identity in a secured cluster."""
     data_dir: Path | None = None
-    """Where this router's log is; None: nowhere that could fill up."""
+    """The directory of this router's log. None if the log is not on disk."""
     dashboard_address: str = ""
-    """Where browsers see the cluster; empty: not at this router."""
+    """The dashboard's address. Empty if this router does not serve it."""
     open_links: bool = False
-    """The operator trusts the network: processes reach each other over it in the clear."""
+    """Whether the network is trusted, so that processes connect in plaintext."""
     dashboard_url: str = ""
-    """The dashboard's address behind a reverse proxy; empty: there is none."""
+    """The dashboard's URL behind a reverse proxy, if any."""
 
     @property
     def security(self) -> CallSecurity | None:
-        """How this router calls the others; None: in the clear."""
+        """The TLS settings for calls to other routers. None for plaintext."""
         return None if self.credentials is None else CallSecurity.to_routers(self.credentials)
 
 
 class PositionCommitter(Protocol):
-    """Merges the position commits of many sidecars into few log entries."""
+    """Batches the position commits of many sidecars into few log entries."""
 
     async def commit(
         self, commits: Sequence[PositionCommit]
     ) -> tuple[int, Sequence[Refusal | None]]:
-        """Return the revision after the commits and, for each of them in order, why it
-        was refused.
-        """
+        """Return the revision after the commits, and each commit's rejection or None."""
         ...
 
 
 class ControlPlane:
-    """One per router; the services and the duties of the leader hold it."""
+    """The shared context of one router's services and leader duties."""
 
     def __init__(
         self, node: RouterNode, committer: PositionCommitter, options: ControlPlaneOptions
@@ -106,24 +104,24 @@ class ControlPlane:
         self.checkpoints = CheckpointReports()
         self.told_tables: dict[str, tuple[int, int]] = {}
         self.told_settings: Mapping[str, str] = {}
-        """Those that all routers should have alike, as they are at the moment."""
+        """The current values of the settings that should match on all routers."""
         self.backup_s: float | None = None
-        """When the state was last saved outside, by `time.monotonic`; None: not by this router."""
+        """The `time.monotonic` of this router's last state backup, if any."""
         self.documents_s: float | None = None
-        """The same of the pipelines and services' documents alone."""
+        """The `time.monotonic` of this router's last document save, if any."""
         self.refused_saves = 0
-        """How often something was not saved outside, because a newer leader or cluster does it."""
+        """The number of saves that were fenced by a newer leader or cluster."""
         self._latest_ms = self._latest_seen_ms = 0
-        """The time of the newest command, and when it was seen by this machine's steady clock."""
+        """The newest command's timestamp, and the monotonic time at which it was first seen."""
         self._growing = asyncio.Lock()
         self._ready_term: int | None = None
         self._origins: dict[str, SpanContext] = {}
 
     async def begin_leading(self) -> None:
-        """Catch up with all that was agreed on before, then answer.
+        """Apply everything that earlier leaders committed, then start serving as the leader.
 
         Raises:
-            RaftError: this node does not lead (any more).
+            RaftError: This node is not the leader.
         """
         term = self.node.term
         await self.node.propose(RouterCommand.Noop(), timeout=self.options.propose_timeout_s)
@@ -136,39 +134,41 @@ class ControlPlane:
         self._ready_term = term
 
     def end_leading(self) -> None:
-        """This node leads no more: forget what was heard."""
+        """Stop serving as the leader, and discard the heartbeat state."""
         self._ready_term = None
         self.liveness.end()
 
     @property
     def leading(self) -> bool:
-        """Whether this node leads and has caught up."""
+        """Whether this node is the leader and has caught up."""
         return self.node.is_leader and self._ready_term == self.node.term
 
     def require_leading(self) -> None:
-        """Raise unless this node leads and has caught up.
+        """Check that this node is the leader and has caught up.
 
         Raises:
-            NotLeaderError: another node leads, or nobody is known to.
-            NotReadyError: this one leads but is still catching up.
+            NotLeaderError: Another node is the leader, or no leader is known.
+            NotReadyError: This node is the leader but is still catching up.
         """
         if not self.node.is_leader:
             raise self.not_leader()
         if not self.leading:
-            raise NotReadyError("this router has begun to lead and is catching up; try again")
+            raise NotReadyError("this router has just become the leader and is catching up; retry")
 
     def not_leader(self) -> NotLeaderError:
-        """Return the refusal that names who leads and where."""
+        """Return the error that redirects a client to the leader."""
         leader = self.node.leader_member
         addresses = self.member_addresses()
         if leader is None:
             return NotLeaderError(
-                "no router leads at the moment (an election is on, or most routers are away)",
+                "the cluster has no leader: an election is in progress, or a majority of routers "
+                "is unavailable",
                 term=self.node.term,
                 member_addresses=addresses,
             )
         return NotLeaderError(
-            f"router {leader.node_id} at {leader.client_address} leads, not this one",
+            f"this router is not the leader; the leader is router {leader.node_id} at "
+            f"{leader.client_address}",
             leader_id=leader.node_id,
             leader_address=leader.client_address,
             term=self.node.term,
@@ -176,7 +176,7 @@ class ControlPlane:
         )
 
     def told_table(self, sidecar_id: str, revision: int) -> None:
-        """This router has told a sidecar that its table of `revision` is the present one."""
+        """Record that this router confirmed a sidecar's table at `revision`."""
         self.told_tables.pop(sidecar_id, None)
         self.told_tables[sidecar_id] = (revision, self.wall_ms())
         if len(self.told_tables) > TOLD_TABLES_MAX:
@@ -187,7 +187,7 @@ class ControlPlane:
         return [member.client_address for member in self.node.members if member.client_address]
 
     def note_origin(self, pipeline_id: str) -> None:
-        """Remember the present trace as the one in which a pipeline was changed."""
+        """Remember the current trace as the one that changed a pipeline."""
         context = trace.get_current_span().get_span_context()
         if context.is_valid:
             self._origins[pipeline_id] = context
@@ -195,53 +195,53 @@ class ControlPlane:
                 del self._origins[next(iter(self._origins))]
 
     def take_origin(self, pipeline_id: str) -> SpanContext | None:
-        """Return, once, the trace in which a pipeline was changed."""
+        """Remove and return the trace that changed a pipeline."""
         return self._origins.pop(pipeline_id, None)
 
     def ledger_remarks(self) -> dict[str, str]:
-        """Return, for each pipeline of which an edge did not balance lately, the words for it."""
+        """Return a status remark for each pipeline with a recent audit mismatch."""
         found = self.audit.unbalanced(self.wall_ms() - IMBALANCE_SHOWN_MS)
         return {
-            pipeline_id: f"the ledger does not balance on {', '.join(edges)} (conveyor audit)"
+            pipeline_id: f"record counts do not balance on {', '.join(edges)} (conveyor audit)"
             for pipeline_id, edges in found.items()
         }
 
     @staticmethod
     def now_ms() -> int:
-        """Return monotonic milliseconds, the liveness memory's time."""
+        """Return monotonic time in milliseconds, as used for liveness."""
         return time.monotonic_ns() // 1_000_000
 
     @staticmethod
     def wall_ms() -> int:
-        """Return milliseconds since 1970, as this machine has them: its clock may jump."""
+        """Return Unix time in milliseconds. This clock may jump."""
         return time.time_ns() // 1_000_000
 
     def log_ms(self, state: RouterState) -> int:
-        """Return the time of the log, by which records tell since when something is so.
+        """Return the current log time, which is comparable with timestamps in the state.
 
-        It is that of the newest command and what has passed since that was seen here.
+        It is the newest command's timestamp plus the time since this router first saw it.
         """
         if state.latest_ms != self._latest_ms:
             self._latest_ms, self._latest_seen_ms = state.latest_ms, self.now_ms()
         return self._latest_ms + self.now_ms() - self._latest_seen_ms
 
     def heard_ms(self, *, sidecar_id: str = "", service_id: str = "") -> int:
-        """Return the wall time of the last heartbeat of a sidecar or service; 0: none yet."""
+        """Return the wall time of a sidecar's or service's last heartbeat, or 0 if none."""
         silent = self.liveness.silent_ms(
             self.now_ms(), sidecar_id=sidecar_id, service_id=service_id
         )
         return 0 if silent is None else self.wall_ms() - silent
 
     async def leader_state(self) -> RouterState:
-        """Return the agreed state on the leader; raises as `require_leading`."""
+        """Return the replicated state on the leader. Raises like `require_leading`."""
         self.require_leading()
         return await self.node.state()
 
     @asynccontextmanager
     async def quotas(self) -> AsyncIterator[Quotas]:
-        """Give what namespaces may have; nobody else looks until what that allows is recorded.
+        """Yield the namespace quotas under a lock, so that a check and its proposal are atomic.
 
-        Where no namespace has a quota, nobody waits for anybody.
+        No lock is taken if no namespace has a quota.
         """
         quotas = Quotas(await self.node.state())
         if not quotas:
@@ -251,9 +251,9 @@ class ControlPlane:
             yield Quotas(await self.node.state())
 
     async def propose(self, command: RouterCommand) -> Outcome:
-        """Have `command` agreed and applied, if all routers can read it.
+        """Propose a command that all routers support, and wait until it is applied.
 
-        Raises as `require_leading` and `CommonLog.propose`.
+        Raises like `require_leading` and `CommonLog.propose`.
         """
         self.require_leading()
         return await self.log.propose(command, timeout=self.options.propose_timeout_s)

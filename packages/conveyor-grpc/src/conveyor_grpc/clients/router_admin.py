@@ -97,7 +97,7 @@ class RouterAdminClient:
         """Move a sidecar's assignments to other sidecars, or cancel the drain."""
         from conveyor_grpc.clients.sidecar import SidecarClient  # noqa: PLC0415 - seldom needed
 
-        reason = "drain cancelled by an operator" if cancel else "drained by an operator"
+        reason = "it has work again" if cancel else "an operator drains it"
         sidecars = SidecarClient(self._channel, timeout_s=self._timeout_s)
         await sidecars.drain_sidecar(sidecar_id, reason, cancel=cancel)
 

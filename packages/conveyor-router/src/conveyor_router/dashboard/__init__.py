@@ -1,1 +1,1 @@
-"""The cluster in a browser: pages, and a stream of what changes on them."""
+"""The web dashboard: static pages and the event streams that update them."""

@@ -1,8 +1,7 @@
-"""What one can do on a pipeline's page: pause it, look at its records, work on dead letters.
+"""The actions on a pipeline's page: pause, resume, tap records and manage dead letters.
 
-Each is what a command does, by the same code: `conveyor pause`, `resume`, `dlq` and `tap`. Those
-that take long tell how far they are, until the browser goes away: then nothing more is sent, and
-what was sent is seen through.
+They share their code with `conveyor pause`, `resume`, `dlq` and `tap`. Long-running actions stream
+their progress. If the browser disconnects, no more records are sent, but those in flight complete.
 """
 
 from __future__ import annotations
@@ -37,27 +36,28 @@ from conveyor_router.dashboard.deputy import TIMEOUT_S, Deputy
 from conveyor_sdk.wire.record_pb2 import Record
 
 LETTERS_TOGETHER = 25
-"""Of each sidecar."""
+"""The page size for dead letters, per sidecar."""
 TEXT_MAX = 16_384
-"""Characters of a payload that a browser is sent."""
+"""The maximum number of payload characters sent to a browser."""
 HEX_MAX = 256
-"""Bytes of one that is no text."""
+"""The maximum number of bytes shown of a binary payload."""
 RECORDS_TOGETHER = 50
-"""Records that are shown of those that pass between two messages to the browser."""
+"""The maximum number of tapped records in one event."""
 TOGETHER_S = 0.5
 
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """What a browser asks for besides the pipeline.
+    """The parameters of an action.
 
     Attributes:
-        stage: That gave letters up, or whose records are meant.
-        group: Only letters that failed in the same way.
-        letters: Only these.
-        below: By sidecar: what comes later is not meant, and other sidecars are not.
-        start: By sidecar: where to read on; None: from the beginning.
-        filter: A predicate, as edges have them.
+        stage: The stage whose dead letters or records to select.
+        group: Select only the dead letters of this group.
+        letters: Select only these dead letters.
+        below: An exclusive upper bound on dead letter numbers, by sidecar. Sidecars that are not
+            listed are excluded.
+        start: The number at which to continue reading, by sidecar. None starts from the beginning.
+        filter: A predicate, as on edges.
     """
 
     stage: str = ""
@@ -69,26 +69,26 @@ class Asked:
 
     @classmethod
     def of(cls, said: object) -> Asked:
-        """Return what a request's body says.
+        """Validate a request body.
 
         Raises:
-            InvalidRequestError: a field is unknown, or holds something else.
+            InvalidRequestError: A field is unknown or has the wrong type.
         """
         if not isinstance(said, dict):
-            raise InvalidRequestError("the request is no object")
+            raise InvalidRequestError("the request body must be a JSON object")
         for name, value in said.items():
             fits = _FORMS.get(name)
             if fits is None or not fits(value):
                 raise InvalidRequestError(
-                    f"the request has no field {name!r:.40} with such a value"
+                    f"the request field {name!r:.40} is unknown or has an invalid value"
                 )
         return cls(**said)
 
     def wanted(self, pipeline: str) -> Wanted:
-        """Return which letters are meant.
+        """Return the selection of dead letters.
 
         Raises:
-            InvalidRequestError: one has no such name.
+            InvalidRequestError: A dead letter ID is malformed.
         """
         try:
             return Wanted(pipeline, self.stage, self.group, self.filter, self.letters, self.below)
@@ -122,7 +122,7 @@ _FORMS: Mapping[str, Callable[[object], bool]] = {
 
 
 async def switch(deputy: Deputy, pipeline: str, *, enabled: bool) -> Data:
-    """Pause a pipeline, or have it go on."""
+    """Pause or resume a pipeline."""
     namespace, _, name = pipeline.partition("/")
     async with deputy.admin() as client:
         answer = await enable(client, namespace, name, enabled=enabled)
@@ -130,7 +130,7 @@ async def switch(deputy: Deputy, pipeline: str, *, enabled: bool) -> Data:
 
 
 async def read_letters(deputy: Deputy, pipeline: str, asked: Asked) -> Data:
-    """Return how many letters there are, why, and some of them, the oldest first."""
+    """Return the dead letter counts by cause, and a page of dead letters, oldest first."""
     wanted = asked.wanted(pipeline)
     async with deputy.admin() as client:
         there = await possible_holders(client, pipeline)
@@ -181,7 +181,7 @@ async def read_letters(deputy: Deputy, pipeline: str, asked: Asked) -> Data:
 
 
 async def drop_letters(deputy: Deputy, pipeline: str, asked: Asked) -> Data:
-    """Remove letters for good."""
+    """Permanently delete dead letters."""
     async with deputy.admin() as client:
         there = await possible_holders(client, pipeline)
     dropped = await ask(
@@ -195,7 +195,7 @@ async def drop_letters(deputy: Deputy, pipeline: str, asked: Asked) -> Data:
 
 
 async def redrive_letters(deputy: Deputy, pipeline: str, asked: Asked) -> AsyncGenerator[Data]:
-    """Send letters on their way again, and tell how far that is."""
+    """Redrive dead letters and yield the progress."""
     wanted = asked.wanted(pipeline)
     async with deputy.admin() as client:
         replay = f"redrive-{secrets.token_hex(4)}"
@@ -215,7 +215,7 @@ async def redrive_letters(deputy: Deputy, pipeline: str, asked: Asked) -> AsyncG
 
 
 async def watch_records(deputy: Deputy, pipeline: str, asked: Asked) -> AsyncGenerator[Data]:
-    """Tell what passes a stage, for `LOOK_MAX_S` at most."""
+    """Yield the records that pass through a stage, for a limited time."""
     namespace, _, name = pipeline.partition("/")
     async with deputy.admin() as client:
         stages = await stages_shown(client, namespace, name, asked.stage)
@@ -274,7 +274,7 @@ def _tapped(tapped: TappedRecord) -> Data:
 
 
 def _payload(payload: bytes) -> Data:
-    """Return a payload as text as it came, or else the beginning of its bytes."""
+    """Return the start of a payload as unmodified text, or as hex if it is binary."""
     text = text_of(payload)
     return {
         "bytes": len(payload),

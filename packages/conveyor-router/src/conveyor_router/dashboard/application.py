@@ -1,23 +1,22 @@
-"""The dashboard's requests: files that never change, streams of what does, and what one can do.
+"""The dashboard's HTTP routes: static files, event streams and actions.
 
-| | |
-|---|---|
-| `/` | the page; its scripts and styles lie under `/static` |
-| `/events/pipelines` | all pipelines |
-| `/events/pipelines/NAMESPACE/NAME` | one, with stages, edges and the reason why it is stuck |
-| `/events/cluster` | the routers |
-| `/events/sidecars` | sidecars and services |
-| `POST /pipelines/NAMESPACE/NAME/ACTION` | one of `viewers.ACTIONS` |
+- `/`: the page. Its scripts and styles are under `/static`.
+- `/events/pipelines`: all pipelines.
+- `/events/pipelines/NAMESPACE/NAME`: one pipeline, with stages, edges and diagnosis.
+- `/events/cluster`: the routers.
+- `/events/sidecars`: sidecars and services.
+- `POST /pipelines/NAMESPACE/NAME/ACTION`: one of `viewers.ACTIONS`.
 
-A stream is one of server-sent events. Each has the items that are new or have changed since the one
-before, as a JSON object by their names; `null` stands for what is gone. What an action tells while
-it goes on is a stream, too, of whole objects.
+Streams use server-sent events. Each event is a JSON object with the new and changed items by name,
+and `null` for removed items. Long-running actions stream their progress as complete objects.
 
-Rules kept: nothing is changed, and no record is shown, but by a POST that only a page of this
-dashboard can send (`_is_own_page`). What users have written is sent as data, and no page is made of
-it here. Where nobody has to prove who he is, a page of somebody else's cannot ask either (a request
-has to name the host that listens, or that of `dashboard.public_url`), so that no web site reads
-what loopback protects.
+Security invariants:
+
+- Changing anything or reading records requires a POST that only the dashboard's own page can send
+  (`_is_own_page`).
+- User content is sent as data and is never rendered to HTML here.
+- A request must name the listening host or that of `dashboard.public_url`, so that other websites
+  cannot read an unauthenticated dashboard on loopback.
 """
 
 from __future__ import annotations
@@ -77,7 +76,7 @@ BODY_MAX = 256 * 1024
 
 ViewerOf = Callable[[Request], Viewer]
 
-_BEHIND_PROXY = "Behind a reverse proxy, set dashboard.public_url to the address in the browser."
+_BEHIND_PROXY = "Behind a reverse proxy, set dashboard.public_url to the URL that browsers use."
 _FOREIGN_HOST = f"The dashboard does not serve this host name. {_BEHIND_PROXY}\n"
 _FOREIGN_ORIGIN = f"Only a page of this dashboard may send this request. {_BEHIND_PROXY}"
 
@@ -95,13 +94,13 @@ _HEADERS = {
 def application(
     looks: Looks, credentials: Credentials | None, router: str, exposure: Exposure
 ) -> ASGIApp:
-    """Return the dashboard.
+    """Return the dashboard's ASGI application.
 
     Args:
-        looks: What it shows.
-        credentials: Of this router; None: it asks nobody who he is.
-        router: The address of this router's services.
-        exposure: How browsers reach it.
+        looks: The pollers that supply the pages' data.
+        credentials: This router's credentials, or None if authentication is off.
+        router: The address of this router's gRPC services.
+        exposure: How browsers reach the dashboard.
     """
     viewer_of = partial(Viewer.of, credentials=credentials, refusal=exposure.anonymous_refusal)
     events = partial(_events, looks, viewer_of)
@@ -113,13 +112,13 @@ def application(
         Route("/pipelines/{namespace:str}/{name:str}/{action:str}", act, methods=["POST"]),
         Mount("/static", StaticFiles(directory=STATIC)),
     ]
-    if prefix := exposure.prefix:  # a proxy may strip it, or pass it on
+    if prefix := exposure.prefix:  # A proxy may either strip the prefix or forward it.
         routes += [
             Route(prefix, RedirectResponse(f"{prefix}/")),
             Mount(prefix, Router(routes, redirect_slashes=False)),
         ]
     app = Starlette(routes=routes, middleware=[Middleware(_Protected, exposure=exposure)])
-    app.router.redirect_slashes = False  # those redirects would lead past a proxy
+    app.router.redirect_slashes = False  # Those redirects would bypass a proxy.
     return app
 
 
@@ -128,10 +127,10 @@ async def _page(request: Request) -> Response:
 
 
 async def _events(looks: Looks, viewer_of: ViewerOf, request: Request) -> Response:
-    """Answer with a stream, or say why there is none."""
+    """Respond with a page's event stream, or with an error."""
     page = _asked(request.path_params)
     if page is None:
-        return JSONResponse({"error": "there is no such page"}, 404)
+        return JSONResponse({"error": "unknown page"}, 404)
     try:
         viewer = viewer_of(request)
         page = viewer.admitted(page)
@@ -147,11 +146,11 @@ async def _act(
     deputy_of: Callable[[Principal | None], Deputy],
     request: Request,
 ) -> Response:
-    """Do something with a pipeline, in the name of whoever looks at it."""
+    """Run an action on a pipeline on behalf of the viewer."""
     path = request.path_params
     action, pipeline = path["action"], f"{path['namespace']}/{path['name']}"
     if action not in ACTIONS:
-        return JSONResponse({"error": "there is no such action"}, 404)
+        return JSONResponse({"error": "unknown action"}, 404)
     if not _is_own_page(request, exposure):
         return JSONResponse({"error": _FOREIGN_ORIGIN}, 403)
     try:
@@ -181,9 +180,9 @@ async def _act(
 
 
 def _is_own_page(request: Request, exposure: Exposure) -> bool:
-    """Whether a page of this dashboard sends a request.
+    """Return whether a request comes from one of the dashboard's own pages.
 
-    Browsers tell from where a page is, and let one of another site send no header of its own.
+    Browsers send the page's origin, and do not let other sites set custom headers.
     """
     headers = request.headers
     origin, host = headers.get("origin", ""), headers.get("host", "")
@@ -191,20 +190,20 @@ def _is_own_page(request: Request, exposure: Exposure) -> bool:
 
 
 async def _body(request: Request) -> object:
-    """Return what a request says.
+    """Parse the JSON body of a request.
 
     Raises:
-        InvalidRequestError: it is too long, or no JSON.
+        InvalidRequestError: The body is too large or is not JSON.
     """
     body = b""
     async for chunk in request.stream():
         body += chunk
         if len(body) > BODY_MAX:
-            raise InvalidRequestError(f"the request has more than {BODY_MAX} bytes")
+            raise InvalidRequestError(f"the request body exceeds {BODY_MAX} bytes")
     try:
         return orjson.loads(body or b"{}")
     except orjson.JSONDecodeError as error:
-        raise InvalidRequestError(f"the request is no JSON: {error}") from None
+        raise InvalidRequestError(f"the request body is not valid JSON: {error}") from None
 
 
 _STATUSES: Mapping[type[ControlError], int] = {
@@ -222,14 +221,14 @@ def _refusal(error: ControlError) -> Response:
 
 
 def _stream(events: AsyncIterator[bytes]) -> Response:
-    unbuffered = {"x-accel-buffering": "no"}  # or nginx holds events back until its buffer is full
+    unbuffered = {"x-accel-buffering": "no"}  # Otherwise nginx buffers the events.
     return StreamingResponse(events, headers=unbuffered, media_type="text/event-stream")
 
 
 async def _told(
     looks: Looks, viewer: Viewer, news: AsyncGenerator[Data], noted: AbstractContextManager[None]
 ) -> AsyncIterator[bytes]:
-    """Yield what an action tells, until it ends or its viewer has no rights any more."""
+    """Yield an action's progress events, until it ends or the viewer loses access."""
     try:
         with noted:
             async with aclosing(news):
@@ -251,8 +250,9 @@ def _asked(path: Mapping[str, str]) -> Page | None:
 
 
 async def _changes(looks: Looks, viewer: Viewer, page: Page) -> AsyncIterator[bytes]:
-    """Yield what changes on a page; something comes with every look, so that silence means one
-    thing.
+    """Yield the changes to a page after every poll.
+
+    Empty events are sent too, so the browser can treat silence as a lost connection.
     """
     number = 0
     sent: Items = {}
@@ -273,9 +273,7 @@ def _difference(before: Items, now: Items) -> bytes:
 
 
 class _Protected:
-    """Adds to every answer what browsers have to keep to, and refuses what another site's name led
-    here.
-    """
+    """Adds security headers to every response, and rejects unknown host names."""
 
     def __init__(self, app: ASGIApp, *, exposure: Exposure) -> None:
         self._app = app

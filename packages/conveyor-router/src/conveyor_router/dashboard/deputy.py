@@ -1,8 +1,8 @@
-"""`Deputy`: does what somebody asks for in a browser, in his name.
+"""The client through which the dashboard acts on behalf of a user.
 
-A browser speaks with this router alone, and what it asks for is done by the leader or by sidecars.
-Where they want to know who calls, this router says with each call for whom it is. So they check the
-rights of whoever clicked. They are not shown his pass: whoever has that could use it elsewhere.
+A browser talks only to this router, but the leader or the sidecars carry out its actions. In a
+secured cluster the router names the user in each call, so that they check that user's permissions.
+The user's pass is not forwarded, because any recipient could reuse it.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ TIMEOUT_S = 10.0
 
 
 class Deputy:
-    """Calls for one request of a browser.
+    """Makes the calls for one browser request.
 
     Args:
-        router: The address of this router's services.
-        credentials: Of this router; None: nobody is asked who he is.
-        who: Whose browser it is; None: somebody.
+        router: The address of this router's gRPC services.
+        credentials: This router's credentials, or None if authentication is off.
+        who: The user, or None if the user is anonymous.
     """
 
     def __init__(self, router: str, credentials: Credentials | None, who: Principal | None) -> None:
@@ -38,7 +38,7 @@ class Deputy:
 
     @asynccontextmanager
     async def admin(self) -> AsyncIterator[RouterAdminClient]:
-        """Give a client of the routers."""
+        """Yield a client for the routers."""
         known = self._credentials
         security = None if known is None else CallSecurity.to_routers(known)
         channel = LeaderChannel([self._router], security=security, metadata=self._metadata)
@@ -46,7 +46,7 @@ class Deputy:
             yield RouterAdminClient(channel, timeout_s=TIMEOUT_S)
 
     def sidecar(self, endpoint: str) -> LeaderChannel:
-        """Return a channel to a sidecar; on loopback they ask for the local token at most."""
+        """Return a channel to a sidecar. On loopback, sidecars require at most the local token."""
         if self._credentials is None or is_loopback(endpoint):
             return plain_sidecar_channel(endpoint)
         security = CallSecurity.to_sidecars(self._credentials)

@@ -14,12 +14,12 @@ from urllib.parse import urlsplit
 
 @dataclass(frozen=True, slots=True)
 class Exposure:
-    """Where the dashboard can be reached.
+    """How the dashboard is exposed.
 
     Attributes:
-        loopback_only: It listens on loopback.
-        public_url: Its normalized address behind a reverse proxy; empty: there is none.
-        proxy_authenticates: That proxy admits only users who may do everything.
+        loopback_only: Whether it listens only on loopback.
+        public_url: Its normalized URL behind a reverse proxy, if any.
+        proxy_authenticates: Whether that proxy admits only users who should have full access.
     """
 
     loopback_only: bool
@@ -33,9 +33,9 @@ class Exposure:
 
     @property
     def anonymous_refusal(self) -> str:
-        """Why a user without a certificate cannot act or see records; empty if the user can.
+        """Why an anonymous user cannot run actions or see records, or "" if the user can.
 
-        A proxy on this machine cannot be told from a local browser, so it is the same for both.
+        A local proxy is indistinguishable from a local browser, so the same rule applies to both.
         """
         if self.public_url and not self.proxy_authenticates:
             return (
@@ -44,7 +44,10 @@ class Exposure:
             )
         if self.public_url or self.loopback_only:
             return ""
-        return "without certificates this is for browsers on the router's machine alone"
+        return (
+            "without certificates, actions and records are available only if the dashboard "
+            "listens on loopback"
+        )
 
     def accepts_host(self, host: str) -> bool:
         """Whether to serve a request; a foreign name indicates DNS rebinding."""
@@ -58,11 +61,11 @@ class Exposure:
             return True
         site = origin.partition("://")[2]
         if self._is_public(host) and not _is_loopback(_name_of(host)):
-            return False  # the public name with another scheme or port
+            return False  # The public host name with a different scheme or port.
         return site != "" and site == host.lower()
 
     def _is_public(self, host: str) -> bool:
-        """The port is ignored, because proxies often omit it."""
+        """Return whether `host` is the public host, ignoring the port, which proxies often omit."""
         return _name_of(host) == urlsplit(self.public_url).hostname
 
 

@@ -1,5 +1,6 @@
-"""What passes each edge, and how long records need from a stage to their end: differences of what
-sidecars count, as nobody takes the time of single records for this.
+"""Estimates edge throughput and stage latency from the sidecars' counters.
+
+Individual records are not timed.
 """
 
 from __future__ import annotations
@@ -11,19 +12,19 @@ from typing import NamedTuple
 from conveyor_grpc.wire.admin_pb2 import PipelineStatusResponse
 
 MEASURED_S = 15.0
-"""Over so long: sidecars tell their accounts with their heartbeats, each at its own time."""
+"""The averaging window. It is long because each sidecar reports with its own heartbeat."""
 MEASURED_MIN_S = 5.0
 ENDED_MIN = 10
-"""Of fewer records nobody can tell how long the next one needs."""
+"""The minimum number of acknowledged records for a latency estimate."""
 
 
 class Figures(NamedTuple):
-    """What is known by now.
+    """The current estimates.
 
     Attributes:
-        rates: By edge: records a second.
-        to_the_end_s: By stage: how long a record that comes there now takes until it, and all that
-            is made of it, has ended, if the stages behind go on as they did.
+        rates: Records per second, by edge.
+        to_the_end_s: By stage, the expected time until an arriving record and all records derived
+            from it are acknowledged.
     """
 
     rates: Mapping[str, float]
@@ -41,13 +42,13 @@ class _Counted(NamedTuple):
 
 
 class FlowFigures:
-    """The figures of one pipeline, for as long as somebody looks at it."""
+    """Tracks the estimates for one pipeline while its page is open."""
 
     def __init__(self) -> None:
         self._counted: deque[_Counted] = deque()
 
     def measure(self, status: PipelineStatusResponse, now_s: float) -> Figures:
-        """Take in what is counted by now; return what follows."""
+        """Add a sample of the counters, and return the current estimates."""
         opened = {one.stage: one.total.open_records for one in status.stages}
         ended = {one.stage: one.total.records_in - opened[one.stage] for one in status.stages}
         now = _Counted(now_s, {edge.edge: edge.sent for edge in status.edges}, ended, opened)
@@ -64,7 +65,7 @@ class FlowFigures:
                 e: count / past_s for e, count in _differences(counted[0].sent, now.sent).items()
             },
             to_the_end_s={
-                # So many are there on average, and so many leave in a second (Little's law).
+                # Little's law: the average number in flight, divided by the throughput.
                 stage: sum(one.open.get(stage, 0) for one in counted)
                 / len(counted)
                 * past_s
@@ -76,7 +77,7 @@ class FlowFigures:
 
 
 def _differences(before: Mapping[str, int], now: Mapping[str, int]) -> Mapping[str, int]:
-    """Return what was added; a sidecar that begins anew counts anew, so nothing is known of it."""
+    """Return the increase of each counter, omitting those that a sidecar restart has reset."""
     return {
         name: count - before[name]
         for name, count in now.items()

@@ -1,7 +1,7 @@
-"""The pages, and who asks the routers for what they show.
+"""Polls the routers for the data of each open dashboard page.
 
-A follower asks the leader, as the command line does. This router may see everything, so each look
-is made for one namespace, or for all, as its viewer's rights are.
+A follower queries the leader, as the CLI does. The router itself may read everything, so each poll
+is limited to the namespace that its viewers may see.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ from conveyor_router.dashboard.shared_look import Items, SharedLook
 
 CHANGES_SHOWN = 50
 SLICE_ROWS = 25
-"""Pipelines between which nothing else has its turn."""
+"""The number of pipelines to process before yielding to the event loop."""
 
 
 NewestEvents = Callable[[str, int], Sequence[Event]]
-"""Returns so many events of a namespace (empty: of all), the newest first."""
+"""Returns the latest events of a namespace (all if empty), newest first, up to a limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """What somebody looks at. An empty namespace stands for all."""
+    """A dashboard page. An empty namespace means all namespaces."""
 
     kind: Literal["pipelines", "pipeline", "cluster", "sidecars"]
     namespace: str = ""
@@ -50,12 +50,12 @@ class Page:
 
 
 class Looks:
-    """The looks that somebody is taking now.
+    """The pollers of the pages that are currently open.
 
     Args:
-        client: Asks the routers, as this one.
-        endpoints: Where they are: one is enough, as it names the others.
-        events: What this router has applied last.
+        client: A client that calls the routers with this router's identity.
+        endpoints: Router addresses. One is enough, because it reports the others.
+        events: Returns the events that this router applied most recently.
     """
 
     def __init__(
@@ -68,17 +68,17 @@ class Looks:
         self._open: dict[Page, SharedLook] = {}
 
     def close(self) -> None:
-        """Take no further look, and let nobody wait for one."""
+        """Stop polling and wake all waiting viewers."""
         self._closing.set()
 
     @property
     def closed(self) -> bool:
-        """Whether nothing new will be seen."""
+        """Whether polling has stopped."""
         return self._closing.is_set()
 
     @contextmanager
     def at(self, page: Page) -> Iterator[SharedLook]:
-        """Look at a page for as long as the context lasts, with everybody else who does."""
+        """Yield a page's shared poller, which lives for as long as it has viewers."""
         look = self._open.get(page)
         if look is None:
             asker = _Asker(self._client, self._endpoints, self._events, page)
@@ -93,10 +93,10 @@ class Looks:
 
 
 class _Asker:
-    """Asks for one page, again and again.
+    """Fetches the items of one page.
 
-    What only the leader knows stays as it was while nobody leads; the routers are always as they
-    are now.
+    While there is no leader, it keeps the last data from the leader. The routers' own statuses are
+    always current.
     """
 
     def __init__(
@@ -116,7 +116,7 @@ class _Asker:
         self._troubled = False
 
     async def ask(self) -> Items:
-        """Return the items of the page as they are now."""
+        """Return the current items of the page."""
         if self._page.kind == "pipeline":
             view = await self._diagnosed()
         else:
@@ -125,7 +125,7 @@ class _Asker:
         return {**self._told, **encoded({"cluster": {**cluster, "trouble": self._trouble}})}
 
     def _note(self, trouble: str) -> None:
-        """Tell of trouble that lasts: an answer that is late once is nobody's business."""
+        """Record an error. A single failed poll is hidden if there is earlier data to show."""
         lasts = self._troubled or not self._told
         self._trouble = trouble if lasts else ""
         self._troubled = bool(trouble)
@@ -134,7 +134,7 @@ class _Asker:
         return view_of(await ask_all(self._client, self._endpoints))
 
     async def _listed(self) -> None:
-        """Ask the leader for what a page lists."""
+        """Fetch the items of a list page."""
         lists: Mapping[str, Callable[[], Awaitable[Mapping[str, Data]]]] = {
             "pipelines": self._pipelines,
             "sidecars": self._sidecars,
@@ -168,7 +168,7 @@ class _Asker:
         return {"changes": changes_item(self._events(self._page.namespace, CHANGES_SHOWN))}
 
     async def _diagnosed(self) -> ClusterView:
-        """Ask for one pipeline, and why it is stuck."""
+        """Fetch one pipeline and its diagnosis."""
         page = self._page
         try:
             found = await diagnose(self._client, self._endpoints, page.name, page.namespace)

@@ -1,6 +1,6 @@
-"""What the pages show, from what routers answer: the same that `conveyor status` and `why` say.
+"""Builds the dashboard's items from the same data as `conveyor status` and `conveyor why`.
 
-An item is small and has a name that stays, because browsers are sent those that have changed.
+Items are small and have stable names, because only changed items are sent to browsers.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from conveyor_router.dashboard.flow_figures import Figures
 from conveyor_router.dashboard.shared_look import Items
 
 SILENT_S = 12.0
-"""A heartbeat that is older is shown; a newer one would only make every row change."""
+"""Only heartbeats older than this are shown. Otherwise every row would change on each poll."""
 CLOCK_STEP_S = 0.5
 
 
 def encoded(items: Mapping[str, Data]) -> Items:
-    """Return items as they are sent."""
+    """Serialize each item to JSON."""
     return {name: orjson.dumps(one) for name, one in items.items()}
 
 
 def cluster_item(view: ClusterView, *, everything: bool) -> Data:
-    """Return the routers; what is of all namespaces only if `everything` is to be seen."""
+    """Return the cluster item. It has cross-namespace data only if `everything` is set."""
     data = cluster_data(view)
     for shown, member in zip(data["members"], view.members, strict=True):
         shown.update(_more_of(member))
@@ -42,7 +42,7 @@ def cluster_item(view: ClusterView, *, everything: bool) -> Data:
 
 
 def _more_of(member: Member) -> Data:
-    """Return what `conveyor status` leaves out of a router."""
+    """Return the details of a router that `conveyor status` omits."""
     answer = member.answer
     if answer is None:
         return {}
@@ -58,12 +58,12 @@ def _more_of(member: Member) -> Data:
 
 
 def _whole_steps(ahead_s: float | None) -> float | None:
-    """Return by how much a clock is ahead, in steps below which the way of the answer counts."""
+    """Round a clock offset to steps that are large enough to hide network latency."""
     return None if ahead_s is None else round(ahead_s / CLOCK_STEP_S) * CLOCK_STEP_S
 
 
 def changes_item(events: Sequence[wire.Event]) -> Data:
-    """Return what happened last."""
+    """Return the item for the recent changes."""
     return {
         "changes": [
             {
@@ -79,7 +79,7 @@ def changes_item(events: Sequence[wire.Event]) -> Data:
 
 
 def pipeline_row(status: wire.PipelineStatusResponse) -> Data:
-    """Return a pipeline's line in the list."""
+    """Return a pipeline's row in the list."""
     found = explain(status)
     sources = [stage for stage in status.stages if stage.kind == "Source"]
     unknown = unknown_stages(status)
@@ -100,9 +100,10 @@ def pipeline_row(status: wire.PipelineStatusResponse) -> Data:
 
 
 def state_of(status: wire.PipelineStatusResponse, found: Explanation) -> str:
-    """Return the phase; of a running pipeline also whether something is wrong: `Stuck` where
-    nothing passes or some records never will, `Degraded` where it is slower than it could be or
-    does not deliver all records, `Unknown` where a sidecar does not report.
+    """Return the pipeline's phase or, for a running pipeline with a problem, its severity.
+
+    `Stuck` means that no records flow or that some never will. `Degraded` means that the pipeline
+    is slowed down or does not deliver all records. `Unknown` means that a sidecar is not reporting.
     """
     if status.summary.phase != "Running" or not found.culprit:
         return status.summary.phase
@@ -110,7 +111,7 @@ def state_of(status: wire.PipelineStatusResponse, found: Explanation) -> str:
 
 
 def explanation_item(found: Explanation) -> Data:
-    """Return the answer of `conveyor why`."""
+    """Return the item for the diagnosis that `conveyor why` prints."""
     return {
         "sentence": found.sentence,
         "evidence": found.evidence,
@@ -130,7 +131,7 @@ def explanation_item(found: Explanation) -> Data:
 def pipeline_items(
     status: wire.PipelineStatusResponse, found: Explanation, figures: Figures
 ) -> Iterator[tuple[str, Data]]:
-    """Yield a pipeline, and the instances of each stage apart: there may be many."""
+    """Yield the pipeline's item, and a separate item for the instances of each stage."""
     inputs = Counter(edge.edge.partition("->")[2] for edge in status.edges)
     into = {
         stage.stage: stage.records_per_second
@@ -164,7 +165,7 @@ def pipeline_items(
 
 
 def _steadily(seconds: float | None) -> float | None:
-    """Return a time with two digits: what varies behind them says nothing."""
+    """Round to two significant digits, so that noise does not change the item."""
     return None if seconds is None else float(f"{seconds:.2g}")
 
 
@@ -209,7 +210,7 @@ def _instance(held: wire.InstanceStatus, silent: Collection[str]) -> Data:
 def sidecar_items(
     sidecars: Sequence[wire.Resource], services: Sequence[wire.Resource], now: float
 ) -> Iterator[tuple[str, Data]]:
-    """Yield sidecars and services."""
+    """Yield the items for sidecars and services."""
     for resource in sidecars:
         heard = seconds_of(resource.sidecar.last_heartbeat)
         yield f"sidecar {resource.name}", _steady(sidecar_data(resource), heard, now)
@@ -222,7 +223,7 @@ _RESTLESS = ("last_heartbeat", "table_confirmed_at", "partitions", "boot_id")
 
 
 def _steady(data: dict[str, Any], heard: float | None, now: float) -> Data:
-    """Leave out what changes with every heartbeat, or is long."""
+    """Remove the fields that are large or change with every heartbeat."""
     kept = {key: value for key, value in data.items() if key not in _RESTLESS}
     silent = heard is not None and now - heard > SILENT_S
     return {**kept, "silent_since": data["last_heartbeat"] if silent else None}

@@ -21,20 +21,20 @@ from conveyor_router.dashboard.looks import Looks, NewestEvents
 from conveyor_sdk.carrier import wildcard_socket
 
 CONNECTIONS_MAX = 256
-"""More are told to come again later."""
+"""Further connections get a 503 response."""
 STOP_MAX_S = 1
 ASK_TIMEOUT_S = 6.0
 
 
 class Dashboard:
-    """The pages of one router; `run` is its task.
+    """The dashboard server of one router. Start it with `run`.
 
     Args:
-        listen_address: Where to listen for browsers.
-        router_address: Where this router's own services are.
-        credentials: Of this router; None: it asks nobody who he is.
+        listen_address: The address to listen on.
+        router_address: The address of this router's gRPC services.
+        credentials: This router's credentials, or None if authentication is off.
         public_url: See `exposure.Exposure`.
-        proxy_authenticates: See there.
+        proxy_authenticates: See `exposure.Exposure`.
     """
 
     def __init__(
@@ -46,10 +46,10 @@ class Dashboard:
         public_url: str = "",
         proxy_authenticates: bool = False,
     ) -> None:
-        """Take the port.
+        """Bind the port.
 
         Raises:
-            ListenError: it is taken, or the address is not one of this machine's.
+            ListenError: The port is in use, or the address is not local.
         """
         self._router = router_address
         self._credentials = credentials
@@ -58,12 +58,12 @@ class Dashboard:
 
     @property
     def port(self) -> int:
-        """The port that was taken."""
+        """The bound port."""
         port: int = self._socket.getsockname()[1]
         return port
 
     async def run(self, events: NewestEvents) -> None:
-        """Serve until this is cancelled; `events` tells what this router has applied."""
+        """Serve until cancelled. `events` supplies the recent changes."""
         known = self._credentials
         security = None if known is None else CallSecurity.to_routers(known)
         async with LeaderChannel([self._router], security=security) as channel:
@@ -95,7 +95,7 @@ class Dashboard:
 
 
 class _Server(uvicorn.Server):
-    """Leaves signals to the process."""
+    """A uvicorn server that leaves signal handling to the router."""
 
     @contextmanager
     def capture_signals(self) -> Iterator[None]:

@@ -1,7 +1,7 @@
-"""One look at the cluster for all who want it.
+"""A poller that all viewers of a page share.
 
-No task looks for them: whoever waits first does it, and the others take what he has found. So
-nothing is asked while nobody looks, and ten viewers cost no more questions than one.
+There is no background task. The first waiting viewer polls, and the others reuse its result.
+Nothing is polled without viewers, and ten viewers cost no more than one.
 """
 
 from __future__ import annotations
@@ -10,21 +10,21 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 
 INTERVAL_S = 2.0
-"""From one look to the next where there is little to see."""
+"""The minimum interval between polls."""
 INTERVAL_MAX_S = 10.0
 ITEMS_PER_S = 150
-"""Each so many items put off the next look by a second, so that looking keeps no router busy."""
+"""Every this many items add a second to the interval, which limits the load on the routers."""
 
 Items = Mapping[str, bytes]
-"""What is seen, by names that stay: each as JSON."""
+"""A page's items as JSON, by stable name."""
 
 
 class SharedLook:
-    """The newest that is known of one page; `viewers` is for whoever keeps it.
+    """The latest items of one page. The owner maintains the `viewers` count.
 
     Args:
-        fetch: Looks.
-        closing: Set when the router stops: then nobody waits any more.
+        fetch: Fetches the items.
+        closing: Set when the router stops, which ends all waits.
     """
 
     def __init__(self, fetch: Callable[[], Awaitable[Items]], closing: asyncio.Event) -> None:
@@ -37,7 +37,7 @@ class SharedLook:
         self._items: Items = {}
 
     async def after(self, number: int) -> tuple[int, Items]:
-        """Return the first look after the one of this number, and its own; 0 is before all."""
+        """Return the number and items of a poll newer than `number`. Pass 0 at first."""
         if self._number > number:
             return self._number, self._items
         async with self._turn:
@@ -56,4 +56,4 @@ class SharedLook:
                 async with asyncio.timeout(due_s):
                     await self._closing.wait()
             except TimeoutError:
-                pass  # it is time
+                pass  # The interval has elapsed.

@@ -1,9 +1,8 @@
-"""Who looks, and what he may see and do: the same that the routers would let him on the command
-line.
+"""Authenticates and authorizes dashboard users, with the same permissions as in the CLI.
 
-Where routers want to know who calls them, a browser brings a pass (`conveyor dashboard` makes it).
-Elsewhere whoever works on this machine may do what he may ask of the router beside it; from other
-machines one may look at the cluster, but not at records, and change nothing.
+In a secured cluster the browser presents a pass from `conveyor dashboard`. Otherwise, a dashboard
+on loopback allows everything, as the router's own port does. From other machines, users can view
+the cluster but cannot see records or change anything.
 """
 
 from __future__ import annotations
@@ -34,17 +33,17 @@ ACTIONS: Mapping[str, tuple[str, ...]] = {
     "redrive": (f"{_LETTERS}/Redrive",),
     "records": ("/conveyor.control.v1.Taps/Tap",),
 }
-"""What one can do on a pipeline's page, with the calls behind it."""
+"""The actions on a pipeline's page, and the RPCs that each requires permission for."""
 
 
 @dataclass(frozen=True, slots=True)
 class Viewer:
-    """Somebody who looks; without a bearer he is anybody.
+    """A dashboard user, who is anonymous if there is no bearer.
 
     Attributes:
-        credentials: Of this router; None: it asks nobody who he is.
-        bearer: Who he has proved to be.
-        refusal: Why a viewer without a bearer cannot act; empty: such a viewer can.
+        credentials: This router's credentials, or None if authentication is off.
+        bearer: The user's verified identity.
+        refusal: Why an anonymous viewer may not run actions. Empty if that is allowed.
     """
 
     credentials: Credentials | None = None
@@ -53,16 +52,16 @@ class Viewer:
 
     @classmethod
     def of(cls, request: Request, credentials: Credentials | None, *, refusal: str) -> Viewer:
-        """Return who sends a request.
+        """Authenticate a request.
 
         Args:
-            request: What the browser sends.
-            credentials: Of this router; None: it asks nobody who he is.
+            request: The browser's request.
+            credentials: This router's credentials, or None if authentication is off.
             refusal: See the attribute.
 
         Raises:
-            UnauthenticatedError: he has no pass, or none that can be believed.
-            DeniedError: he may not look.
+            UnauthenticatedError: The pass is missing or invalid.
+            DeniedError: The user may not view the cluster.
         """
         if credentials is None:
             return cls(refusal=refusal)
@@ -71,7 +70,9 @@ class Viewer:
         if said is None and authorization.startswith(_SCHEME):
             said = authorization.removeprefix(_SCHEME)
         if said is None:
-            raise UnauthenticatedError("this cluster is secured, and the browser has shown no pass")
+            raise UnauthenticatedError(
+                "this cluster requires authentication, and the browser sent no pass"
+            )
         try:
             bearer = bearer_of(said, credentials)
         except ValueError as error:
@@ -82,24 +83,24 @@ class Viewer:
 
     @property
     def principal(self) -> Principal | None:
-        """Who he has proved to be; None: nobody in particular."""
+        """The viewer's principal, or None if the viewer is anonymous."""
         return None if self.bearer is None else self.bearer.caller.principal
 
     @property
     def name(self) -> str:
-        """Who he is, as the audit log says it."""
+        """The viewer's name in the audit log."""
         return str(self.principal or "somebody")
 
     @property
     def actions(self) -> list[str]:
-        """What he may do on the pages of pipelines that he may see."""
+        """The actions that the viewer may run on visible pipelines."""
         return [action for action in ACTIONS if not self._refused(action)]
 
     def check(self, action: str) -> None:
-        """Raise unless he may do something.
+        """Check that the viewer may run an action.
 
         Raises:
-            DeniedError: saying who may.
+            DeniedError: The viewer may not. The message lists the allowed roles.
         """
         if reason := self._refused(action):
             raise DeniedError(reason)
@@ -115,10 +116,10 @@ class Viewer:
         return ""
 
     def admitted(self, page: Page) -> Page:
-        """Return the page as this viewer may see it.
+        """Return the page, narrowed to the viewer's namespace.
 
         Raises:
-            DeniedError: it is another namespace's.
+            DeniedError: The page belongs to another namespace.
         """
         if self.bearer is None:
             return page
@@ -127,12 +128,12 @@ class Viewer:
             check_request(principal, PipelineStatusRequest(namespace=page.namespace))
             return page
         request = ListRequest(namespace=page.namespace)
-        check_request(principal, request)  # all of them are those of his namespace
+        check_request(principal, request)  # This narrows "all" to the viewer's namespace.
         return Page(page.kind, request.namespace)
 
     @property
     def may_go_on(self) -> bool:
-        """Whether he still may look: his pass and his certificate are good."""
+        """Whether the viewer's pass and certificate are still valid."""
         if self.bearer is None or self.credentials is None:
             return True
         distrusted = self.credentials.distrusted(self.bearer.caller)

@@ -1,1 +1,1 @@
-"""What only the leader does: one module per duty, a task that `leadership` runs and cancels."""
+"""The leader's background tasks, one per module. `leadership` starts and cancels them."""

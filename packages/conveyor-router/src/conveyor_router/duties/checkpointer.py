@@ -1,8 +1,8 @@
-"""Merges the position commits of all sidecars into one log entry per flush.
+"""Batches the position commits of all sidecars into one log entry per flush.
 
-A commit waits for at most one flush that is under way and one pause of `PAUSE_S`; however many
-sidecars commit, the log gets one entry per pause. Entries are bounded in items and bytes, and so
-is what waits. Each caller gets the answers to its own items.
+A commit waits for at most the current flush and one `PAUSE_S`, so the log gets one entry per pause
+regardless of the number of sidecars. Entries are limited in items and bytes, and the queue is
+bounded. Each caller receives the results of its own items.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from conveyor_router.control_plane import ControlPlane
 PAUSE_S = 0.05
 BATCH_ITEMS_MAX = 4_096
 BATCH_BYTES_MAX = 512 * 1024
-"""Of names and positions; base64 and keys of the log's JSON come on top, below Raft's 1 MiB."""
+"""Counts names and positions. With Base64 and JSON keys, an entry stays below Raft's 1 MiB."""
 WAITING_ITEMS_MAX = 65_536
 _ITEM_OVERHEAD_BYTES = 128
 
@@ -35,7 +35,7 @@ class _Waiting:
 
 
 class Checkpointer:
-    """Takes commits at any time; `run` is the leader's duty that flushes them."""
+    """Queues position commits. `run` is the leader duty that flushes them."""
 
     def __init__(self) -> None:
         self._waiting: deque[_Waiting] = deque()
@@ -44,17 +44,17 @@ class Checkpointer:
         self._running = False
 
     async def commit(self, commits: Sequence[PositionCommit]) -> Answer:
-        """Return the revision after the commits and why each of them was refused, if it was.
+        """Return the revision after the commits, and each commit's rejection or None.
 
         Raises:
-            NotReadyError: this router does not (yet) do the leader's duties.
-            BusyError: too much is waiting.
-            RaftError: the proposal failed.
+            NotReadyError: This router is not running the leader duties.
+            BusyError: The queue is full.
+            RaftError: The proposal failed.
         """
         if not self._running:
-            raise NotReadyError("this router is not taking position commits at the moment")
+            raise NotReadyError("this router is not accepting position commits at the moment")
         if self._items + len(commits) > WAITING_ITEMS_MAX:
-            raise BusyError(f"{self._items} position commits are waiting already")
+            raise BusyError(f"{self._items} position commits are already queued")
         answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
         self._waiting.append(_Waiting(commits, sum(map(_size, commits)), answer))
         self._items += len(commits)
@@ -62,7 +62,7 @@ class Checkpointer:
         return await answer
 
     async def run(self, plane: ControlPlane) -> None:
-        """Flush for as long as this node leads; whoever waits at the end is told so."""
+        """Flush while this node is the leader, then fail the queued commits."""
         self._running = True
         try:
             while True:
@@ -80,7 +80,7 @@ class Checkpointer:
             self._items = 0
 
     def _take(self) -> list[_Waiting]:
-        """Take as many requests as one entry holds, at least one."""
+        """Dequeue as many requests as fit in one entry, and at least one."""
         taken: list[_Waiting] = []
         items = size = 0
         while self._waiting:
@@ -103,7 +103,7 @@ class Checkpointer:
             return
         except asyncio.CancelledError:
             for waiting in taken:
-                _fail(waiting, UnknownOutcome("this router stopped leading in between"))
+                _fail(waiting, UnknownOutcome("this router lost leadership during the commit"))
             raise
         _answer(taken, outcome)
 

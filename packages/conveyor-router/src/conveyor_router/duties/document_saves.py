@@ -1,9 +1,8 @@
-"""The leader saves pipelines and services' documents outside of the cluster as they change.
+"""Saves pipeline and service documents to the backup store as they change.
 
-With the backups of the state (`state_backups`), which are minutes old, they are what a new cluster
-goes on from when all routers' disks are lost: what was applied up to the last second, with the
-positions of the last backup. Changes that come together are saved together, and each costs what has
-changed; nobody waits for them.
+State backups (`state_backups`) can be minutes old. If all routers lose their disks, a new cluster
+is restored from these documents, which are current to about a second, and the positions in the last
+backup. Saves are incremental, batched and asynchronous.
 """
 
 from __future__ import annotations
@@ -16,14 +15,14 @@ from conveyor_router.control_plane import ControlPlane
 from conveyor_router.duties.outside_saves import OutsideSaves
 
 COLLECT_S = 0.25
-"""For so long changes are collected before they are saved."""
+"""How long changes are batched before a save."""
 _LOOK_S = 5.0
 _PAUSE_MAX_S = 60.0
 _PRUNE_S = 600.0
 
 
 class DocumentSaves:
-    """Saves each change; the first time in each leadership all is compared."""
+    """Saves changed documents. The first save of each term compares all of them."""
 
     def __init__(self, plane: ControlPlane, catalog: DocumentCatalog) -> None:
         self._plane = plane
@@ -32,7 +31,7 @@ class DocumentSaves:
         self._pruned_s = time.monotonic()
 
     async def run(self) -> None:
-        """Save for as long as this node leads."""
+        """Save while this node is the leader."""
         plane, saved = self._plane, None
         try:
             while True:

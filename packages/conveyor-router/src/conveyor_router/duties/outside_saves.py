@@ -1,8 +1,8 @@
-"""One thing that the leader saves outside of the cluster: the next attempt, and what is told of it.
+"""Retries and logging for the leader's saves to the backup store.
 
-What for: a store that fails costs nothing but what is saved there. That is logged when it begins
-and when it ends. Who is refused, because a newer leader or another cluster saves there, tries again
-when this cluster's state is newer than what is there, as it is once a backup was restored into it.
+A failing store affects only the saves, and is logged when the failure starts and ends. A save that
+is fenced by a newer leader or another cluster is retried as soon as this cluster's state is newer
+than the stored one, as it is after a restore.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _log = logging.getLogger(__name__)
 
 
 class OutsideSaves:
-    """The attempts of one duty. What it saves, `what`, is a plural."""
+    """The retry state of one duty. `what` is a plural noun for log messages."""
 
     def __init__(self, plane: ControlPlane, what: str, *, pause_max_s: float) -> None:
         self._plane = plane
@@ -28,31 +28,31 @@ class OutsideSaves:
         self._pause_max_s = pause_max_s
         self._pause_s = min(_RETRY_S, pause_max_s)
         self._trouble = ""
-        self._accepted = 0  # what is saved there belongs to this index, if that is why it failed
+        self._accepted = 0  # After a fenced save, the index of the stored data.
 
     async def attempt(self, saving: Awaitable[object]) -> bool:
-        """Return whether it is saved."""
+        """Run a save, and return whether it succeeded."""
         try:
             await saving
         except Fenced as error:
             self._plane.refused_saves += 1
             self._accepted = error.accepted
             self._tell(
-                f"another cluster goes on from what is there, or another router leads: {error}."
-                " Should this cluster go on from there, `conveyor restore` it"
+                f"another cluster or a newer leader is writing to the backup store: {error}; to "
+                "continue from the stored data in this cluster, run `conveyor restore`"
             )
         except (ClusterError, RaftError, OSError) as error:
             self._accepted = 0
             self._tell(str(error))
         else:
             if self._trouble:
-                _log.info("%s are saved again", self._what)
+                _log.info("saving %s has recovered", self._what)
             self._trouble, self._pause_s = "", min(_RETRY_S, self._pause_max_s)
             return True
         return False
 
     async def pause(self) -> None:
-        """Wait before the next attempt, each time longer."""
+        """Wait before the next attempt, with exponential backoff."""
         if self._accepted:
             await self._plane.feed.revision.wait_above(self._accepted, self._pause_s)
         else:
@@ -61,5 +61,5 @@ class OutsideSaves:
 
     def _tell(self, trouble: str) -> None:
         if not self._trouble:
-            _log.error("no %s are saved, and it is tried again: %s", self._what, trouble)
+            _log.error("cannot save %s; retrying: %s", self._what, trouble)
         self._trouble = trouble

@@ -1,13 +1,14 @@
-"""Proposes who runs what, whenever what exists has changed.
+"""Runs the planner and proposes new assignments whenever the cluster changes.
 
-`conveyor_registry.Replanner` decides, from the agreed state and a few soft facts, and looks only at
-what has changed. This duty chooses the moments: at once after a change of documents, services,
-sidecars or assignments; a little later after mere progress of positions (a finished partition may
-complete a pipeline); and now and then in any case, often while something drains or is given back:
-heartbeats tell when that is over, and it has a time limit.
+`conveyor_registry.Replanner` makes the decisions incrementally, from the replicated state and
+heartbeat data. This duty decides when to run it:
 
-A pipeline that was applied in a trace is planned in that trace, so one trace leads from the
-command line to the assignment.
+- immediately after a change to documents, services, sidecars or assignments;
+- shortly after positions advance, because a finished partition may complete a pipeline;
+- periodically, and more often during a drain, whose end is reported by heartbeats or a timeout.
+
+A pipeline is planned in the trace that applied it, so one trace leads from the CLI to the
+assignment.
 """
 
 from __future__ import annotations
@@ -31,46 +32,48 @@ from conveyor_router.sidecars.counters import SidecarReport
 
 IDLE_S = 5.0
 DRAINING_S = 0.1
-"""Somebody waits for what drains, and heartbeats, which tell of it, are not in the log."""
+"""The planning interval during a drain. Heartbeats report its progress, and are not in the log."""
 RESTING_S = 0.01
-"""A pipeline that drains reads nothing meanwhile, as for a checkpoint: so often it is looked at,"""
+"""The interval while a whole pipeline drains, as for a checkpoint, when it reads nothing."""
 RESTING_SHARE = 0.1
-"""unless that takes more than this share of the time; then up to `DRAINING_S`."""
+"""The share of time that such planning may take. The interval grows up to `DRAINING_S`."""
 POSITIONS_SHARE = 0.02
-"""Of the time, for plans after mere progress of positions; so long they wait at most:"""
+"""The share of time for plans that only follow positions, with a pause of at most the next
+value.
+"""
 POSITIONS_PAUSE_S = 0.25
 UNSETTLED_PAUSE_S = 1.0
 SLICE_S = 0.003
-"""For so long, or for one pipeline, it plans before others on the event loop have their turn."""
+"""How long to plan before yielding to the event loop. At least one pipeline is planned."""
 PIPELINES_AT_ONCE = 128
-"""Their plans are proposed side by side, so that they share messages and flushes."""
+"""The number of plans proposed concurrently, so that they share Raft messages and flushes."""
 ROUNDS_MAX = 8
-"""Plans in a row without a pause; one is enough unless the log overtakes it."""
+"""The limit on consecutive rounds. One is enough unless the state changes in the meantime."""
 
 _log = logging.getLogger(__name__)
 _tracer = trace.get_tracer("conveyor.router")
 
 
 _Since = tuple[int, int]
-"""The revision of the table that told of something, and when that was, in wall milliseconds."""
+"""The table revision that announced a drain, and the time in milliseconds when it did."""
 
 
 class Planner:
-    """One leadership's planner."""
+    """The planner for one term of leadership."""
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane = plane
         self._replanner = Replanner(apart=plane.options.credentials is not None)
         self._moving = False
         self._draining: dict[str, int] = {}
-        """Pipelines, with the revision of the table that told of it."""
+        """Draining pipelines, with the table revision that announced the drain."""
         self._leaving: dict[tuple[str, str], _Since] = {}
-        """Sidecars that drain, by id and boot."""
+        """Draining sidecars, by ID and boot."""
         self._surplus: dict[tuple[str, str, int], _Since] = {}
-        """Instances that their stages have too many, by pipeline, stage and index."""
+        """Surplus instances, by pipeline, stage and index."""
 
     async def run(self) -> None:
-        """Plan for as long as this node leads and lives."""
+        """Plan while this node is the leader."""
         feed = self._plane.feed
         while not feed.revision.closed:
             state = await self._plane.node.state()
@@ -88,7 +91,7 @@ class Planner:
                     await asyncio.sleep(min(took_s / POSITIONS_SHARE, POSITIONS_PAUSE_S, idle_s))
 
     async def settle(self) -> bool:
-        """Plan and propose until nothing is left to propose; tell whether it came to that."""
+        """Plan and propose until no changes remain. Return False if that takes too many rounds."""
         for _ in range(ROUNDS_MAX):
             commands = await self._plan()
             if not commands:
@@ -100,15 +103,15 @@ class Planner:
             for start in range(0, len(waiting), PIPELINES_AT_ONCE):
                 some = waiting[start : start + PIPELINES_AT_ONCE]
                 proposals = [self._propose_all(*plan) for plan in some]
-                # All have ended before the next round looks at the state, or a failure gets out.
+                # Wait for all proposals before raising an error or starting the next round.
                 for failure in await asyncio.gather(*proposals, return_exceptions=True):
                     if failure is not None:
                         raise failure
-        _log.warning("the plan does not settle; going on after a pause")
+        _log.warning("the plan did not converge; retrying after a pause")
         return False
 
     async def _plan(self) -> list[RouterCommand]:
-        """Return what should be recorded; others have their turn after each slice of the work."""
+        """Return the commands to propose, yielding to the event loop between slices of work."""
         state = await self._plane.node.state()
         commands: list[RouterCommand] = []
         begun, now_ms = time.perf_counter(), self._plane.log_ms(state)
@@ -118,7 +121,7 @@ class Planner:
                 continue
             await asyncio.sleep(0)
             if await self._plane.node.state() is not state:
-                break  # a backup was restored: the next round looks at everything
+                break  # A backup was restored. The next round replans everything.
             begun = time.perf_counter()
         self._moving = (
             bool(state.revoked_partitions)
@@ -128,13 +131,13 @@ class Planner:
         return commands
 
     async def _propose_all(self, pipeline_id: str, plan: list[RouterCommand]) -> None:
-        """Have the plan for a pipeline recorded, as long as the log does not overtake it."""
+        """Propose a pipeline's plan, and stop at the first rejected command."""
         for command in plan:
             if not await self._propose(pipeline_id, command):
-                return  # What follows a refused command was decided together with it.
+                return  # The remaining commands depend on the rejected one.
 
     async def _propose(self, pipeline_id: str, command: RouterCommand) -> bool:
-        """Have a part of a plan recorded; tell whether the log had not overtaken it."""
+        """Propose one command of a plan, and return whether it was accepted."""
         origin = self._plane.take_origin(pipeline_id)
         context = None if origin is None else trace.set_span_in_context(NonRecordingSpan(origin))
         with _tracer.start_as_current_span(
@@ -143,13 +146,13 @@ class Planner:
             try:
                 await self._plane.propose(command)
             except (CommandRejected, RefusedError) as refusal:
-                _log.info("a plan for %s was not taken: %s", pipeline_id, refusal)
+                _log.info("the plan for %s was rejected: %s", pipeline_id, refusal)
                 return False
             _log.info("planned %s: %s", pipeline_id, describe(command))
             return True
 
     def _observe(self, state: RouterState) -> Observations:
-        """Tell what has ended of what drains or shall be given back, and what redrives."""
+        """Collect finished drains, released partitions and running redrives from heartbeats."""
         plane = self._plane
         self._draining = {
             one.pipeline_id: self._draining.get(one.pipeline_id, state.table_revision)
@@ -176,9 +179,9 @@ class Planner:
         )
 
     def _worked_off(self, state: RouterState) -> set[tuple[str, str, int]]:
-        """Return the instances that leave and have ended what they had begun, or had the time to.
+        """Return the leaving instances that have finished their work or run out of time.
 
-        They are those on sidecars that drain, and those that their stages have too many.
+        An instance is leaving if its sidecar is draining or its stage has too many instances.
         """
         now_ms = self._plane.now_ms()
         told = (state.table_revision, now_ms)
@@ -204,7 +207,7 @@ class Planner:
         return found
 
     def _report(self, state: RouterState, sidecar_id: str, revision: int) -> SidecarReport | None:
-        """Return the last heartbeat of a sidecar, if it knew the table of a revision by then."""
+        """Return a sidecar's last heartbeat, if the sidecar had applied `revision` by then."""
         sidecar = state.sidecars.get(sidecar_id)
         report = self._plane.counters.report(sidecar_id)
         if sidecar is None or report is None or report.boot_id != sidecar.boot_id:
@@ -221,6 +224,6 @@ def _pipelines_of(command: RouterCommand) -> Iterator[str]:
 
 
 def describe(command: RouterCommand) -> str:
-    """Return the kinds of a command's parts, for the log."""
+    """Return the kinds of a command's parts, for log messages."""
     parts = command.commands if isinstance(command, RouterCommand.Batch) else (command,)
     return ", ".join(str(getattr(part, "kind", "?")) for part in parts)

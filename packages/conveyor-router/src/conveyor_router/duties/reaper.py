@@ -1,11 +1,11 @@
-"""Turns silence into decisions: unhealthy after one lease, removed after two more.
+"""Expires leases: unhealthy after one lease without a heartbeat, removed after two more.
 
-The leader's memory of heartbeats (`Liveness`) decides; what it decides is proposed, so that every
-router records the same expiry for the same reason. A proposal that went through proves that this
-leader still leads a quorum, which the guard against mass expiry waits for.
+`Liveness` decides from the leader's memory of heartbeats, and the decision is proposed so that
+every router records the same expiry. A successful proposal also proves that the leader still has a
+quorum, which the guard against mass expiry waits for.
 
-Records that kill services are forgotten here, too, when they have been quarantined for as long as
-dead letters are kept by default: a service lives on, and is mended at last.
+This duty also releases quarantined records after the default retention period of dead letters,
+because the service may have been fixed by then.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from conveyor_raft.router import RouterCommand, RouterState
 from conveyor_router.control_plane import ControlPlane
 
 DEAF_MIN_MS = 100
-"""A look that comes later than this tells that the process had no time, or stood still."""
+"""A check that is later than this indicates that the process was overloaded or suspended."""
 QUARANTINE_KEEP_MS = 7 * 24 * 3_600_000
 
 _log = logging.getLogger(__name__)
 
 
 async def reap(plane: ControlPlane, interval_s: float) -> None:
-    """Look at all leases each `interval_s`, for as long as this node leads.
+    """Check all leases every `interval_s` while this node is the leader.
 
-    A look that comes late was held up by what holds up heartbeats, too.
+    Leases are extended by the delay of a late check, because heartbeats were delayed too.
     """
     while True:
         due_ms = plane.now_ms() + round(interval_s * 1_000)
@@ -39,7 +39,7 @@ async def reap(plane: ControlPlane, interval_s: float) -> None:
 
 
 async def reap_once(plane: ControlPlane) -> None:
-    """Look at all leases now and propose what follows."""
+    """Check all leases once and propose the resulting changes."""
     state = await plane.node.state()
     plane.counters.keep_only(state.sidecars, state.pipelines, plane.wall_ms())
     plane.audit.keep_only(state.sidecars, state.pipelines, plane.wall_ms())
@@ -48,21 +48,21 @@ async def reap_once(plane: ControlPlane) -> None:
     commands = [*commands, *_releases(state, plane.wall_ms() - QUARANTINE_KEEP_MS)]
     if plane.liveness.held:
         if not held_before:
-            _log.warning("expiries are held back: %s", plane.liveness.held[0].reason)
+            _log.warning("delaying lease expiries: %s", plane.liveness.held[0].reason)
         commands = [*commands, RouterCommand.Noop()]
     for command in commands:
         try:
             await plane.propose(command)
         except CommandRejected as refusal:
-            # The log overtook the decision (the sidecar came back, say); the next look decides
-            # anew.
-            _log.info("a decision about leases was overtaken: %s", refusal)
+            # The state changed in the meantime, for example because the sidecar returned. The next
+            # check decides again.
+            _log.info("a lease decision was outdated and has been rejected: %s", refusal)
         else:
             plane.liveness.confirm_quorum()
 
 
 def _releases(state: RouterState, before_ms: int) -> list[RouterCommand]:
-    """What forgets the records that have been quarantined since before then."""
+    """Return the commands that release records quarantined before `before_ms`."""
     old: dict[str, list[str]] = {}
     for record in state.quarantine.values():
         if record.since_ms < before_ms:

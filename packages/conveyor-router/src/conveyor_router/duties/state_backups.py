@@ -1,8 +1,8 @@
-"""The leader keeps copies of the cluster's state outside of the cluster (`backup.url`).
+"""Takes periodic backups of the cluster's state to `backup.url`.
 
-So pipelines, assignments and positions outlive the disks of all routers. Each copy is a backup like
-that of `conveyor backup`, and `conveyor restore` takes it. Nothing waits for a copy, and a store
-that fails costs nothing but the copies: `conveyor_router_backup_age_seconds` grows.
+Pipelines, assignments and positions thereby survive the loss of all router disks. The backups have
+the format of `conveyor backup` and are restored with `conveyor restore`. They are asynchronous, so
+a failing store only makes `conveyor_router_backup_age_seconds` grow.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ _log = logging.getLogger(__name__)
 
 
 def backup_attachments(settings: BackupSection, own: OwnIdentity | None) -> dict[str, str]:
-    """Return the encrypted authority for this router's backups, or warn that they lack it. Blocks.
+    """Return the encrypted CA for this router's backups, or warn that they lack it. Blocks.
 
     Raises:
-        ConfigError: the passphrase cannot be read, or is too short.
+        ConfigError: The passphrase cannot be read, or is too short.
     """
     if settings.url is None or own is None or own.authority is None:
         return {}
@@ -56,14 +56,15 @@ def backup_attachments(settings: BackupSection, own: OwnIdentity | None) -> dict
 
 
 class StateBackups:
-    """Takes a copy whenever something has changed, but not more often than each interval.
+    """Takes a backup when the state has changed, at most once per interval.
 
     Args:
-        plane: Of this router.
-        backups: Where the copies go.
-        pace: Returns the seconds between two copies, and how many stay; asked at each copy.
-        tls: As whom this router speaks with Raft nodes, where they want to know.
-        attachments: What each copy has beside the state, from `backup_attachments`.
+        plane: This router's control plane.
+        backups: The backup store.
+        pace: Returns the interval in seconds and the number of backups to keep. Called for each
+            backup.
+        tls: This router's credentials for the Raft port, in a secured cluster.
+        attachments: Additional data for each backup, from `backup_attachments`.
     """
 
     def __init__(
@@ -80,10 +81,10 @@ class StateBackups:
         self._pace = pace
         self._tls = tls
         self._attachments = attachments
-        self._saves = OutsideSaves(plane, "backups of the state", pause_max_s=pace()[0])
+        self._saves = OutsideSaves(plane, "state backups", pause_max_s=pace()[0])
 
     async def run(self) -> None:
-        """Take copies for as long as this node leads."""
+        """Take backups while this node is the leader."""
         saved: int | None = None
         try:
             while True:

@@ -1,1 +1,1 @@
-"""Who it is that speaks to a router."""
+"""The router's own identity, and the issuing and revocation of certificates."""

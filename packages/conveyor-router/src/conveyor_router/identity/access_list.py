@@ -24,7 +24,7 @@ class Access:
     """None while it has access."""
 
     def message(self) -> wire.Access:
-        """Return it for the wire."""
+        """Return the protobuf message."""
         who = self.principal
         message = wire.Access(role=who.role.value, name=who.name, namespace=who.namespace)
         if self.expires_ms:
@@ -58,7 +58,7 @@ def access_list(
         latest = max(applying, key=lambda one: one.issued_before_ms, default=None)
         expires_ms = 0 if principal.role is Role.ROUTER else validity.until_ms
         found[principal] = Access(principal, expires_ms, latest)
-    for node_id in members:  # a member is never rejected
+    for node_id in members:  # A member is never rejected.
         router = Principal(Role.ROUTER, str(node_id))
         found[router] = Access(router)
     return found
@@ -82,7 +82,9 @@ def nothing_to_revoke(principal: Principal, known: Mapping[Principal, Access]) -
     if access is not None and (access.revocation is None or not others):
         return ""
     why = (
-        f"the routers know no {principal}" if access is None else f"{principal} is already revoked"
+        f"{principal} is not known to the routers"
+        if access is None
+        else f"{principal} is already revoked"
     )
     if not others:
         return why

@@ -1,8 +1,8 @@
-"""`IdentityService`: certificates for those who may have one, and tokens with which others join.
+"""The `IdentityService`, which issues and revokes certificates and manages join tokens.
 
-Who may call which method is decided by `conveyor_grpc.identity.access`; here stands what a caller
-gets: never more than he has. A sidecar renews its own certificate, an operator of one namespace
-makes tokens for sidecars and people there.
+`conveyor_grpc.identity.access` decides who may call each method. This module ensures that no caller
+gains more privileges than it has: a sidecar renews only its own certificates, and a namespace's
+operator creates tokens only for that namespace's sidecars and users.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ from conveyor_router.identity.token_review import ReviewUnavailable, TokenRefuse
 
 TOKEN_LIFETIME_S, TOKEN_LIFETIME_MAX_S = 3_600.0, 365 * 86_400.0
 FOREIGN_LIFETIME_S = 10 * 365 * 86_400.0
-"""Certificates that come from elsewhere are taken to last for so long."""
+"""The assumed lifetime of externally issued certificates."""
 CATCH_UP_S = 1.0
 """The timeout of an attempt to catch up with the leader, and the pause before the next."""
 
@@ -72,7 +72,7 @@ class _Certified:
 
 
 class IdentityServicer(_Servicer):
-    """Join tokens are the leader's affair; every router renews certificates."""
+    """Serves `IdentityService`. The leader manages tokens, and any router renews certificates."""
 
     def __init__(
         self, plane: ControlPlane, own: OwnIdentity, security: RouterSecuritySection
@@ -90,7 +90,7 @@ class IdentityServicer(_Servicer):
         await self.certificates.run()
 
     async def Join(self, request: wire.JoinRequest, context: Context) -> wire.JoinResponse:  # noqa: N802
-        """Give the holder of a join token a certificate."""
+        """Issue a certificate to the holder of a join token."""
         self._plane.require_leading()
         key = _key_in(request.request)
         token_id, state = _required_caller().name, await self._plane.leader_state()
@@ -100,7 +100,9 @@ class IdentityServicer(_Servicer):
         else:
             record = state.join_tokens.get(token_id)
             if record is None:
-                raise UnauthenticatedError("the join token has expired; ask for another one")
+                raise UnauthenticatedError(
+                    "the join token has expired; create a new one with `conveyor token create`"
+                )
             principal = _joining(record, request)
             _check_token_age(principal, record, state)
             self._check_name(principal, state)
@@ -119,11 +121,11 @@ class IdentityServicer(_Servicer):
         return response
 
     async def Renew(self, request: wire.RenewRequest, context: Context) -> wire.RenewResponse:  # noqa: N802
-        """Give the caller his next certificate, or one to a further process of a sidecar."""
+        """Renew the caller's certificate, or issue one for a sidecar's worker process."""
         if not await self._catch_up():
             raise NotReadyError(
-                "this router has not caught up with a leader since it started, so it cannot check"
-                " revocations and renews no certificate yet; retry, or call another router"
+                "this router cannot renew certificates yet: it has not caught up with a leader "
+                "since it started, so it cannot check revocations; retry, or call another router"
             )
         principal, state = _required_caller(), await self._plane.node.state()
         self._check_not_revoked(state, context)
@@ -140,12 +142,12 @@ class IdentityServicer(_Servicer):
     async def CreateToken(  # noqa: N802
         self, request: wire.CreateTokenRequest, context: Context
     ) -> wire.CreateTokenResponse:
-        """Let the holders of a token join."""
+        """Register a join token."""
         state = await self._plane.leader_state()
         creator = _required_caller()
         lifetime_s = request.lifetime.ToTimedelta().total_seconds() or TOKEN_LIFETIME_S
         command = _creation(request, creator, lifetime_s)
-        if command.token_id not in state.join_tokens:  # else it is the same request once more
+        if command.token_id not in state.join_tokens:  # Otherwise the request is a retry.
             outdated = _expired(state, self._plane.wall_ms())
             await self._plane.propose(RouterCommand.Batch(commands=(*outdated, command)))
         return wire.CreateTokenResponse(router_addresses=self._plane.member_addresses())
@@ -153,7 +155,7 @@ class IdentityServicer(_Servicer):
     async def ListTokens(  # noqa: N802
         self, request: wire.ListTokensRequest, context: Context
     ) -> wire.ListTokensResponse:
-        """List the tokens that are valid, of the caller's namespace if he has one."""
+        """List the valid tokens, limited to the caller's namespace if it has one."""
         state, now_ms = await self._plane.leader_state(), self._plane.wall_ms()
         namespace = _required_caller().namespace
         tokens = [
@@ -173,7 +175,7 @@ class IdentityServicer(_Servicer):
     async def DeleteToken(  # noqa: N802
         self, request: wire.DeleteTokenRequest, context: Context
     ) -> wire.DeleteTokenResponse:
-        """Let nobody join with a token any more."""
+        """Delete a join token."""
         deleter = _required_caller()
         known = (await self._plane.leader_state()).join_tokens.get(request.token_id)
         if known is None or deleter.namespace not in {"", known.namespace}:
@@ -186,7 +188,7 @@ class IdentityServicer(_Servicer):
     async def Revoke(  # noqa: N802
         self, request: wire.RevokeRequest, context: Context
     ) -> wire.RevokeResponse:
-        """Reject all current certificates of an identity; an unknown one only with `force`."""
+        """Revoke all current certificates of an identity. An unknown one requires `force`."""
         revoker, role = _required_caller(), _role(request.role)
         namespace = "" if role is Role.ROUTER else request.namespace or revoker.namespace
         principal = _principal(role, request.name, namespace)
@@ -226,7 +228,7 @@ class IdentityServicer(_Servicer):
     async def ReportCertificates(  # noqa: N802
         self, request: wire.ReportCertificatesRequest, context: Context
     ) -> wire.ReportCertificatesResponse:
-        """Take note of the certificates that a follower has issued or seen."""
+        """Record the certificates that a follower has issued or seen."""
         self._plane.require_leading()
         self.certificates.note_reported(request.certificates)
         return wire.ReportCertificatesResponse()
@@ -271,12 +273,12 @@ class IdentityServicer(_Servicer):
         return RouterCommand.Batch(commands=(revoke, *removals))
 
     async def _revoke_router(self, router: Principal, reason: str) -> None:
-        """Revoke a router that is gone without having been removed, as with a lost majority."""
+        """Revoke a router that left without being removed, as after the loss of a majority."""
         node_id = int(router.name)
         if any(member.node_id == node_id for member in self._plane.node.members):
             raise RefusedError(
-                f"{router} is a member: `conveyor raft members --remove {node_id}` removes it, and"
-                " ends its access"
+                f"{router} is a member of the cluster; `conveyor raft members --remove {node_id}` "
+                "removes it and revokes its access"
             )
         await self._plane.propose(revocation(node_id, self._plane.wall_ms(), reason))
 
@@ -296,11 +298,11 @@ class IdentityServicer(_Servicer):
                 raise UnauthenticatedError(str(error)) from None
 
     def _check_name(self, principal: Principal, state: RouterState) -> None:
-        """Refuse a first certificate that nobody would believe, or in the name of a sidecar that
-        lives: whoever has a token for sidecars could take its work.
+        """Reject a first certificate for a just-revoked name, or for the name of a live sidecar.
 
-        One that has lost its certificate waits for as long as it takes to be missed. A sidecar of
-        another namespace is in nobody's way, and is not to be known here.
+        Otherwise any holder of a sidecar token could take over that sidecar's work. A sidecar that
+        has lost its certificate must wait for its lease to expire. Sidecars in other namespaces do
+        not conflict, and their existence must not be revealed.
         """
         if principal.role is not Role.ROUTER:
             _check_return(principal, state)
@@ -315,18 +317,18 @@ class IdentityServicer(_Servicer):
         silent_ms = self._plane.liveness.silent_ms(self._plane.now_ms(), sidecar_id=principal.name)
         if silent_ms is None or silent_ms < record.lease_ms:
             raise RefusedError(
-                f"{principal} is alive, and nobody else may have its name: give each sidecar a"
-                f" SIDECAR_ID of its own. If it has lost its certificate, it gets another one"
-                f" {record.lease_ms / 1000:.0f} seconds after it was heard of last"
+                f"{principal} is already running; give each sidecar a unique SIDECAR_ID. If this "
+                "sidecar has lost its certificate, it can get a new one "
+                f"{record.lease_ms / 1000:.0f} seconds after its last heartbeat"
             )
 
     @property
     def _lifetime_s(self) -> float:
-        """How long the certificates of this cluster are valid, at most."""
+        """The maximum lifetime of this cluster's certificates."""
         return FOREIGN_LIFETIME_S if self._own.authority is None else LIFETIME_S
 
     async def _use(self, record: JoinTokenRecord, key: ec.EllipticCurvePublicKey) -> None:
-        """Have a use counted; the same key again is no other use."""
+        """Count a use of a token. Repeated uses with the same key count once."""
         form = serialization.PublicFormat.SubjectPublicKeyInfo
         digest = hashlib.sha256(key.public_bytes(serialization.Encoding.DER, form)).hexdigest()
         command = RouterCommand.UseJoinToken(token_id=record.token_id, used_for=digest)
@@ -334,14 +336,14 @@ class IdentityServicer(_Servicer):
             await self._plane.propose(command)
         except CommandRejected as refusal:
             raise UnauthenticatedError(
-                f"{refusal.message}; ask for another one (conveyor token create)"
+                f"{refusal.message}; create a new one with `conveyor token create`"
             ) from refusal
 
     async def _of_pod(self, request: wire.JoinRequest) -> Principal:
-        """Return whom a pod's service-account token stands for: never another pod's sidecar."""
+        """Return the principal for a service account token. A pod gets only its own sidecar ID."""
         if not self._security.kubernetes:
             raise UnauthenticatedError(
-                "these routers take no service-account tokens (security.kubernetes)"
+                "these routers do not accept service account tokens; see security.kubernetes"
             )
         try:
             account = await review(request.service_account_token)
@@ -354,9 +356,9 @@ class IdentityServicer(_Servicer):
         name = sidecar_of_pod(account.namespace, account.pod_name)
         if request.name != name:
             raise DeniedError(
-                f"the token is that of pod {account.namespace}/{account.pod_name}, whose sidecar is"
-                f" {name}, not {request.name!r:.80}: give it the pod's own POD_NAME and NAMESPACE,"
-                " and no SIDECAR_ID"
+                f"the token belongs to pod {account.namespace}/{account.pod_name}, whose sidecar "
+                f"ID is {name}, not {request.name!r:.80}; set POD_NAME and NAMESPACE to the pod's "
+                "own values, and do not set SIDECAR_ID"
             )
         return _principal(Role.SIDECAR, name, account.namespace)
 
@@ -364,9 +366,9 @@ class IdentityServicer(_Servicer):
         own = self._own
         if own.authority is None:
             raise DeniedError(
-                "this router gives nobody a certificate, as its own comes from elsewhere: set"
-                " security.ca_key on all routers, or give each process a certificate in files; a"
-                " sidecar has one process then (WORKERS=1)"
+                "this router cannot issue certificates because it has no CA key; set "
+                "security.ca_key on all routers, or give each process its own certificate files "
+                "and run sidecars with WORKERS=1"
             )
         domain = own.credentials.trust_domain
         certificate = own.authority.issue(principal, key, domain, time.time())
@@ -378,13 +380,17 @@ class IdentityServicer(_Servicer):
 def _creation(
     request: wire.CreateTokenRequest, creator: Principal, lifetime_s: float
 ) -> CreateJoinToken:
-    """Return the command that records a token, if its creator may give away so much."""
+    """Return the command that registers a token, after checking the creator's privileges."""
     role = _role(request.role)
     namespace = request.namespace or creator.namespace
     if creator.namespace and (role is Role.ROUTER or namespace != creator.namespace):
-        raise DeniedError(f"{creator} may let nobody in but sidecars and people of that namespace")
+        raise DeniedError(
+            f"{creator} may create tokens only for sidecars and users of that namespace"
+        )
     if not 0 < lifetime_s <= TOKEN_LIFETIME_MAX_S:
-        raise InvalidRequestError("a join token is valid for a second to a year")
+        raise InvalidRequestError(
+            "the lifetime of a join token must be between one second and one year"
+        )
     try:
         anchor_pem(request.token_id, request.public_key, time.time())
         return CreateJoinToken(
@@ -409,7 +415,7 @@ def _expired(state: RouterState, now_ms: int) -> list[DeleteJoinToken]:
 
 
 def _joining(record: JoinTokenRecord, request: wire.JoinRequest) -> Principal:
-    """Return who somebody becomes by a token."""
+    """Return the principal that a token grants."""
     role = Role(record.role)
     namespace = record.namespace
     if role is Role.SIDECAR:
@@ -423,10 +429,11 @@ def _joining(record: JoinTokenRecord, request: wire.JoinRequest) -> Principal:
 
 
 def _worker(sidecar: Principal, number: int) -> Principal:
-    """Return whom a further process of a sidecar is."""
+    """Return the principal of a sidecar's worker process."""
     if sidecar.role is not Role.SIDECAR or not 2 <= number <= WORKERS_MAX:
         raise InvalidRequestError(
-            f"a sidecar has further processes, from 2 to {WORKERS_MAX}; {sidecar} has no {number}"
+            f"{sidecar} cannot have worker {number}; only sidecars have workers, numbered from 2 "
+            f"to {WORKERS_MAX}"
         )
     return _principal(Role.SIDECAR, f"{sidecar.name}-{number}", sidecar.namespace)
 
@@ -444,7 +451,7 @@ def _check_token_age(principal: Principal, token: JoinTokenRecord, state: Router
 
 
 def _check_return(principal: Principal, state: RouterState) -> None:
-    """Refuse a certificate that nobody would believe, because its owner was just revoked."""
+    """Reject a certificate that its backdating would place before a recent revocation."""
     revoked = [state.revoked[path] for path in principal.revoked_with if path in state.revoked]
     if not revoked:
         return
@@ -463,7 +470,9 @@ def _principal(role: Role, name: str, namespace: str) -> Principal:
 def _role(text: str) -> Role:
     offered = [role.value for role in Role if role is not Role.NEWCOMER]
     if text not in offered:
-        raise InvalidRequestError(f"{text!r:.80} is none of {', '.join(offered)}")
+        raise InvalidRequestError(
+            f"unknown role {text!r:.80}; expected one of {', '.join(offered)}"
+        )
     return Role(text)
 
 
@@ -477,5 +486,5 @@ def _key_in(request: bytes) -> ec.EllipticCurvePublicKey:
 def _required_caller() -> Principal:
     found = caller()
     if found is None:
-        raise UnauthenticatedError("this needs a certificate or a join token")
+        raise UnauthenticatedError("this call requires a certificate or a join token")
     return found

@@ -1,4 +1,4 @@
-"""How a router that joins a cluster gets a vote in it."""
+"""Promotes a router that has joined a cluster from learner to voter."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from conveyor_router.control_plane import RouterNode
 from conveyor_router.identity.own_identity import OwnIdentity
 
 PROMOTION_S = 60.0
-"""For one attempt: a learner gets its vote when it has caught up with the log."""
+"""The timeout of one attempt. A learner is promoted once it has caught up with the log."""
 PAUSE_S = 0.5
 
 _log = logging.getLogger(__name__)
 
 
 async def end_joining(node: RouterNode, identity: OwnIdentity) -> None:
-    """If this router is joining a cluster, have the leader give it a vote.
+    """If this router is joining a cluster, ask the leader to promote it to voter.
 
-    The leader takes a new router in as a learner by itself. It is asked for the vote until it
-    agrees: it may change, and changes of membership come one by one.
+    The leader adds a new router as a learner automatically. The request is retried until it
+    succeeds, because the leader may change and membership changes run one at a time.
     """
     if not identity.seeds:
         return
@@ -37,7 +37,7 @@ async def end_joining(node: RouterNode, identity: OwnIdentity) -> None:
         except RaftError as error:
             if said != str(error):
                 said = str(error)
-                _log.info("this router has no vote yet: %s", said)
+                _log.info("this router is not a voter yet: %s", said)
         await asyncio.sleep(PAUSE_S)
     identity.joining.unlink(missing_ok=True)
-    _log.info("this router has joined the cluster, and votes")
+    _log.info("this router has joined the cluster as a voter")

@@ -1,12 +1,12 @@
-"""`KnownCertificates`: which sidecars, people and routers hold a certificate of this cluster.
+"""Tracks which sidecars, users and routers hold a certificate of this cluster.
 
 `conveyor access` lists them, and `conveyor revoke` rejects a name that is not among them. Each
-router notes the certificates that it issues and those that its callers present. Followers report
+router tracks the certificates that it issues and those that its callers present. Followers report
 theirs to the leader, which records them in the log until they expire.
 
-The records are service checkpoints, which every release can read. A command of their own would be
-proposed without any action by the operator, and would end the option to downgrade the routers.
-Nothing depends on a record to grant or deny access, so no call waits for one.
+The records are stored as service checkpoints, which every release can read. A dedicated command
+would be proposed without any action by the operator, and would prevent a downgrade of the routers.
+Access decisions do not depend on these records, so no call waits for them.
 """
 
 from __future__ import annotations
@@ -86,12 +86,12 @@ class KnownCertificates:
         return {path: one for path, one in found.items() if one.until_ms > now_ms}
 
     async def run(self) -> None:
-        """Get what this router sees into the log, until cancelled."""
+        """Synchronize periodically, until cancelled."""
         while True:
             await asyncio.sleep(INTERVAL_S)
             try:
                 await self.synchronize()
-            except (ControlError, RaftError) as error:  # no leader, or one of an earlier release
+            except (ControlError, RaftError) as error:  # No leader, or an earlier release.
                 _log.debug("certificates are not recorded yet; retrying: %s", error)
 
     async def synchronize(self) -> None:

@@ -1,7 +1,6 @@
-"""The join tokens that are valid at the moment, as TLS handshakes need them.
+"""The trust anchors of the currently valid join tokens, for TLS handshakes.
 
-gRPC asks for them in a thread of its own, so what it gets is made when the agreed tokens change,
-and never changed itself.
+gRPC reads them on its own thread, so they are replaced when the tokens change and never mutated.
 """
 
 from __future__ import annotations
@@ -21,28 +20,28 @@ from conveyor_router.control_plane import ControlPlane
 from conveyor_router.identity.removed_routers import revocations
 
 FOLLOW_S = 5.0
-"""At most so long a token is believed after it has expired, or was deleted."""
+"""The longest time that an expired or deleted token stays trusted."""
 
 
 class LiveTokens:
-    """What `Credentials` asks about newcomers."""
+    """The router's implementation of `Newcomers`."""
 
     def __init__(self, *, pods: bool) -> None:
-        """Begin with none.
+        """Start without any tokens.
 
         Args:
-            pods: Whoever has a service-account token may connect, too.
+            pods: Whether pods with a service account token may also connect.
         """
         self._known: Mapping[str, tuple[JoinTokenRecord, x509.Certificate]] = {}
         self._pods = pod_anchor(time.time()) if pods else None
         self._pem = self._joined_pem()
 
     def anchors_pem(self) -> bytes:
-        """Return what has to be trusted so that the holders of all tokens can connect."""
+        """Return the trust anchors of all tokens."""
         return self._pem
 
     def anchor(self, token_id: str) -> x509.Certificate | None:
-        """Return the anchor of one token; None: there is none, or it has expired."""
+        """Return the trust anchor of a token, or None if the token is unknown or has expired."""
         if token_id == POD_TOKEN:
             return self._pods
         record, certificate = self._known.get(token_id, (None, None))
@@ -50,7 +49,7 @@ class LiveTokens:
         return None if expired else certificate
 
     def update(self, records: Mapping[str, JoinTokenRecord]) -> None:
-        """Take what the routers agree on."""
+        """Update the anchors from the replicated tokens."""
         now = time.time()
         live = {key: one for key, one in records.items() if one.expires_ms > now * 1000}
         if live.keys() == self._known.keys():
@@ -67,7 +66,7 @@ class LiveTokens:
         return b"".join(one.public_bytes(serialization.Encoding.PEM) for one in anchors)
 
     async def follow(self, plane: ControlPlane, credentials: Credentials) -> None:
-        """Keep up with the agreed tokens, and with who was revoked, while the router lives."""
+        """Track the replicated tokens and revocations until the router stops."""
         level = plane.feed.revision
         while not level.closed:
             seen = level.value

@@ -1,18 +1,16 @@
-"""A router's own certificate: from where it is, and how it stays new.
+"""Obtains and renews a router's own certificate.
 
-What for: nobody should have to make certificates by hand. A router that others can reach proves
-who it is, and wants the same of them. It gets its certificate from the first of these that there
-is:
+A router that is reachable from other machines uses mutual TLS. It takes its certificate from the
+first of these sources that is available:
 
-1. files of another authority (`security.certificate`, `key` and `ca`);
-2. an authority in files (`security.ca` and `ca_key`), with which it issues its own;
-3. its data directory, from its last run or restored from a backup;
-4. the router that a join token leads to (`join`): it also hands over the cluster's authority;
-5. nobody: then this is the first router of a cluster, and it makes an authority.
+1. Externally issued files (`security.certificate`, `key` and `ca`).
+2. A CA in files (`security.ca` and `ca_key`), with which it issues its own certificate.
+3. Its data directory, from an earlier run or a restored backup.
+4. The cluster of a join token (`join`), which also sends it the CA.
+5. A new CA, which it creates as the first router of a cluster.
 
-Rules kept: whoever can issue certificates renews its own after a third of its life, without asking
-anybody. Routers that begin together cannot agree on an authority, so they are refused, with the
-ways out.
+A router that has the CA's key renews its own certificate after a third of its lifetime. Routers
+that bootstrap together cannot agree on a new CA, so they fail to start and list the alternatives.
 """
 
 from __future__ import annotations
@@ -37,15 +35,16 @@ from conveyor_raft.config import TlsConfig
 _log = logging.getLogger(__name__)
 
 FOLDER = "identity"
-"""Within the data directory."""
+"""The identity directory, relative to the data directory."""
 LOOK_S = 60.0
 JOIN_TIMEOUT_S = 30.0
 JOIN_RETRY_S = 0.5
 
 
 def is_secured(settings: RouterSettings) -> bool:
-    """Whether callers have to prove who they are: wherever others can reach this router, unless the
-    network is trusted.
+    """Return whether this router requires mutual TLS.
+
+    It does if it has an identity or is reachable from other machines, unless `insecure` is set.
     """
     if settings.insecure:
         return False
@@ -57,28 +56,28 @@ def is_secured(settings: RouterSettings) -> bool:
         bool(given)
         or not all(map(is_loopback, addresses))
         or files.complete
-        or _path(files.authority_key).is_file()  # restored from a backup
+        or _path(files.authority_key).is_file()  # Restored from a backup.
     )
 
 
 @dataclass(frozen=True, slots=True)
 class OwnIdentity:
-    """As whom this router speaks, and the authority, if it has it."""
+    """This router's identity, and the CA if it has the key."""
 
     principal: Principal
     credentials: Credentials
     authority: Authority | None
     joining: Path
-    """While this router joins a cluster, this file has the Raft addresses of the others."""
+    """The file that holds the other members' Raft addresses while this router is joining."""
 
     @property
     def seeds(self) -> list[str]:
-        """Raft addresses of the cluster that this router is joining; none if it has its place."""
+        """The Raft addresses of the cluster being joined. Empty once this router is a voter."""
         return self.joining.read_text().split() if self.joining.is_file() else []
 
     @property
     def tls(self) -> TlsConfig:
-        """What Raft needs: it reads the same files."""
+        """The TLS configuration for Raft, which reads the same files."""
         files = self.credentials.files
         return TlsConfig(
             certificate=files.certificate,
@@ -88,9 +87,9 @@ class OwnIdentity:
         )
 
     async def keep_new(self) -> None:
-        """Renew the certificate in time, for as long as the router lives."""
+        """Renew the certificate when it is due, until cancelled."""
         if self.authority is None:
-            return  # whoever has made the files renews them
+            return  # The external issuer renews the files.
         while True:
             await asyncio.sleep(LOOK_S)
             if not self.credentials.is_old:
@@ -98,14 +97,14 @@ class OwnIdentity:
             try:
                 await asyncio.to_thread(self.renew)
             except (OSError, IdentityError, ValueError) as error:
-                _log.warning("the certificate cannot be renewed, and is tried again: %s", error)
+                _log.warning("cannot renew the certificate; retrying: %s", error)
 
     def renew(self) -> None:
-        """Issue the next certificate, for the same key.
+        """Issue a new certificate for the same key.
 
         Raises:
-            OSError: the data directory cannot be written.
-            ValueError: the authority has expired.
+            OSError: The data directory is not writable.
+            ValueError: The CA has expired.
         """
         assert self.authority is not None
         credentials = self.credentials
@@ -114,15 +113,15 @@ class OwnIdentity:
 
 
 async def own_identity(settings: RouterSettings, newcomers: Newcomers) -> OwnIdentity:
-    """Return this router's identity, got from where it is first found (see above).
+    """Return this router's identity from the first available source.
 
     Raises:
-        ConfigError: there is no way to one with these settings, or a file cannot be used.
+        ConfigError: The settings provide no source, or a file is unusable.
     """
     try:
         return await _found(settings, newcomers)
     except (IdentityError, OSError, ValueError) as error:
-        raise ConfigError(f"this router has no certificate: {error}") from error
+        raise ConfigError(f"cannot obtain a certificate for this router: {error}") from error
 
 
 async def _found(settings: RouterSettings, newcomers: Newcomers) -> OwnIdentity:
@@ -140,7 +139,7 @@ async def _found(settings: RouterSettings, newcomers: Newcomers) -> OwnIdentity:
         if security.ca and security.ca_key:
             given = security.ca.read_bytes()
             authority = Authority.load(given, security.ca_key.read_bytes())
-            # Kept like one of its own, for `conveyor login` and for a start without these settings.
+            # Store a copy for `conveyor login`, and for starts without these settings.
             write_whole(files.authorities, given)
             write_whole(_path(files.authority_key), authority.key_pem, private=True)
         elif _path(files.authority_key).is_file():
@@ -160,36 +159,39 @@ async def _found(settings: RouterSettings, newcomers: Newcomers) -> OwnIdentity:
 
 
 def _first_authority(settings: RouterSettings, files: IdentityFiles) -> Authority:
-    """Make the authority of a new cluster; refuse where others would make theirs."""
-    no_use = {files.key.parent.name, "lost+found"}  # the latter is on new disks
+    """Create the CA of a new cluster, unless other routers would create their own."""
+    no_use = {files.key.parent.name, "lost+found"}  # New file systems have lost+found.
     used = settings.data_dir.is_dir() and any(
         path.name not in no_use for path in settings.data_dir.iterdir()
     )
     if settings.peers or used:
         raise ConfigError(
-            "routers that begin together on a network, or have worked without certificates, need"
-            " one authority: give all of them security.ca and security.ca_key (conveyor authority"
-            " FOLDER). Or start the first of a new cluster without --peers, and have the others"
-            " join it (conveyor token create --router; --join). CONVEYOR_INSECURE=true does without"
-            " certificates where the network is trusted"
+            "routers that bootstrap together over a network, or that previously ran without "
+            "certificates, need a shared certificate authority: create one (conveyor authority "
+            "FOLDER) and set security.ca and security.ca_key on all of them. For a new cluster, "
+            "you can instead start one router without --peers and let the others join it "
+            "(conveyor token create --router; --join). On a trusted network, "
+            "CONVEYOR_INSECURE=true disables certificates"
         )
     authority = Authority.create(time.time())
     write_whole(files.authorities, authority.pem)
     write_whole(_path(files.authority_key), authority.key_pem, private=True)
     _log.info(
-        "this router has made the authority of a new cluster: `conveyor login --data-dir %s` lets"
-        " you in, `conveyor token create` others",
+        "created the certificate authority of a new cluster; log in with `conveyor login "
+        "--data-dir %s`, and admit others with `conveyor token create`",
         settings.data_dir,
     )
     return authority
 
 
 async def _join(settings: RouterSettings, files: IdentityFiles, joining: Path) -> Authority:
-    """Have the cluster of the join token take this router in."""
+    """Join the cluster of the join token, and store its CA."""
     assert settings.join is not None
     token = read_token(settings.join.get_secret_value())
     if not token.routers:
-        raise ValueError("the join token names no router; make one with conveyor token create")
+        raise ValueError(
+            "the join token has no router address; create a new one with `conveyor token create`"
+        )
     if token.trust_domain != settings.security.trust_domain:
         raise ValueError(
             f"the join token is for the trust domain {token.trust_domain}; set"
@@ -201,7 +203,7 @@ async def _join(settings: RouterSettings, files: IdentityFiles, joining: Path) -
     except ControlError as error:
         raise ValueError(f"{error}") from error
     authority = Authority.load(answer.authorities, answer.authority_key)
-    # The authority's key comes last: with it the next start begins where this one has ended.
+    # Write the CA's key last. Its presence tells the next start that the join is complete.
     write_whole(joining, "\n".join(answer.raft_addresses).encode())
     write_whole(files.authorities, answer.authorities)
     write_whole(_path(files.authority_key), answer.authority_key, private=True)
@@ -209,11 +211,13 @@ async def _join(settings: RouterSettings, files: IdentityFiles, joining: Path) -
 
 
 async def _admitted(token: JoinToken, request: JoinRequest) -> JoinResponse:
-    """Ask until the leader can count a use of the token: it cannot while a member has not answered
-    it yet, such as one that joins at the same moment.
+    """Join, and retry while the leader cannot record the token's use.
+
+    The leader cannot do so until every member has reported its command level, including one that is
+    joining at the same time.
 
     Raises:
-        ControlError: as `join_cluster`; `RefusedError` if that has lasted for `JOIN_TIMEOUT_S`.
+        ControlError: As for `join_cluster`. `RefusedError` is raised only after `JOIN_TIMEOUT_S`.
     """
     ends_s, said = time.monotonic() + JOIN_TIMEOUT_S, ""
     while True:
@@ -224,7 +228,7 @@ async def _admitted(token: JoinToken, request: JoinRequest) -> JoinResponse:
                 raise
             if said != str(error):
                 said = str(error)
-                _log.info("this router waits for its certificate: %s", said)
+                _log.info("waiting for a certificate: %s", said)
         await asyncio.sleep(JOIN_RETRY_S)
 
 

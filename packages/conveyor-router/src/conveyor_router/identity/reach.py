@@ -1,10 +1,10 @@
-"""What of the agreed state is the caller's, where a request names no namespace.
+"""Namespace checks for requests that identify a resource only by ID.
 
-`conveyor_grpc.identity.access` looks at requests alone. Sidecars and services have ids, which no
-two namespaces share, and only the state knows whose they are.
+`conveyor_grpc.identity.access` sees only the request. Sidecar and service IDs are unique across
+namespaces, and only the replicated state knows which namespace they belong to.
 
-Rule kept: whoever belongs to a namespace hears the same of what is in another one and of what does
-not exist.
+A namespaced caller gets the same response for another namespace's resource as for one that does not
+exist.
 """
 
 from __future__ import annotations
@@ -17,27 +17,27 @@ from conveyor_router.control_plane import ControlPlane
 
 
 def sees(namespace: str) -> bool:
-    """Whether the caller may know what is in a namespace."""
+    """Return whether the caller may see a namespace."""
     who = caller()
     return who is None or who.namespace in {"", namespace}
 
 
 def may_change(service: ServiceRecord) -> bool:
-    """Whether a service is the caller's to change; a sidecar's is nobody's but its own."""
+    """Return whether the caller may change a service. No sidecar may change another's."""
     who = caller()
     foreign = who is not None and who.role is Role.SIDECAR and service.sidecar_id != who.name
     return sees(service.namespace) and not (service.sidecar_id and foreign)
 
 
 async def require_sidecar(plane: ControlPlane, sidecar_id: str) -> None:
-    """Raise if a sidecar is not of the caller's namespace. One that nobody knows may come itself.
+    """Check that a sidecar is in the caller's namespace. An unregistered one may name itself.
 
     Raises:
-        DeniedError: it is another namespace's, or does not exist.
+        DeniedError: The sidecar is in another namespace or does not exist.
     """
     who = caller()
     if who is None or not who.namespace:
         return
     record = (await plane.node.state()).sidecars.get(sidecar_id)
     if not (who.role is Role.SIDECAR if record is None else sees(record.namespace)):
-        raise DeniedError(f"{who} has no access to a sidecar {sidecar_id!r:.80}")
+        raise DeniedError(f"{who} has no access to sidecar {sidecar_id!r:.80}")

@@ -1,14 +1,14 @@
-"""A router that was removed from the cluster has no access to it, on either port.
+"""Revokes the access of removed routers, on both the client and the Raft port.
 
-What for: its certificate would go on opening everything: membership, backups, and calls in the name
-of any operator.
+Otherwise a removed router's certificate would still allow membership changes, backups, and calls on
+behalf of any operator.
 
-Rules kept:
+Invariants:
 
-* A router issues its own certificates, so it is its number that is revoked, whatever their age.
-* The leader records the revocation. All routers note who was a member, so that the next leader does
-  it if this one cannot, or is the one who goes.
-* A member is never refused: whoever is added again, or joins by a token, has his number back.
+- A router issues its own certificates, so its node ID is revoked regardless of a certificate's age.
+- The leader records the revocation. All routers track the membership, so the next leader records it
+  if the current one fails or is itself removed.
+- A member is never rejected. A router that is added again, or joins with a token, regains its ID.
 """
 
 from __future__ import annotations
@@ -31,26 +31,26 @@ LOOK_S = 0.1
 RETRY_S = 1.0
 ASK_TIMEOUT_S = 2.0
 _REVOKED_MS = 10 * 365 * 86_400_000
-"""As long as an authority lasts."""
+"""The lifetime of a CA."""
 _PATH = Principal(Role.ROUTER, "1").path.removesuffix("1")
 
 _log = logging.getLogger(__name__)
 
 
 def revocation(node_id: int, now_ms: int, reason: str) -> RevokeIdentity:
-    """Return the command after which no certificate with a router's number is believed."""
+    """Return the command that revokes all certificates for a node ID."""
     return RevokeIdentity(
         identity=f"{_PATH}{node_id}", until_ms=now_ms + _REVOKED_MS, reason=reason
     )
 
 
 def readmission(node_id: int, reason: str) -> RevokeIdentity:
-    """Return the command that ends a revocation: it takes its place, and is over already."""
+    """Return the command that lifts a revocation by replacing it with an expired one."""
     return RevokeIdentity(identity=f"{_PATH}{node_id}", until_ms=0, reason=reason)
 
 
 def revoked_routers(state: RouterState) -> set[int]:
-    """Return the numbers that are recorded as revoked, also of those who are members again."""
+    """Return the node IDs that are recorded as revoked, including any that are members again."""
     return {
         int(path.removeprefix(_PATH))
         for path, one in state.revoked.items()
@@ -59,8 +59,9 @@ def revoked_routers(state: RouterState) -> set[int]:
 
 
 def revocations(state: RouterState, node: RouterNode) -> dict[str, int]:
-    """Return whose certificates are not believed, by the paths of their URIs: those that are valid
-    since before so many milliseconds after 1970.
+    """Return the revocations by URI path.
+
+    A certificate is rejected if its validity starts before the given Unix time in milliseconds.
     """
     found = {}
     for path, one in state.revoked.items():
@@ -72,7 +73,7 @@ def revocations(state: RouterState, node: RouterNode) -> dict[str, int]:
 
 
 async def revoke_removed(plane: ControlPlane) -> None:
-    """Whenever this router leads, have the revocations follow the membership; until cancelled."""
+    """Keep revocations in sync with the membership while this router leads, until cancelled."""
     known: set[int] = set()
     said = ""
     while True:
@@ -88,19 +89,19 @@ async def revoke_removed(plane: ControlPlane) -> None:
             except (ControlError, RaftError) as error:
                 if said != str(error):
                     said = str(error)
-                    _log.warning("who is a router is not recorded yet, and tried again: %s", said)
+                    _log.warning("cannot record the change in router access; retrying: %s", said)
                 await asyncio.sleep(RETRY_S)
         await asyncio.sleep(LOOK_S)
 
 
 async def refuse_removed(plane: ControlPlane, tls: TlsConfig) -> None:
-    """Keep the Raft port closed to the routers that are revoked; until cancelled."""
+    """Block revoked routers on the Raft port, until cancelled."""
     node = plane.node
     while True:
         refused = revoked_routers(plane.feed.state) - _members(node)
         await _refuse(node, refused)
         if refused and node.leader_id is None:
-            # One of them may have come back while this router was away, and lead now.
+            # A revoked router may have rejoined and become the leader while this router was down.
             await asyncio.sleep(RETRY_S)
             if node.leader_id is None and (leaders := refused & await _leaders(node, tls)):
                 await _refuse(node, refused - leaders)
@@ -110,12 +111,12 @@ async def refuse_removed(plane: ControlPlane, tls: TlsConfig) -> None:
 
 async def _refuse(node: RouterNode, refused: Collection[int]) -> None:
     if refused != node.config.refused_nodes:
-        with contextlib.suppress(RaftError):  # it has no cluster yet, or is stopping
+        with contextlib.suppress(RaftError):  # The node has no cluster yet, or is stopping.
             await node.reconfigure(refused_nodes=refused)
 
 
 async def _leaders(node: RouterNode, tls: TlsConfig) -> set[int]:
-    """Return who leads, by the word of the other members that are not behind this one."""
+    """Return the leaders reported by other members whose term is not behind this node's."""
     found = set()
     for member in node.members:
         if member.node_id != node.node_id:
@@ -128,7 +129,7 @@ async def _leaders(node: RouterNode, tls: TlsConfig) -> set[int]:
 
 
 async def _until_member(node: RouterNode, leaders: set[int]) -> None:
-    """Wait until one of them has been heard, and for as long as it leads and is not listed here."""
+    """Wait for a leader, and then until it appears in this node's membership or steps down."""
     with contextlib.suppress(TimeoutError):
         await node.wait_for_leader(timeout=5 * RETRY_S)
     while node.leader_id in leaders - _members(node):  # noqa: ASYNC110 - no event tells of it
