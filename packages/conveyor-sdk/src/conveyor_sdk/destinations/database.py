@@ -1,8 +1,8 @@
-"""Transactions that commit a handler's rows together with the IDs of its records.
+"""The interfaces that a transactional destination implements.
 
-The IDs are stored as runs (`written_runs`) in the table `conveyor_written`, beside the handler's
-tables, and the outputs of transforms in `conveyor_outputs` (`kept_answers`). `deduplication` has
-the rules; this module has what a destination must provide for them.
+A transaction commits the handler's rows together with the IDs of its records. The IDs are stored as
+runs (`written_runs.py`) in the table `conveyor_written`, and the outputs of transforms in
+`conveyor_outputs` (`stored_outputs.py`). `written_records.py` has the deduplication rules.
 """
 
 from __future__ import annotations
@@ -34,34 +34,35 @@ CREATE_DECISIONS = (
     " (target TEXT PRIMARY KEY, prefix TEXT NOT NULL, decided TEXT NOT NULL)"
 )
 _AREAS_AT_ONCE = 256
-"""Ranges in one query."""
+"""The maximum number of ranges in one query."""
 
 
 class Transaction(ABC):
-    """One transaction of a stage. It is used within one thread.
+    """One transaction of a stage in a destination. It is used by a single thread.
 
     Attributes:
-        connection: What the handler is given, by the database's own client library.
+        connection: The object that the handler receives as `db`.
     """
 
     connection: Any
     is_alone = False
-    """Whether nobody else can write until it ends."""
+    """Whether the transaction excludes all other writers until it ends."""
     history_max = 1_000
-    """Runs that one source partition retains for redrives; see `partition_history`. The default
-    suits a destination that rewrites all runs with each commit."""
+    """The maximum number of runs that one source partition retains for redrives. The default suits
+    a destination that rewrites all runs with each commit.
+    """
 
     @abstractmethod
     def part(self) -> AbstractContextManager[object]:
-        """Enclose a part of the transaction; what raises there has written nothing."""
+        """Return a context manager that acts as a savepoint: an exception rolls back its writes."""
 
     def trouble(self, error: BaseException) -> ServerTrouble | None:
-        """Return the database's own failure behind an error in the current `part`, if any."""
+        """Return the database failure that caused an error in the current `part`, if any."""
         return None
 
     @abstractmethod
     def recorded(self, stage: str, within: Run) -> Sequence[Run]:
-        """Return the runs that begin in a range, in order."""
+        """Return the stored runs of record IDs that begin in a range, in order."""
 
     def recorded_in(self, stage: str, areas: Sequence[Run]) -> Sequence[Run]:
         """Return the runs that begin in several ranges, in order."""
@@ -80,49 +81,49 @@ class Transaction(ABC):
 
     @abstractmethod
     def record(self, stage: str, changes: Changes) -> None:
-        """Change the recorded runs of a stage."""
+        """Apply changes to the stored runs of a stage."""
 
     @abstractmethod
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
-        """Keep others from recording these lineages until the end; called before the last look.
+        """Lock these record IDs until the transaction ends, before the final duplicate check.
 
         Raises:
-            Busy: The database has taken the transaction back.
+            Busy: The database rolled the transaction back.
         """
 
     def settle_with_marks(self, stage: str, written: Sequence[int], marks: Sequence[int]) -> None:
-        """Do the same for records that are written, and for marks: they change runs near them."""
+        """Like `settle`, for written records and for commit marks, which change nearby runs."""
         self.settle(stage, written if self.is_alone else [*written, *marks])
 
 
 class AnswerTransaction(Transaction):
-    """One that also keeps what transforms have made of records."""
+    """A transaction that also stores the outputs of transforms."""
 
     @abstractmethod
     def answers(self, stage: str, lineages: Sequence[int], start: int = 0) -> Mapping[int, bytes]:
-        """Return the answers that are kept for some of these records, in packs from `start` on."""
+        """Return the stored outputs of these records, searching the packs from `start` on."""
 
     @abstractmethod
     def keep(self, stage: str, answers: Mapping[int, bytes]) -> None:
-        """Keep answers by the lineage of their record."""
+        """Store outputs by the ID of their input record."""
 
     @abstractmethod
     def forget(self, stage: str, *areas: Run) -> None:
-        """Delete the answers in some disjoint ranges, of the packs that begin there."""
+        """Delete the stored outputs in disjoint ranges, from the packs that begin there."""
 
 
 class SqlTransaction(AnswerTransaction):
-    """One that keeps a state, too (`conveyor_sdk.state`)."""
+    """A transaction in a SQL database, which can also store `conveyor_sdk.state`."""
 
     history_max = 100_000
 
     @abstractmethod
     def execute(self, statement: str, values: Sequence[object]) -> Sequence[Sequence[Any]]:
-        """Run a statement with `?` for its values; return the rows that it gives."""
+        """Run a statement with `?` placeholders and return its rows."""
 
     @abstractmethod
     def execute_each(self, statement: str, rows: Sequence[Sequence[object]]) -> None:
-        """Run a statement that gives no rows once for each row of values."""
+        """Run a statement that returns no rows, once for each row of values."""
 
     def recorded(self, stage: str, within: Run) -> Sequence[Run]:
         """See `Transaction`."""
@@ -198,10 +199,10 @@ class SqlTransaction(AnswerTransaction):
 
     @abstractmethod
     def take_state(self, stage: str) -> None:
-        """Have the state of a stage to oneself until the end, in a table that is there.
+        """Lock a stage's state until the transaction ends, creating its table if needed.
 
         Raises:
-            Busy: The database has taken the transaction back.
+            Busy: The database rolled the transaction back.
         """
 
     def create_decisions(self) -> None:
@@ -209,82 +210,84 @@ class SqlTransaction(AnswerTransaction):
         self.execute(CREATE_DECISIONS, ())
 
     def fence_calls(self, stage: str) -> None:
-        """Take the state, and let no call that has begun with it commit after this transaction.
+        """Lock the state, and prevent calls that have already read it from committing later.
 
-        Where calls have the state to themselves all the time, to take it is enough.
+        If calls always hold the state lock, taking that lock is sufficient.
         """
         self.take_state(stage)
 
     def read_state(self, statement: str, values: Sequence[object]) -> Sequence[Sequence[Any]]:
-        """Do as `execute` in a table that may lack the latest changes; see `settle_state`."""
+        """Like `execute`, but the table may lack the latest changes; see `settle_state`."""
         return self.execute(statement, values)
 
     def settle_state(self) -> None:
-        """Have all changes in the table from now on, so that SQL finds them."""
+        """Write all pending and future state changes to the table, so that SQL sees them."""
 
     def states_of(self, place: Place) -> TransactionStates | None:
-        """Return by what a state is known and changed; None: by the table alone."""
+        """Return the cached view of a state, or None if the table is accessed directly."""
         return None
 
     def note_changes(self) -> bool:
-        """Have all changes of states noted from now on (`noted_changes`), if it can be done."""
+        """Enable tracking of state changes (`change_tracking.py`); return whether it is
+        supported.
+        """
         return False
 
 
 class Database(ABC):
-    """Where handlers write. One is shared by all threads of the process."""
+    """Base class of all transactional destinations. An instance is shared by all threads."""
 
     keeps_answers = True
-    """Whether transforms can have it: its transactions are `AnswerTransaction`."""
+    """Whether the destination can store the outputs of transforms, and so can serve a transform."""
     prepared_timeout: timedelta | None = None
-    """After so long it gives up rows that are prepared and not committed; None: never."""
+    """How long the destination keeps prepared rows before it aborts them. None means no limit."""
 
     @abstractmethod
     def transaction(self) -> AbstractContextManager[Transaction]:
-        """Enclose a transaction: it is committed at the end, or taken back if anything is raised.
+        """Return a context manager that commits on success and rolls back on an exception.
 
         Raises:
-            Busy: The database cannot be reached, or others keep it from writing. Nothing was
-                written, or the connection was lost at the commit.
+            Busy: The database is unavailable or locked by other writers. Nothing was written,
+                unless the connection was lost during the commit.
         """
 
     @abstractmethod
     def close(self) -> None:
-        """Close the connections that nobody uses; the next transaction opens one."""
+        """Close idle connections. The next transaction reconnects."""
 
     def abandon(self) -> None:
-        """Know nothing but what is committed, as the process after one that was killed.
+        """Discard everything that is not committed, as if the process had been killed.
 
-        For tests (`conveyor_sdk.testing`), while no transaction is open.
+        `conveyor_sdk.testing` calls this while no transaction is open.
         """
         self.close()
 
     def named_by(self) -> Database | None:
-        """Return the database that has its notes, and so its name (`database_name`).
+        """Return the database that stores this destination's deduplication records and name.
 
-        None: it has no name, and routers take every instance to have the same.
+        If None, the destination has no name, and routers assume that all instances share it.
         """
         return None
 
-    def allow_calls_of(self, timeout_s: float) -> None:  # noqa: B027 - few limit a transaction
+    def allow_calls_of(self, timeout_s: float) -> None:  # noqa: B027 - optional hook
         """Keep the database from aborting the transactions of a stage with this timeout."""
 
     def blocked(self, at_least_s: float) -> str | None:
-        """Describe an operation that has been waiting for the database that long, if there is one.
+        """Describe an operation that has waited for the database at least this long, if any.
 
-        It is called on the event loop, so it must not block; see `blocked_calls`.
+        This is called on the event loop, so it must not block.
         """
         return None
 
-    def flush(self) -> None:  # noqa: B027 - most have it there at once
-        """Have everything that is committed in its table, for those who read it by other means."""
+    def flush(self) -> None:  # noqa: B027 - optional hook
+        """Write all committed changes to their tables, so that other clients can read them."""
 
 
 def key(lineage: int) -> bytes:
-    """Return a lineage as it is stored: bytes that databases put in the order of the numbers."""
+    """Encode a record ID for storage, as bytes that sort in numeric order."""
     return lineage.to_bytes(LINEAGE_BYTES, "big")
 
 
 def stored_runs(rows: Iterable[Sequence[Any]]) -> list[Run]:
-    """Return runs from their columns."""
+    """Decode runs from database rows."""
     return [Run(int.from_bytes(first, "big"), int.from_bytes(last, "big")) for first, last in rows]

@@ -1,13 +1,13 @@
-"""The name by which a database is told from all others.
+"""The name that distinguishes one database from all others.
 
-What for: notes and states help only where every record of a stage finds the same ones. Routers
-record which database a stage has, and give the stage to no instance with another one: be it that
-of a second process, or an empty one on a new disk. Each call says the name, too, because a process
-can come back with another database sooner than routers hear of it.
+Deduplication and state work only if every record of a stage reaches the same database. Routers
+therefore record the stage's database and never assign the stage to an instance with a different
+one, such as another process's file or an empty database on a new disk. Each call also carries the
+name, because a process can restart with a different database before the routers notice.
 
-The name is drawn when it is first asked for, and stands among the notes, under a stage without a
-name: it goes wherever they go, and is lost with them. Copies of a SQLite file have the same one, so
-a service also says which file it has, behind an `@`.
+The name is generated randomly on first use and stored with the deduplication records, under an
+empty stage name, so it moves and is lost with them. Copies of a SQLite file share the name, so a
+service appends `@` and an identifier of the file.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from conveyor_sdk.destinations.sqlite.database import SqliteDatabase
 from conveyor_sdk.errors import Busy, text_of
 
 NOT_REACHED = "?"
-"""Stands for the name of a database that has not answered yet."""
+"""The name reported for a database that has not responded yet."""
 FRESH_S = 10.0
-"""For so long a name that was read is said without another look."""
+"""How long a name is cached."""
 WAIT_S = 0.2
-"""So long a sidecar that asks is kept waiting for a name that is not known."""
+"""How long a `Describe` call waits for a name that is not known yet."""
 
 NAME_STAGE = ""
 _NUMBERS = Run(0, REACH)
@@ -44,7 +44,7 @@ _log = logging.getLogger("conveyor_sdk.databases.database_name")
 
 
 class DatabaseName:
-    """What one service knows of the name of its database."""
+    """Reads, caches and checks the name of one service's database."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -55,15 +55,15 @@ class DatabaseName:
         self._trouble = ""
 
     async def said(self) -> str:
-        """Return it for `Describe`, soon; empty: such a database has none.
+        """Return the name for `Describe` without a long wait. Empty if the database has none.
 
-        While the database is away it is the one that was read last.
+        While the database is unavailable, this is the last name that was read.
         """
         is_due = self._is_doubted or time.monotonic() - self._read_s >= FRESH_S
         if is_due and (self._reading is None or self._reading.done()):
             self._reading = reading = Future[None]()
             reading.set_running_or_notify_cancel()
-            # No process that stops is to wait for a database that does not answer.
+            # A daemon thread, so that an unresponsive database cannot delay shutdown.
             threading.Thread(target=self._read, args=(reading,), daemon=True).start()
             if self._is_doubted:
                 with suppress(TimeoutError):
@@ -71,7 +71,7 @@ class DatabaseName:
         return self._said
 
     def within(self, transaction: Transaction) -> str:
-        """Return it as `said` does, from a transaction of the database; it is drawn if need be."""
+        """Read the name inside a transaction, generating it if needed."""
         if not _name_in(transaction):
             transaction.settle(NAME_STAGE, [0])
             if not _name_in(transaction):
@@ -80,18 +80,20 @@ class DatabaseName:
         return _name_in(transaction) + _which_file(self._database.named_by())
 
     def check(self, transaction: Transaction, wanted: str) -> None:
-        """Make sure that a call's transaction is in the database that the call names, if any.
+        """Check that the transaction is in the database that the call names, if it names one.
 
         Raises:
-            Busy: It is not.
+            Busy: The transaction is in a different database.
         """
         if not wanted or self._database.named_by() is None:
             return
         found = _name_in(transaction)
         self._is_doubted |= found != self._said.partition("@")[0]
         if found != wanted:
-            has = found or "a new one"
-            raise Busy(f"the stage has the database {wanted}, and this instance has {has}", after=1)
+            has = found or "a new, empty one"
+            raise Busy(
+                f"the stage uses the database {wanted}, but this instance has {has}", after=1
+            )
 
     def _read(self, reading: Future[None]) -> None:
         try:
@@ -100,9 +102,9 @@ class DatabaseName:
                 with named.transaction() as transaction:
                     said = self.within(transaction)
             self._said, self._is_doubted, self._trouble = said, False, ""
-        except Exception as error:  # of whichever library: the next look may succeed
+        except Exception as error:  # Any client library's error. The next attempt may succeed.
             if (trouble := text_of(error)) != self._trouble:
-                _log.warning("the database cannot be asked for its name: %s", trouble)
+                _log.warning("cannot read the name of the database: %s", trouble)
             self._trouble = trouble
         finally:
             self._read_s = time.monotonic()
@@ -110,13 +112,13 @@ class DatabaseName:
 
 
 def _name_in(transaction: Transaction) -> str:
-    """Return the name that a database has; empty: none yet."""
+    """Return the stored name, or an empty string if there is none yet."""
     runs = transaction.recorded(NAME_STAGE, _NUMBERS)
     return f"db-{runs[0].first:016x}" if runs else ""
 
 
 def _which_file(database: Database | None) -> str:
-    """Return what is the same for processes that have one file open, and not for its copies."""
+    """Return a suffix that identifies a SQLite file and differs between its copies."""
     if not isinstance(database, SqliteDatabase):
         return ""
     host = _BOOT.read_text() if _BOOT.exists() else socket.gethostname()

@@ -63,10 +63,10 @@ class LogOffset(int):
 
 
 class LogTracker:
-    """Decides what the sidecar has to be told about the log of one open partition.
+    """Tracks the log identity changes and gaps to report for one open partition.
 
     Args:
-        on_gap: For the logs that this follows; see `Log`.
+        on_gap: The gap callback to install on each tracked `Log`.
 
     Attributes:
         gap_end: The end of a gap after the last record, until it is sent.
@@ -87,14 +87,14 @@ class LogTracker:
         return resume
 
     def follow(self, offset: LogOffset) -> None:
-        """Take the offset of a yielded record."""
+        """Track the offset of a yielded record."""
         if offset.log is not self._log:
             self._log = offset.log
             self._log.on_gap = self._on_gap
             self._change(Progress(int(offset), offset.log.identity))
 
     def skip(self, end: Progress) -> None:
-        """Take a gap that begins directly after the last record."""
+        """Track a gap that begins directly after the last record."""
         self.gap_end, self._log = end, None
         self._change(end)
 

@@ -1,11 +1,12 @@
-"""Positions: where to resume, as user code writes them and as they travel.
+"""Encodes the positions that a source yields, and decodes them for `resume`.
 
-With stable offsets the handler yields each record's own offset, an integer from 0 that grows; the
-position that travels is the next offset to read, 8 bytes big-endian, so that positions sort as
-bytes. The identity of a log may follow (`log_offsets.py`). Without stable offsets, a position is
-what the handler finds handy (text, a number, bytes, a datetime, a small JSON value) and means
-"resume after this record". A position that plain JSON can hold comes back as that JSON value; any
-other is stored with its types (`typed_positions.py`).
+With stable offsets, the handler yields each record's own offset, an increasing non-negative
+integer. The encoded position is the next offset to read, as 8 big-endian bytes so that positions
+sort bytewise. The identity of a log may follow (`log_offsets.py`).
+
+Without stable offsets, a position is any small value (a string, a number, bytes, a datetime, JSON)
+and means "resume after this record". It is stored as plain JSON if possible, and otherwise with
+type tags (`typed_positions.py`).
 """
 
 from __future__ import annotations
@@ -31,39 +32,41 @@ _TYPED = b"t"
 
 
 class Positions(Protocol):
-    """How a source's positions become bytes and come back."""
+    """The encoding of a source's positions."""
 
     def encode(self, position: object) -> bytes:
-        """Return the bytes of where to resume after a record that was yielded with `position`."""
+        """Encode where to resume after a record that was yielded with `position`."""
 
     def decode(self, data: bytes) -> object:
-        """Return what the handler gets as `resume` for these bytes."""
+        """Decode the handler's `resume` argument."""
 
 
 class OpaquePositions:
-    """Positions as the handler likes them."""
+    """Positions whose meaning only the handler knows."""
 
     def encode(self, position: object) -> bytes:
-        """Return the bytes of `position`.
+        """Encode `position`.
 
         Raises:
-            CodecError: It has no stored form, or it is too long.
+            CodecError: The position cannot be encoded, or is too long.
         """
         if isinstance(position, bytes):
             data = _BYTES + position
         elif position is None:
-            raise CodecError("None is no position: it would mean the start")
+            raise CodecError("None is not a valid position, because resume=None means the start")
         else:
             data = _stored(position)
         if len(data) > POSITION_BYTES_MAX:
-            raise CodecError(f"a position has {len(data)} bytes; at most {POSITION_BYTES_MAX}")
+            raise CodecError(
+                f"the position has {len(data)} bytes; the maximum is {POSITION_BYTES_MAX}"
+            )
         return data
 
     def decode(self, data: bytes) -> object:
-        """Return the position that `data` stands for.
+        """Decode a position.
 
         Raises:
-            CodecError: This SDK did not write it.
+            CodecError: The data was not written by this SDK.
         """
         if data[:1] == _BYTES:
             return data[1:]
@@ -77,13 +80,13 @@ class OpaquePositions:
 
 
 class StableOffsets:
-    """Integers that name the record itself and are the same at every replay."""
+    """Integer positions that identify the same record on every replay."""
 
     def encode(self, position: object) -> bytes:
-        """Return the position after the record at offset `position`.
+        """Encode the position after the record at offset `position`.
 
         Raises:
-            CodecError: It is not an integer from 0 on.
+            CodecError: The offset is not a non-negative integer.
         """
         return (checked_offset(position) + 1).to_bytes(8, "big")
 
@@ -91,7 +94,7 @@ class StableOffsets:
         """Return the next offset to read.
 
         Raises:
-            CodecError: It is no position of a source with stable offsets.
+            CodecError: The data was not written by a source with stable offsets.
         """
         if len(data) != 8 and not data.startswith(LOG_MARKER, 8):
             raise CodecError(
@@ -117,16 +120,16 @@ def _stored(position: object) -> bytes:
             return prefix + _encode_plain([tagged]).encode()
     except (TypeError, ValueError, RecursionError) as error:
         raise CodecError(
-            f"the position {depicted(position)} has no JSON form ({error}); use text, a number,"
-            " bytes, a datetime, or a tuple of these"
+            f"the position {depicted(position)} has no JSON form ({error}); use a string, a "
+            "number, bytes, a datetime, or a tuple of these"
         ) from error
 
 
 def checked_offset(position: object) -> int:
-    """Return `position` if it is an offset.
+    """Validate a stable offset and return it as an `int`.
 
     Raises:
-        CodecError: It is not.
+        CodecError: It is not an integer in the allowed range.
     """
     if (
         type(position) is not int
@@ -136,7 +139,7 @@ def checked_offset(position: object) -> int:
         position = int(position)  # a NumPy integer
     if type(position) is not int or not 0 <= position <= OFFSET_MAX:
         raise CodecError(
-            "with stable_offsets the second of the pair is an integer from 0 on, at most "
-            f"{OFFSET_MAX}, not {depicted(position)}"
+            f"with stable_offsets the position must be an integer from 0 to {OFFSET_MAX}, not "
+            f"{depicted(position)}"
         )
     return position

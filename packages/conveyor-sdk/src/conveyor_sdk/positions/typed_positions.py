@@ -26,7 +26,7 @@ def tagged(value: Any) -> object:
     """Return the JSON value that `restored` turns back into `value`.
 
     Raises:
-        TypeError: There is none.
+        TypeError: The value has no tagged form.
     """
     kind: type = type(value)
     if isinstance(value, str | int | float | None):

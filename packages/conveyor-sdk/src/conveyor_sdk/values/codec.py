@@ -1,12 +1,12 @@
-"""Values to payloads and back.
+"""Encodes values as payloads, and decodes payloads according to type hints.
 
-A handler's type hint says what it wants: `bytes` is the payload untouched, `str` its UTF-8 text, a
-dataclass or `dict` a JSON object, other JSON types and no hint at all the JSON value; what else a
-hint may name is in `typed_values.py`.
+The handler's type hint selects the decoding: `bytes` is the raw payload, `str` its UTF-8 text, a
+dataclass or `dict` a JSON object, and any other JSON type or a missing hint the JSON value.
+`typed_values.py` handles all other hints.
 
-The way back goes by the value: `bytes` and `str` as they are, everything else as compact JSON. What
-stands in it for dates, decimals and others is in `json_forms.py`. NaN and infinities, which are not
-JSON, are refused.
+The value's type selects the encoding: `bytes` and `str` are sent unchanged, and everything else as
+compact JSON. `json_forms.py` defines the JSON forms of dates, decimals and other types. NaN and
+infinities are rejected, because JSON cannot represent them.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from conveyor_sdk.values.type_hints import members_of, name_of, unwrapped
 from conveyor_sdk.values.typed_values import DigitsNeededError, Numbers, is_supported, maker_reading
 
 Codec = Callable[[bytes], object]
-"""Makes a value of a payload; raises `CodecError`."""
+"""Decodes one payload, or raises `CodecError`."""
 
 _JSON_TYPES = (dict, list, int, float, bool, str)
 _BYTES_TYPES = (bytes, bytearray, memoryview)
 
 
 def encode(value: object) -> bytes:
-    """Return the payload of `value`.
+    """Encode `value` as a payload.
 
     Raises:
-        CodecError: It has none.
+        CodecError: The value cannot be encoded.
     """
     if type(value) is bytes:
         return value
@@ -46,30 +46,31 @@ def encode(value: object) -> bytes:
             return bytes(value)
         if (payload := json_text.dumps(value)) != b"null":
             return payload
-    except Exception as error:  # a value's own code may have a part in it
-        why = fault_in(value) or f"{type(value).__name__} cannot become JSON: {text_of(error)}"
+    except Exception as error:  # Encoding can run user code, which may raise anything.
+        why = fault_in(value) or f"cannot encode {type(value).__name__} as JSON: {text_of(error)}"
         raise CodecError(why) from error
     raise CodecError(f"{depicted(value)} cannot be a record's value")
 
 
 def with_payload(value: object) -> object:
-    """Return the payload of a dictionary, and any other value as it is.
+    """Encode a dictionary as a payload, and return any other value unchanged.
 
-    So it returns a dictionary that has none; `encode` says why.
+    A dictionary that cannot be encoded is also returned unchanged, so that `encode` reports the
+    error later.
     """
     if type(value) is dict:
         try:
             return json_text.dumps(value)
-        except Exception:  # a value's own code may have a part in it
+        except Exception:  # Encoding can run user code, which may raise anything.
             return value
     return value
 
 
 def decode_json(payload: bytes) -> object:
-    """Return the JSON value of `payload`.
+    """Parse `payload` as JSON.
 
     Raises:
-        CodecError: It is not JSON.
+        CodecError: The payload is not JSON.
     """
     try:
         return json_text.loads(payload)
@@ -83,10 +84,10 @@ def decode_bytes(payload: bytes) -> bytes:
 
 
 def decode_text(payload: bytes) -> str:
-    """Return the text of `payload`.
+    """Decode `payload` as UTF-8.
 
     Raises:
-        CodecError: It is not UTF-8.
+        CodecError: The payload is not UTF-8.
     """
     try:
         return payload.decode()
@@ -95,9 +96,10 @@ def decode_text(payload: bytes) -> str:
 
 
 def decode_all(codec: Codec, payloads: Sequence[bytes]) -> list[object] | None:
-    """Return what a codec makes of each payload, if it can be had for all at once.
+    """Decode all payloads at once, if `codec` has a fast path for that.
 
-    None: ask the codec for each. Some payload is refused, or code of the user has a part in it.
+    Returns None if the caller must decode them one by one, because a payload is invalid or the
+    codec runs user code.
     """
     try:
         if codec is decode_bytes:
@@ -134,7 +136,7 @@ def codec_for(hint: object) -> Codec | None:
 
 
 class _JsonOf:
-    """The codec of one JSON type; `convert` decodes a payload of another type."""
+    """The codec for one JSON type. `convert` decodes payloads of any other type."""
 
     def __init__(self, kind: Any, convert: Codec | None = None) -> None:
         self.accepted = frozenset({kind})
@@ -151,10 +153,10 @@ class _JsonOf:
 
 
 class _Typed:
-    """The codec of a hint that converts JSON values.
+    """The codec for a hint that requires converting JSON values.
 
-    It parses with the fastest parser until a payload has a number whose digits matter, such as a
-    price for a `Decimal` field. From then on it parses with exact digits.
+    It uses the fastest parser until a payload has a number whose digits matter, such as a price for
+    a `Decimal` field. From then on it parses with exact digits.
     """
 
     def __init__(self, hint: object) -> None:
@@ -168,7 +170,7 @@ class _Typed:
         self._steps = json_text.loads, maker_reading(hint, Numbers.ROUNDED)
 
     def decode(self, payload: bytes) -> object:
-        """See `Codec`."""
+        """Decode one payload, or raise `CodecError`."""
         loads, make = self._steps
         try:
             value = loads(payload)
@@ -214,4 +216,4 @@ def _is_text(hint: object) -> bool:
 
 
 def _other_kind(name: str, value: object) -> CodecError:
-    return CodecError(f"the handler asks for {name}, the payload is {kind_name(value)}")
+    return CodecError(f"the handler expects {name}, but the payload is {kind_name(value)}")

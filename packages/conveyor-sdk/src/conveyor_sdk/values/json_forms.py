@@ -1,19 +1,16 @@
-"""What stands in JSON for values that JSON does not know, and words for those that have no form.
+"""The JSON forms of non-JSON types, and error messages for values that have none.
 
-| value | in JSON |
-|---|---|
-| `datetime`, `date`, `time` | ISO 8601 text |
-| `timedelta` | seconds, a number |
-| `Decimal`, `UUID`, paths, IP addresses | text |
-| an enum's member | its value |
-| a dataclass, a pydantic model, a mapping, a row of `sqlite3` | an object |
-| `tuple`, `deque`, `set`, `frozenset` | an array; a set is sorted, so every replay is the same |
-| `bytes` inside of a value | base64 text |
-| NumPy and pandas values | see `numeric_forms.py` |
+- `datetime`, `date`, `time`: an ISO 8601 string.
+- `timedelta`: a number of seconds.
+- `Decimal`, `UUID`, paths, IP addresses: a string.
+- An enum member: its value.
+- A dataclass, pydantic model, mapping or `sqlite3` row: an object.
+- `tuple`, `deque`, `set`, `frozenset`: an array. Sets are sorted, so that replays are identical.
+- `bytes` inside a value: a base64 string.
+- NumPy and pandas values: see `numeric_forms.py`.
 
-NaN and the infinities are no JSON and have no form, nor has text with half a surrogate pair. A
-value that cannot be sent is looked through once more, slowly, to name the field:
-`lines[2].price: nan is not a JSON value`.
+NaN, infinities and strings with an unpaired surrogate have no JSON form. When encoding fails, a
+second, slower pass finds the offending field: `lines[2].price: nan is not a JSON value`.
 """
 
 from __future__ import annotations
@@ -71,10 +68,10 @@ _FORMS: dict[type, _Form] = {
 
 
 def form_of(value: object) -> object:
-    """Return what stands for `value`, of a type that JSON does not know.
+    """Return the JSON form of a value whose type JSON does not support.
 
     Raises:
-        TypeError: Nothing does.
+        TypeError: The type has no JSON form.
     """
     form = _FORMS.get(type(value))
     if form is not None:
@@ -91,7 +88,7 @@ def form_of(value: object) -> object:
     for kind in type(value).__mro__:
         if kind in _FORMS:
             return _FORMS[kind](value)
-    if hasattr(type(value), "keys"):  # a mapping, or the row of a database
+    if hasattr(type(value), "keys"):  # A mapping or a database row.
         return dict(value)  # type: ignore[call-overload]
     if hasattr(cls, "model_dump"):
         return _dumped(value)
@@ -101,7 +98,7 @@ def form_of(value: object) -> object:
 def _dumped(model: Any) -> object:
     try:
         return model.model_dump(mode="json")
-    except (TypeError, ValueError) as error:  # pydantic knows neither NumPy nor NaT
+    except (TypeError, ValueError) as error:  # pydantic supports neither NumPy nor NaT.
         try:
             nulls = {name: None for name, one in model if is_null(one)}
             return model.model_copy(update=nulls).model_dump(mode="json", fallback=form_of)
@@ -118,7 +115,7 @@ def is_null(value: object) -> bool:
 
 
 def with_text_keys(value: object) -> object:
-    """Return a value in which keys such as dates, UUIDs and NumPy integers have their JSON form.
+    """Convert dictionary keys such as dates, UUIDs and NumPy integers to their JSON forms.
 
     Raises:
         TypeError: A part of the value has no JSON form.
@@ -148,20 +145,20 @@ def _key_form(key: object) -> object:
 
 
 def fault_in(value: object) -> str:
-    """Return which part of `value` has no JSON form, and why; empty if none is found."""
+    """Describe the part of `value` that has no JSON form, or return an empty string."""
     try:
         return _fault(value, "", ())
     except RecursionError:
-        return "it is nested too deeply"
+        return "the value is nested too deeply"
 
 
 def depicted(value: object) -> str:
-    """Return so much of a value that people can find it, whatever it is."""
+    """Return a bounded `repr` of any value, for use in error messages."""
     return _depiction.repr(value)[:DEPICTED_CHARS_MAX]
 
 
 class _Depiction(reprlib.Repr):
-    """`repr` with bounds, also where that of a value has none, or fails."""
+    """A length-limited `repr` that also copes with a value whose own `repr` fails."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -171,19 +168,19 @@ class _Depiction(reprlib.Repr):
         self.maxlevel = 4
 
     def repr_bytes(self, value: bytes, level: int) -> str:
-        """Return the beginning, and how long it is."""
+        """Return a prefix of the bytes and their total length."""
         if len(value) <= self.maxstring:
             return repr(value)
         return f"{value[: self.maxstring]!r}... of {len(value)} bytes"
 
     def repr_int(self, value: int, level: int) -> str:
-        """Return a number; Python has no text for very long ones."""
+        """Format an integer. Python refuses to convert very long ones to a string."""
         if value.bit_length() > _INT_BITS_SHOWN:
             return f"an integer of {value.bit_length()} bits"
         return super().repr_int(value, level)
 
     def repr_instance(self, value: Any, level: int) -> str:
-        """Return a dataclass field by field; `repr` would write all of each."""
+        """Format a dataclass field by field, so that the limits apply to each field."""
         if isinstance(value, type) or not dataclasses.is_dataclass(value) or level <= 0:
             return super().repr_instance(value, level)
         names = [field.name for field in dataclasses.fields(value)][: self.maxdict]
@@ -195,10 +192,12 @@ _depiction = _Depiction()
 
 
 def _fault(value: object, path: str, above: tuple[int, ...]) -> str:
-    """Look into a value; `above` has the ids of what it is in."""
+    """Search `value` for a fault. `above` holds its containers' IDs, to detect cycles."""
     where = f"{path}: " if path else ""
     if isinstance(value, str):
-        return "" if _is_unicode(value) else f"{where}{depicted(value)} has half a surrogate pair"
+        return (
+            "" if _is_unicode(value) else f"{where}{depicted(value)} contains an unpaired surrogate"
+        )
     if isinstance(value, float):
         return "" if math.isfinite(value) else f"{where}{float.__repr__(value)} is not a JSON value"
     if value is None or isinstance(value, int):
@@ -208,12 +207,14 @@ def _fault(value: object, path: str, above: tuple[int, ...]) -> str:
             return f"{where}{depicted(value)} has too many digits"
         return ""
     if id(value) in above:
-        return f"{where}it contains itself"
+        return f"{where}the value contains itself"
     above = (*above, id(value))
     if isinstance(value, dict):
         for key, item in value.items():
             if not isinstance(_key_form(key), str | int | float | None):
-                return f"{where}the key {depicted(key)} is {kind_name(key)}; keys are text"
+                return (
+                    f"{where}the key {depicted(key)} is {kind_name(key)}; JSON keys must be strings"
+                )
             inner = f"{path}.{key}" if path else str(key)
             if fault := _fault(key, path, above) or _fault(item, inner, above):
                 return fault
@@ -223,7 +224,7 @@ def _fault(value: object, path: str, above: tuple[int, ...]) -> str:
         return next(filter(None, faults), "")
     try:
         return _fault(form_of(value), path, above)
-    except Exception as error:  # a value's own code may have a part in it
+    except Exception as error:  # Conversion can run user code, which may raise anything.
         return f"{where}{text_of(error)}"
 
 
@@ -236,7 +237,7 @@ def _is_unicode(text: str) -> bool:
 
 
 def kind_name(value: object) -> str:
-    """Return the name of a value's type with its article, for sentences."""
+    """Return the name of a value's type with an indefinite article, for messages."""
     return with_article(type(value).__name__)
 
 

@@ -1,9 +1,9 @@
-"""JSON text of values and back, by orjson where that gives the same, else by the standard library.
+"""JSON encoding and parsing, with orjson where its result matches the standard library.
 
-orjson takes a fraction of the time, and differs in silence in two places: NaN becomes null, and
-whole numbers of more than 64 bits become floats. What might hold either, and whatever orjson
-refuses, goes the standard library's way, whose errors users then read. Where there is no orjson,
-everything does.
+orjson is much faster, but silently differs in two ways: it writes NaN as null, and it parses
+integers of more than 64 bits as floats. Input that might contain either, and input that orjson
+rejects, falls back to the standard library, so users always see the standard library's errors.
+Without orjson, the standard library handles everything.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from conveyor_sdk.values.json_forms import form_of, with_text_keys
 
 try:
     import orjson
-except ImportError:  # no wheel for this platform
+except ImportError:  # orjson has no wheel for this platform.
     orjson = None  # type: ignore[assignment]
 
 _SCALARS = frozenset({str, int, bool, type(None), UUID})
@@ -40,12 +40,12 @@ _decoder = json.JSONDecoder(parse_constant=_refuse)
 
 
 def dumps(value: object) -> bytes:
-    """Return the compact JSON text of a value; `json_forms.py` says what stands for which type.
+    """Encode a value as compact JSON, using the forms in `json_forms.py`.
 
     Raises:
-        ValueError: It has NaN, an infinity or half a surrogate pair.
-        TypeError: It has something that JSON has no form for.
-        RecursionError: It is nested too deeply.
+        ValueError: The value contains NaN, an infinity or an unpaired surrogate.
+        TypeError: Part of the value has no JSON form.
+        RecursionError: The value is nested too deeply.
     """
     if orjson is not None:
         try:
@@ -54,19 +54,20 @@ def dumps(value: object) -> bytes:
             pass
         else:
             if text.find(b"null") < 0 or _is_finite(value):
-                return b"".join((text, b""))  # a copy without the 4 KiB and more that orjson keeps
+                # Copy the result, because orjson over-allocates by 4 KiB or more.
+                return b"".join((text, b""))
     try:
         return _encode(value).encode()
-    except TypeError:  # a key may need its JSON form, for which the encoder has no hook
+    except TypeError:  # A key may need its JSON form, and the encoder has no hook for keys.
         return _encode(with_text_keys(value)).encode()
 
 
 def loads(text: bytes) -> object:
-    """Return the value of JSON text.
+    """Parse JSON text.
 
     Raises:
-        ValueError: It is not JSON, or has NaN or an infinity.
-        RecursionError: It is nested too deeply.
+        ValueError: The text is not JSON, or contains NaN or an infinity.
+        RecursionError: The text is nested too deeply.
     """
     if orjson is not None and not _has_long_number(text):
         try:
@@ -82,7 +83,7 @@ def loads(text: bytes) -> object:
 
 
 def loads_all(texts: Sequence[bytes]) -> list[object]:
-    """Return the values of many texts, in less time than `loads` takes for each; as that."""
+    """Parse many texts like `loads`, but faster than calling it for each."""
     if orjson is not None and not _has_long_number(b" ".join(texts)):
         try:
             return list(map(orjson.loads, texts))
@@ -95,7 +96,8 @@ def loads_exact(text: bytes) -> object:
     """Like `loads`, but a number with a fraction or an exponent is a `Decimal` with its digits."""
     try:
         return _exact_decoder()(text)
-    except ValueError:  # the standard library accepts a little more, and words the error
+    # The standard library accepts slightly more, and supplies the error message.
+    except ValueError:
         pass
     except ArithmeticError as error:
         raise ValueError("the exponent of a number is out of range") from error
@@ -122,14 +124,14 @@ def with_floats(value: Any) -> Any:
 
 
 def _has_long_number(text: bytes) -> bool:
-    """Whether it may have a whole number of more than 64 bits."""
+    """Return whether the text may contain an integer of more than 64 bits."""
     if native.COMPILED and type(text) is bytes:
         return native.payloads.has_digits(text, len(_LONG_NUMBER))
     return text.translate(_ZEROS_FOR_DIGITS).find(_LONG_NUMBER) >= 0
 
 
 def _is_finite(value: object) -> bool:
-    """Whether no null in the text stands for a number that is none; False also if unsure."""
+    """Return True only if the value certainly contains no NaN or infinity."""
     kind = type(value)
     if kind is float:
         return math.isfinite(value)  # type: ignore[arg-type]
@@ -149,4 +151,4 @@ _OPTIONS = (
     | orjson.OPT_PASSTHROUGH_DATETIME
     | orjson.OPT_PASSTHROUGH_SUBCLASS
 )
-"""What orjson would write in a form of its own it refuses with these."""
+"""These options make orjson reject the types that it would write in a different form."""

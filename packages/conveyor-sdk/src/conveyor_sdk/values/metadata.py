@@ -1,7 +1,7 @@
-"""What stands beside a record's value, checked where it is given.
+"""Validation of record metadata, at the point where user code supplies it.
 
-Text is natural for keys and headers, so a key may be text, which is sent as UTF-8. Whatever cannot
-be sent is refused with its name, what it is, and what to give instead. None is as good as nothing.
+A string key is encoded as UTF-8, and None counts as absent. Errors name the field, the value and
+the expected type.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ Metadata = tuple[Any, Any, Any, Any, Any]
 def checked_metadata(
     key: object, kind: object, headers: object, event_time: object, route: object
 ) -> Metadata:
-    """Return the metadata of a record as it is sent.
+    """Validate a record's metadata and return it in its wire form.
 
     Raises:
-        CodecError: A part of it cannot be.
+        CodecError: A field is invalid.
     """
     if event_time is not None:
         _check_event_time(event_time)
@@ -37,13 +37,13 @@ def checked_metadata(
 
 
 def checked_headers(headers: object) -> Mapping[str, str]:
-    """Return headers as they are sent.
+    """Validate headers and return them in their wire form.
 
     Raises:
-        CodecError: They are no mapping, or a name or a value is no text.
+        CodecError: The headers are not a mapping, or a name or value is not a string.
     """
     if type(headers) is not dict and not isinstance(headers, Mapping):
-        raise _refused("headers", headers, "a mapping of text to text")
+        raise _refused("headers", headers, "a mapping of strings to strings")
     for name, value in headers.items():
         if type(name) is str and type(value) is str and name.isascii() and value.isascii():
             continue
@@ -61,7 +61,7 @@ def _key(key: object) -> bytes:
         return bytes(key)
     if key is None:
         return b""
-    raise _refused("key", key, "text or bytes, for instance str(...)")
+    raise _refused("key", key, "a string or bytes, for example str(...)")
 
 
 def _text(name: str, value: object) -> str:
@@ -73,8 +73,8 @@ def _text(name: str, value: object) -> str:
         if isinstance(value, bytes):
             return value.decode()
     except UnicodeError as error:
-        raise CodecError(f"{name}: {depicted(value)} is no Unicode text") from error
-    raise _refused(name, value, "text, for instance str(...)")
+        raise CodecError(f"{name}: {depicted(value)} is not valid Unicode") from error
+    raise _refused(name, value, "a string, for example str(...)")
 
 
 def _check_event_time(moment: object) -> None:
@@ -82,10 +82,10 @@ def _check_event_time(moment: object) -> None:
         raise _refused("event_time", moment, "a datetime with a time zone")
     if moment.utcoffset() is None:
         raise CodecError(
-            f"event_time: {moment} has no time zone; give it one, as in datetime.now(UTC) or "
+            f"event_time: {moment} has no time zone; add one, as in datetime.now(UTC) or "
             "moment.replace(tzinfo=UTC)"
         )
 
 
 def _refused(name: str, value: object, instead: str) -> CodecError:
-    return CodecError(f"{name}: {depicted(value)} is {kind_name(value)}; give {instead}")
+    return CodecError(f"{name}: {depicted(value)} is {kind_name(value)}; expected {instead}")

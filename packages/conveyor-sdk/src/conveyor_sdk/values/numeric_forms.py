@@ -1,14 +1,12 @@
 """The JSON forms of NumPy and pandas values. Neither library is imported here.
 
-| value | in JSON |
-|---|---|
-| NumPy numbers and booleans | the number or boolean; `float32(0.1)` is `0.1` |
-| `datetime64`, `Timestamp` | ISO 8601 text, with nanoseconds if there are any |
-| `timedelta64`, `Timedelta` | seconds |
-| `NaT`, `pd.NA`, a masked item | null |
-| `ndarray`, `Index`, pandas arrays | an array |
-| a structured scalar, `Series`, `DataFrame` | an object, by field, index label or column |
-| `Period`, `Interval` | text |
+- NumPy numbers and booleans: the number or boolean; `float32(0.1)` is `0.1`.
+- `datetime64`, `Timestamp`: an ISO 8601 string, with nanoseconds if there are any.
+- `timedelta64`, `Timedelta`: seconds.
+- `NaT`, `pd.NA`, a masked item: null.
+- `ndarray`, `Index`, pandas arrays: an array.
+- A structured scalar, `Series`, `DataFrame`: an object, by field, index label or column.
+- `Period`, `Interval`: a string.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reads type hints: what a wrapper stands for, and the types of a class's fields."""
+"""Type hint inspection: unwrapping aliases and resolving the types of a class's fields."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def _resolved(kind: type) -> dict[str, Any]:
     """Resolve each hint separately if need be, so that a bad one does not hide the others."""
     try:
         return typing.get_type_hints(kind, include_extras=True)
-    except Exception:  # a hint is an arbitrary expression
+    except Exception:  # A hint is an arbitrary expression, so it can raise anything.
         return {
             name: _resolved_alone(owner, name, written)
             for owner in reversed(kind.__mro__)
@@ -98,7 +98,7 @@ def _resolved_alone(owner: type, name: str, written: object) -> Any:
     try:
         names = {owner.__name__: owner, **nested}
         return typing.get_type_hints(alone, localns=names, include_extras=True)[name]
-    except Exception as error:  # a hint is an arbitrary expression
+    except Exception as error:  # A hint is an arbitrary expression, so it can raise anything.
         _log.warning(
             "The type hint of %s.%s cannot be resolved (%s), so the field keeps its JSON value."
             " Define or import the type at module level, outside of `if TYPE_CHECKING`.",

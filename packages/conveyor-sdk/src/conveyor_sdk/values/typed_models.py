@@ -40,12 +40,12 @@ def is_pydantic(kind: type) -> bool:
 
 
 def validator_for(kind: Any, number: Callable[[Any], object], *, exact: bool) -> Callable[..., Any]:
-    """Return the function that makes a `kind` of a JSON value, or raises `ValueError`.
+    """Return a function that converts a JSON value to `kind` or raises `ValueError`.
 
     Args:
         kind: A class for which `is_pydantic` is true.
-        number: Returns what a `Decimal` field gets for a JSON number with a fraction.
-        exact: Such numbers arrive as `Decimal`.
+        number: Converts a fractional JSON number for a `Decimal` field.
+        exact: Whether fractional numbers arrive as `Decimal`.
     """
     if not hasattr(kind, "model_validate"):
         from pydantic import TypeAdapter  # noqa: PLC0415 - the hint has imported it

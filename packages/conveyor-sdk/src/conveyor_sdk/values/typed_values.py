@@ -35,12 +35,12 @@ from conveyor_sdk.values.type_hints import (
 _log = logging.getLogger("conveyor_sdk.typed_values")
 
 Maker = Callable[[Any], Any]
-"""Makes what a hint names of a JSON value; raises `Misfit`, or what a class of the user raises."""
+"""Converts a JSON value to a hinted type. Raises `Misfit`, or an error from the user's class."""
 
 _JSON_SCALARS = (str, int, float, bool)
 
 
-class Misfit(ValueError):  # noqa: N818 - it says what the value is
+class Misfit(ValueError):  # noqa: N818 - named for the value
     """A JSON value does not fit its hint; the message starts with the path of the value."""
 
     def __init__(self, why: str, path: str = "") -> None:
@@ -85,18 +85,18 @@ class _Rules(NamedTuple):
 
 
 def maker_for(hint: Any) -> Maker | None:
-    """Return what makes a value of type `hint`, or None if every JSON value is one already."""
+    """Return the converter for `hint`, or None if JSON values need no conversion."""
     make = maker_reading(hint, Numbers.FLOATS)
     return None if make is _same else make
 
 
 def maker_reading(hint: Any, numbers: Numbers) -> Maker:
-    """Return the maker of `hint` for JSON that was parsed in a given way."""
+    """Return the converter for `hint`, given how the parser represents numbers."""
     return _maker(hint, _Rules(numbers, f"A value of type {name_of(hint)}"))
 
 
 def is_supported(hint: Any) -> bool:
-    """Whether the SDK can make the outermost type of a hint."""
+    """Return whether the SDK can convert to the outermost type of a hint."""
     rules = _Rules(Numbers.FLOATS, "")
     return any(_builder(member, rules) is not None for member in members_of(hint))
 
@@ -184,7 +184,7 @@ def _member(hint: Any, rules: _Rules) -> Maker:
 
 
 def _builder(hint: Any, rules: _Rules) -> Callable[[], Maker] | None:
-    """Return what builds the maker of values other than null; None if the type is unknown."""
+    """Return a factory for the converter of non-null values, or None for an unknown type."""
     kind, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
     if kind is typing.Literal:
         allowed = f"one of {', '.join(map(depicted, arguments))}"

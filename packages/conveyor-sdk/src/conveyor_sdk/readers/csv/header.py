@@ -44,14 +44,14 @@ class Header(NamedTuple):
 
 
 class _Row(NamedTuple):
-    """A row that is not blank.
+    """A non-blank row.
 
     Attributes:
         line: The number of its first line.
-        cells: Without the empty ones at its end.
-        count: Of its cells, including those.
+        cells: Its cells, without trailing empty ones.
+        count: The number of cells, including trailing empty ones.
         text: Its first line.
-        after_blank: A blank row precedes it.
+        after_blank: Whether a blank row precedes it.
     """
 
     line: int
@@ -69,7 +69,7 @@ class _Row(NamedTuple):
 
     @property
     def filled(self) -> int:
-        """The number of cells that are not empty."""
+        """The number of non-empty cells."""
         return sum(map(bool, self.cells))
 
     @property
@@ -91,13 +91,13 @@ class _Row(NamedTuple):
 
 
 def find_header(lines: Sequence[str], delimiter: str = "", *, resumed: bool = False) -> Header:
-    """Return the header of a file; if all lines are blank, the line after them.
+    """Locate the header. If all lines are blank, return the line after them.
 
     Args:
         lines: The first lines of the file.
-        delimiter: If it is known.
-        resumed: Rows of the file were read before. If the first row is one of two possible
-            headers, it stays the header, as it was for release 0.2.0.
+        delimiter: The delimiter, if it is known.
+        resumed: Whether rows of the file were read before. If the first row is one of two possible
+            headers, it stays the header, as it was in release 0.2.0.
 
     Raises:
         AmbiguousHeaderError: Two lines may be the header, or the file seems to have none.

@@ -23,7 +23,7 @@ from conveyor_sdk.readers.csv.header import (
 from conveyor_sdk.readers.csv.text_lines import Line, NotTextError, TextLines
 
 FIELD_CHARACTERS_MAX = 16 * 1024 * 1024
-"""A quote that is never closed makes one field of the rest of the file."""
+"""Bounds the field that an unclosed quote would make of the rest of the file."""
 TAIL_BYTES = 64
 _SAMPLE_LINES = 100
 _IDLE_PIPE_S = 1.0
@@ -35,15 +35,15 @@ Cells = dict[str, Any]
 
 
 class CsvError(ValueError):
-    """The file cannot be read as CSV; the message lacks its subject, the file's name."""
+    """The file cannot be read as CSV. The caller prefixes the message with the file name."""
 
 
 @dataclass(frozen=True, slots=True)
 class CsvOptions:
-    """What the reader does not have to detect; see `csv_rows`.
+    """Options that override the reader's detection; see `csv_rows`.
 
     Attributes:
-        spell: Returns an option with a value as the user would write it, for messages.
+        spell: Formats an option and its value as the user would write them, for messages.
     """
 
     delimiter: str = ""
@@ -219,7 +219,7 @@ class CsvReader:
                 return
             where = f" (from line {start})" if self._counts_lines else ""
             raise CsvError(
-                f"has no row before byte {self.place}{where}: {error}. Check its quotes"
+                f"has a malformed row before byte {self.place}{where}: {error}. Check its quotes"
             ) from error
 
 

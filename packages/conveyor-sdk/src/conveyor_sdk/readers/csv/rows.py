@@ -1,13 +1,7 @@
-"""Rows of a CSV file, for a source that resumes where it stopped.
+"""`csv_rows`, which reads a CSV file from a resumable position.
 
-    @source(stable_offsets=True)
-    async def orders(resume):
-        for order, offset in csv_rows("orders.csv", resume, growing=True):
-            yield order, offset
-
-A row's offset has the byte position of its end, so resuming is fast however long the file is, and a
-checksum of the bytes before that position. If the file was replaced or changed there, the source
-cannot tell which rows are new: it reports that and skips nothing.
+A row's offset combines the byte position of its end with a checksum of the preceding bytes.
+Resuming is therefore fast for any file size, and detects a file that was replaced or changed there.
 """
 
 from __future__ import annotations
@@ -23,9 +17,9 @@ from conveyor_sdk.errors import Busy
 from conveyor_sdk.readers.csv.reader import TAIL_BYTES, CsvError, CsvOptions, CsvReader
 
 REST = ""
-"""The key of the cells that a row has beyond its columns."""
+"""The key that holds a row's extra cells."""
 SETTLED_S = 10.0
-"""The end of a growing file is complete if the file has not grown for so long."""
+"""The last line of a growing file counts as complete once the file has not grown for this long."""
 LOOK_AGAIN_S = 10.0
 _CHECK_BITS = 16
 _CHECK_MASK = (1 << _CHECK_BITS) - 1
@@ -33,7 +27,7 @@ _CHECK_MASK = (1 << _CHECK_BITS) - 1
 Row = dict[str, str | list[str] | None]
 
 _grown: dict[str, tuple[int, float]] = {}
-"""The size of each growing file that ends within a row, and since when it has had that size."""
+"""For each growing file that ends within a row: its size, and when that size was first seen."""
 
 
 def csv_rows(
@@ -46,27 +40,39 @@ def csv_rows(
     columns: Sequence[str] = (),
     encoding: str = "",
 ) -> Iterator[tuple[Row, int]]:
-    """Yield each row, as a dictionary by the names in the header, with its offset.
+    """Yield each row of a CSV file as a dictionary, with an offset to resume from.
+
+    ```python
+    @source(stable_offsets=True)
+    async def orders(resume):
+        for order, offset in csv_rows("orders.csv", resume, growing=True):
+            yield order, offset
+    ```
 
     Titles and comments above the header, blank rows and spaces after delimiters are skipped. The
-    missing cells of a short row are None; the extra cells of a long row are a list under `""`.
+    missing cells of a short row are None. The extra cells of a long row are a list under the key
+    `""`.
 
     Args:
-        path: Of the file.
-        resume: What the source was given.
-        growing: Rows are still appended, and an unbounded source calls this again for them. A last
-            line without a terminator is read only after the file has not grown for 10 s.
-        delimiter: By default what a line `sep=;` says, or else detected among `,` `;` tab `|`.
-        header_line: The number of the header's line, from 1; by default detected.
-        columns: The names of the columns. Without `header_line`, the file has no header.
-        encoding: By default what the byte order mark says, or else UTF-8 or Windows-1252.
+        path: The path of the file.
+        resume: The source's `resume` argument.
+        growing: Whether rows are still being appended. An unbounded source calls this function
+            again to read them. A last line without a terminator is read only after the file has not
+            grown for 10 s.
+        delimiter: The delimiter. By default it is taken from a `sep=;` line, or else detected among
+            comma, semicolon, tab and `|`.
+        header_line: The line number of the header, starting at 1. Detected by default.
+        columns: The column names. Unless `header_line` is also given, the file is taken to have no
+            header.
+        encoding: The text encoding. By default it is taken from the byte order mark, or else is
+            UTF-8 with a fallback to Windows-1252.
 
     Raises:
         Busy: The file is missing, is not CSV, has an ambiguous header, or was changed before the
-            position of `resume`.
+            position `resume`.
     """
     if isinstance(columns, str):
-        raise TypeError(f"columns is a list of names, not the string {columns!r}")
+        raise TypeError(f"columns must be a list of names, not the string {columns!r}")
     options = CsvOptions(delimiter, header_line, columns, encoding)
     try:
         with Path(path).open("rb") as file:
@@ -99,15 +105,15 @@ def _has_grown_lately(file: BinaryIO, path: str) -> bool:
 
 
 def _resume(reader: CsvReader, file: BinaryIO, offset: int) -> None:
-    """Continue after the row of an offset."""
+    """Verify the checksum in `offset`, and move the reader past that row."""
     place = offset >> _CHECK_BITS
     length = min(place, TAIL_BYTES)
     tail = os.pread(file.fileno(), length, place - length)
     if len(tail) < length or crc32(tail) & _CHECK_MASK != offset & _CHECK_MASK:
         raise CsvError(
-            f"was replaced, or changed above byte {place}, up to which it was read, so the source"
-            " cannot tell which rows are new. `conveyor seek PIPELINE --to start` reads and writes"
-            " all rows again"
+            f"was replaced, or changed before byte {place}, where reading stopped, so the source "
+            "cannot tell which rows are new. Run `conveyor seek PIPELINE --to start` to process "
+            "all rows again"
         )
-    if place > reader.place:  # earlier releases took titles for rows, and committed their offsets
+    if place > reader.place:  # Earlier releases read titles as rows and committed their offsets.
         reader.seek(place, tail)

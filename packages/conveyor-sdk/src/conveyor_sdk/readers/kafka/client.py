@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 WAIT_S = 5.0
 Settings = Mapping[str, str | int | float]
-"""Of librdkafka."""
+"""librdkafka configuration properties."""
 _MISSING = ("UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC", "LEADER_NOT_AVAILABLE")
 _NO_RESPONSE = ("_TRANSPORT", "_TIMED_OUT", "_TIMED_OUT_QUEUE", "_ALL_BROKERS_DOWN")
 
@@ -27,8 +27,8 @@ class TopicInfo(NamedTuple):
 
     Attributes:
         id: Changes when the topic is recreated. Empty if the brokers have no topic IDs.
-        partitions: How many.
-        replicas: Of its first partition.
+        partitions: The number of partitions.
+        replicas: The number of replicas of its first partition.
     """
 
     id: str = ""
@@ -55,22 +55,22 @@ class _ConnectionErrors:
 
 
 class Client:
-    """What producers and consumers of one cluster have in common. Threads may share it.
+    """The settings and admin client for one Kafka cluster. Thread-safe.
 
-    The requests raise `KafkaException` if Kafka is unavailable or denies them.
+    Its requests raise `KafkaException` if Kafka is unavailable or denies them.
 
     Args:
         who: The class that error messages name.
         servers: Bootstrap servers, as `host:port,host:port`.
-        config: Further settings of librdkafka.
+        config: Additional librdkafka properties.
 
     Attributes:
-        library: `confluent_kafka`.
-        config: The settings.
+        library: The `confluent_kafka` module.
+        config: The effective properties.
         log: Receives librdkafka's log.
 
     Raises:
-        DefinitionError: The extra `kafka` is not installed, or there is no such setting.
+        DefinitionError: The extra `kafka` is not installed, or a property is invalid.
     """
 
     def __init__(self, who: str, servers: str, config: Settings | None) -> None:
@@ -79,7 +79,7 @@ class Client:
             from confluent_kafka import admin  # noqa: PLC0415
         except ImportError as error:
             raise DefinitionError(
-                f"{who} needs confluent-kafka: pip install 'conveyor-sdk[kafka]'"
+                f"{who} needs confluent-kafka; install the extra conveyor-sdk[kafka]"
             ) from error
         self.library: ModuleType = confluent_kafka
         self.config: Settings = {
@@ -194,7 +194,7 @@ class Client:
         return {name: entry.value for name, entry in found.items() if entry.value is not None}
 
     def codes(self, *names: str) -> frozenset[int]:
-        """Return errors by their names."""
+        """Return the error codes with the given names."""
         return _codes(self.library.KafkaError, names)
 
     def _offset(self, topic: str, partition: int, which: object) -> int:

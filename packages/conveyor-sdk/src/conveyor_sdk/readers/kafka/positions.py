@@ -1,4 +1,4 @@
-"""What identifies a position in a Kafka partition, and the reasons why one is no longer valid."""
+"""Identifies a position in a Kafka partition, and explains why one is no longer valid."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class LogIdentity(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes) -> LogIdentity:
-        """Return what `encode` wrote; the empty identity for anything else."""
+        """Parse the result of `encode`. Any other data gives the empty identity."""
         match data.decode(errors="replace").split(":"):
             case ["kafka", topic_id, epoch, *_]:
                 return cls(topic_id, int(epoch) if epoch.isdecimal() else None)

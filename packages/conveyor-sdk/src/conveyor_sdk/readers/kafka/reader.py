@@ -1,9 +1,9 @@
-"""One consumer that reads partitions of a topic for an event loop.
+"""A Kafka consumer that reads partitions of one topic on behalf of an event loop.
 
-librdkafka's calls block, so they are made in a thread of their own: it alone touches the consumer.
-What the loop wants, partitions to read, to hold back or to leave, is done there between two calls.
-A partition whose messages nobody takes is held back; and while the loop has no time, the thread
-waits. So the memory for messages has a bound, whatever their size.
+librdkafka's calls block, so a dedicated thread owns the consumer. The loop queues commands (open,
+pause, resume or close a partition), which the thread runs between polls. A partition is paused when
+its buffer is full, and the thread waits while the loop is busy, so memory use is bounded for any
+message size.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
 
 COUNT_MAX, BYTES_MAX = 5_000, 16 * 1024 * 1024
-"""Messages of a partition that wait to be taken; above it no more are read until half are."""
+"""The buffer limits per partition. A full partition is paused until its buffer is half empty."""
 AT_ONCE = 1_000
 WAIT_S = 0.1
-"""For a message, before the thread looks at what is wanted."""
+"""How long the thread polls for a message before it checks for commands."""
 CHECK_S, IDLE_CHECK_S = 1.0, 10.0
 """How often the topic's ID is checked, with and without messages. librdkafka itself continues at
 its old offset in a recreated topic, and waits silently for a cluster that it cannot reach.
@@ -37,31 +37,31 @@ _INVALID_POSITION = ("_AUTO_OFFSET_RESET", "OFFSET_OUT_OF_RANGE", "_LOG_TRUNCATI
 SETTINGS = {
     "isolation.level": "read_committed",
     "queued.min.messages": 10_000,
-    "fetch.queue.backoff.ms": 20,  # by default a second, each time that so many are there
+    "fetch.queue.backoff.ms": 20,  # The default is one second, each time the queue is full.
     "queued.max.messages.kbytes": 16 * 1024,
     "topic.metadata.refresh.interval.ms": 60_000,
 }
 
 
 class Found(NamedTuple):
-    """What was read: perhaps nothing, where the partition ends with what was taken back."""
+    """The result of a poll. It has no messages if the partition ends in an aborted transaction."""
 
     messages: Sequence[Message]
     following: int
-    """The offset behind all that was read."""
+    """The offset after everything that was read."""
     size: int
     epoch: int | None
     """The leader epoch at `following`, if a gap precedes it and the epoch is known."""
 
 
 class _Partition:
-    """A partition that somebody reads.
+    """A partition that is being read.
 
     Attributes:
-        number: Of the partition.
-        offset: Where to begin; None: with the first message that there is.
-        identity: Of the log at `offset`.
-        following: The offset behind all that was found.
+        number: The partition number.
+        offset: The offset to start at, or None for the oldest message.
+        identity: The identity of the log at `offset`.
+        following: The offset after everything that was read.
     """
 
     def __init__(self, number: int, offset: int | None, identity: LogIdentity) -> None:
@@ -75,18 +75,18 @@ class _Partition:
         self.changed = asyncio.Event()
 
     def wait_more(self, share: float) -> bool:
-        """Whether more than a share of what may wait to be taken does."""
+        """Return whether the buffer is filled beyond the fraction `share` of its limits."""
         count = sum(len(one.messages) for one in self.found)
         return count > COUNT_MAX * share or sum(one.size for one in self.found) > BYTES_MAX * share
 
 
 class KafkaReader:
-    """Reads partitions as long as somebody wants one.
+    """Reads a topic's partitions in a thread that runs while any of them is open.
 
     Args:
-        client: To reach the cluster.
-        topic: Its name.
-        loop: The event loop that everything but the thread runs on.
+        client: The cluster's client.
+        topic: The topic name.
+        loop: The event loop on which everything except the thread runs.
     """
 
     def __init__(self, client: Client, topic: str, loop: asyncio.AbstractEventLoop) -> None:
@@ -95,26 +95,27 @@ class KafkaReader:
         self._loop = loop
         self._partitions: dict[int, _Partition] = {}
         self._wishes: deque[tuple[str, _Partition]] = deque()
-        """For the thread: to `open` a partition, `hold` it back, let it `go` on or `close` it."""
+        """Commands for the thread: `open`, `hold` (pause), `go` (resume) or `close` a partition."""
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
 
     def serves(self, loop: asyncio.AbstractEventLoop) -> bool:
-        """Whether this is for that loop."""
+        """Return whether this reader belongs to `loop`."""
         return self._loop is loop
 
     async def read(
         self, number: int, offset: int | None, identity: LogIdentity
     ) -> AsyncGenerator[Found, None]:
-        """Yield what is in a partition as it comes.
+        """Yield a partition's messages as they arrive.
 
         Raises:
             InvalidPositionError: The offset is out of range, or the log was truncated below it.
             Reject: The topic was recreated.
-            Busy: It does not let us read, or somebody else in this process reads the partition.
+            Busy: Kafka is unavailable or denies access, or this process is already reading the
+                partition.
         """
         if number in self._partitions:
-            raise Busy(f"partition {number} of {self._topic} is read already", after=1)
+            raise Busy(f"partition {number} of {self._topic} is already being read", after=1)
         partition = self._partitions[number] = _Partition(number, offset, identity)
         self._wish("open", partition)
         try:
@@ -142,7 +143,7 @@ class KafkaReader:
                 self._thread.start()
 
     def _run(self) -> None:
-        """Read until nobody wants a partition any more; the thread's own function."""
+        """Poll until no partition is open. This is the thread's main function."""
         assigned: dict[int, _Partition] = {}
         consumer: Consumer | None = None
         try:
@@ -159,7 +160,7 @@ class KafkaReader:
                     self._hand_over(consumer, found, assigned)
         except self._client.library.KafkaException as fault:
             self._give_up(assigned, self._client.busy(fault.args[0]))
-        except Exception as fault:  # nobody may wait for a thread that is gone
+        except Exception as fault:  # Readers must not be left waiting for a dead thread.
             self._give_up(assigned, fault)
         finally:
             if consumer is not None:
@@ -175,7 +176,7 @@ class KafkaReader:
                 raise failure
 
     def _has_ended(self, assigned: dict[int, _Partition]) -> bool:
-        """Whether nobody wants anything any more; then the next wish begins another thread."""
+        """Return whether the thread should exit. The next command then starts a new one."""
         with self._lock:
             if self._wishes or assigned:
                 return False
@@ -183,7 +184,7 @@ class KafkaReader:
             return True
 
     def _grant(self, consumer: Consumer, assigned: dict[int, _Partition]) -> None:
-        """Do what is wanted. A partition of another thread's consumer is none of this one's."""
+        """Run queued commands, ignoring those for partitions of an earlier consumer."""
         library = self._client.library
         while self._wishes:
             word, partition = self._wishes.popleft()
@@ -210,7 +211,7 @@ class KafkaReader:
     def _hand_over(
         self, consumer: Consumer, found: Sequence[Message], assigned: dict[int, _Partition]
     ) -> None:
-        """Give messages to the loop, and wait until it has them."""
+        """Pass messages to the loop, and wait until it has buffered them."""
         library, taken, parts = self._client.library, threading.Event(), []
         for number, messages in groupby(found, lambda message: message.partition()):
             if number in assigned:
@@ -232,7 +233,7 @@ class KafkaReader:
                 raise RuntimeError("the event loop is closed")
 
     def _give_up(self, assigned: dict[int, _Partition], error: Exception) -> None:
-        """Have all who read by this thread begin anew, with another one."""
+        """Fail this thread's partitions, so that their readers restart with a new thread."""
         with self._lock:
             self._thread = None
             failed = [*assigned.values(), *(one for word, one in self._wishes if word == "open")]
@@ -243,7 +244,7 @@ class KafkaReader:
                 partition.error = error
                 partition.changed.set()
 
-        with contextlib.suppress(RuntimeError):  # the loop is closed, and nobody waits
+        with contextlib.suppress(RuntimeError):  # If the loop is closed, no reader is waiting.
             self._loop.call_soon_threadsafe(tell)
 
     def _take(

@@ -1,4 +1,4 @@
-"""Kafka messages as records, and the headers that carry what one of the two cannot."""
+"""Converts Kafka messages to records, and defines the headers that bridge the two."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TOMBSTONE = "conveyor-tombstone"
 EVENT_TIME = "conveyor-event-time"
 """On a message whose timestamp is the time of writing: the event time, in Unix milliseconds."""
 RAW_TIMESTAMP = "conveyor-kafka-timestamp"
-"""On a record without an event time: the message's timestamp, which is no date."""
+"""On a record without an event time: the message's timestamp, which is not a valid date."""
 LOST_HEADERS = "conveyor-kafka-headers"
 """On a record whose message has headers that the client cannot read."""
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -71,7 +71,7 @@ class RecordMaker:
             self._milliseconds, self._time = milliseconds, _time(milliseconds)
         if self._time is None:
             headers[RAW_TIMESTAMP] = str(milliseconds)
-            problem = f"has the timestamp {milliseconds}, which is no date in milliseconds"
+            problem = f"has the timestamp {milliseconds}, which is not a valid date in milliseconds"
             self._warn(message, RAW_TIMESTAMP, problem, "an event time")
         return self._time
 

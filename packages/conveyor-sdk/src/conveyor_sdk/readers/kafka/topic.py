@@ -1,16 +1,4 @@
-"""A topic of Kafka as a source.
-
-    topic = KafkaTopic("localhost:9092", "orders")
-
-
-    @source(partitions=topic.partitions, stable_offsets=True)
-    async def orders(partition, resume):
-        async for record, offset in topic.records(partition, resume):
-            yield record, offset
-
-Offsets are Kafka's own, so a redelivered record can be deduplicated. Conveyor stores each
-partition's position, with the topic ID and the leader epoch, and uses no consumer group.
-"""
+"""`KafkaTopic`, which reads a Kafka topic from a source."""
 
 from __future__ import annotations
 
@@ -36,15 +24,29 @@ T = TypeVar("T")
 
 
 class KafkaTopic:
-    """A topic, of which a process may read any partitions. They share one consumer.
+    """Reads the partitions of a Kafka topic, for use in a source.
+
+    ```python
+    topic = KafkaTopic("localhost:9092", "orders")
+
+
+    @source(partitions=topic.partitions, stable_offsets=True)
+    async def orders(partition, resume):
+        async for record, offset in topic.records(partition, resume):
+            yield record, offset
+    ```
+
+    Offsets are Kafka's own, so a redelivered record can be deduplicated. Conveyor stores each
+    partition's position, with the topic ID and the leader epoch, and uses no consumer group. All
+    partitions that one process reads share one consumer.
 
     Args:
-        servers: Some of the cluster's brokers, as `host:port,host:port`.
-        name: Of the topic.
-        config: Further settings of librdkafka, such as `security.protocol` and `sasl.username`.
+        servers: Bootstrap servers, as `host:port,host:port`.
+        name: The topic name.
+        config: Additional librdkafka properties, such as `security.protocol` and `sasl.username`.
 
     Raises:
-        DefinitionError: The extra `kafka` is not installed, or there is no such setting.
+        DefinitionError: The extra `kafka` is not installed, or a property is invalid.
     """
 
     def __init__(self, servers: str, name: str, *, config: Settings | None = None) -> None:
@@ -55,13 +57,13 @@ class KafkaTopic:
         self._reader: KafkaReader | None = None
 
     async def partitions(self) -> list[str]:
-        """Return the names of the partitions: their numbers.
+        """Return the partition numbers as strings, for `@source(partitions=...)`.
 
-        A topic that is not there yet has the one that every topic has, and reading it says why
-        nothing comes.
+        A topic that does not exist yet is reported with partition 0, so that reading it reports the
+        missing topic.
 
         Raises:
-            Busy: Kafka is away, and was never asked before.
+            Busy: Kafka is unavailable, and no earlier result is known.
         """
         try:
             found = await self._asked(self._client.partitions)
@@ -79,18 +81,19 @@ class KafkaTopic:
     ) -> AsyncGenerator[tuple[Record[bytes], int], None]:
         """Yield each committed message as a record, with its offset.
 
-        The record has the message's key, headers and time. A tombstone has an empty value and the
-        header `conveyor-tombstone`. Pass `resume` and the offsets on unchanged: they carry the
-        topic ID and the leader epoch.
+        The record has the message's key, headers and timestamp. A tombstone has an empty value and
+        the header `conveyor-tombstone`. Pass `resume` and the offsets on unchanged, because they
+        carry the topic ID and the leader epoch.
 
         Args:
-            partition: One of `partitions`.
-            resume: What the source was given; None: from the first message that there is.
-            until_end: Stop where the partition ends at the moment; without it this waits for more.
+            partition: A name returned by `partitions`.
+            resume: The source's `resume` argument. If None, reading starts at the oldest message.
+            until_end: Stop at the current end of the partition instead of waiting for more
+                messages.
 
         Raises:
             Reject: Unread messages were deleted, or the topic was truncated or recreated.
-            Busy: There is no such topic, or Kafka does not let us read it.
+            Busy: The topic does not exist, or Kafka is unavailable or denies access.
         """
         number = int(partition)
         log = resume.log if isinstance(resume, LogOffset) else Log(b"")
@@ -99,7 +102,7 @@ class KafkaTopic:
         following = None if resume is None else int(resume)
         if (following or 0) == end:
             return
-        epoch: object = object()  # of `log`, once that has a message
+        epoch: object = object()  # The epoch of `log`, after its first message.
         make_record = self._maker.record
         try:
             async with aclosing(self._read(number, following, identity)) as reading:
