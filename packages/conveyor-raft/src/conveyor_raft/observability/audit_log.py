@@ -1,8 +1,7 @@
-"""The lines of the audit log: who did what, from where, and how it ended.
+"""The audit log: who made which call, from where, and with what outcome.
 
-One line for each call, when it has ended, by the logger `conveyor.audit`, with fields that programs
-can read: `who`, `address`, `method`, `what` and `outcome`. There are lines only of callers who have
-proved who they are.
+The logger `conveyor.audit` gets one line per completed call, with the structured fields `who`,
+`address`, `method`, `what` and `outcome`. Only authenticated callers are logged.
 """
 
 from __future__ import annotations
@@ -17,14 +16,14 @@ import grpc
 LOGGER = "conveyor.audit"
 FIELDS = ("who", "address", "method", "what", "outcome")
 WHAT_MAX = 1_000
-"""Characters of what is told of one call."""
+"""The maximum length of the `what` field."""
 
 _log = logging.getLogger(LOGGER)
-_log.setLevel(logging.INFO)  # also where the process says less: who makes it so stands here, too
+_log.setLevel(logging.INFO)  # Audit even if the process has a higher log level.
 
 
 def kind_of(error: BaseException) -> str:
-    """Return the outcome of a call that has ended with an error: the name of its class."""
+    """Return the outcome of a failed call, which is the name of the exception's class."""
     return type(error).__name__
 
 
@@ -38,7 +37,7 @@ def recorded(
     *,
     outcome_of: Callable[[BaseException], str] = kind_of,
 ) -> Iterator[None]:
-    """Write a line about what somebody does when it has ended, with how it did."""
+    """Log an operation and its outcome when the block exits."""
     outcome = "done"
     try:
         yield
@@ -54,5 +53,5 @@ def recorded(
 def audited(
     who: str | None, context: grpc.aio.ServicerContext[Any, Any], method: str, verb: str, what: str
 ) -> AbstractContextManager[None]:
-    """Have a call of the raft port recorded, if its caller is known."""
+    """Log a call on the Raft port, if its caller is authenticated."""
     return nullcontext() if who is None else recorded(who, context.peer(), method, verb, what)

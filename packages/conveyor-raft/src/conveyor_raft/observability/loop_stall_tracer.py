@@ -22,7 +22,7 @@ _FRAMES = 3
 
 
 class LoopStallTracer:
-    """Watches the thread in which it is entered, until it is left."""
+    """A context manager that watches the thread that enters it."""
 
     def __init__(self, stall_seconds: float = 1.0) -> None:
         self.stall_seconds = stall_seconds
@@ -30,7 +30,7 @@ class LoopStallTracer:
         self._beat = 0.0
         self._seen = ""
         self._left = threading.Event()
-        self._thread = threading.Thread(target=self._watch, name="raft witness", daemon=True)
+        self._thread = threading.Thread(target=self._watch, name="raft stall tracer", daemon=True)
 
     def __enter__(self) -> Self:
         self._watched = threading.get_ident()
@@ -38,7 +38,7 @@ class LoopStallTracer:
         try:
             self._thread.start()
         except RuntimeError as error:
-            _log.warning("Stall reports will not name the blocking code: %s", error)
+            _log.warning("stall reports will not name the blocking code: %s", error)
         return self
 
     def __exit__(
@@ -50,13 +50,13 @@ class LoopStallTracer:
         self._left.set()
 
     def beat(self) -> str:
-        """Give a sign of life; return where the loop was seen standing still since the last one."""
+        """Record a heartbeat, and return where the loop was blocked since the last one."""
         self._beat = time.monotonic()
         seen, self._seen = self._seen, ""
         return seen
 
     def look(self, now: float) -> None:
-        """Remember where the thread is if it has given no sign for too long."""
+        """Record the thread's stack if its heartbeat is overdue."""
         if now - self._beat >= self.stall_seconds and not self._seen:
             self._seen = where_is(self._watched)
 

@@ -1,13 +1,11 @@
-"""What a node measures of itself: plain numbers for `statistics()`, and OpenTelemetry metrics.
+"""A node's metrics, as plain numbers for `statistics()` and through OpenTelemetry.
 
-What for: an operator wants to know how long a commit and a flush take, how full the queues are, and
-how far the followers lag. The numbers go out through the OpenTelemetry API, so whatever the process
-has configured (or nothing) gets them; without `opentelemetry-api` only `statistics()` has them.
+Metrics are exported through the OpenTelemetry API, to whichever SDK the process configures. Without
+`opentelemetry-api`, they are available only from `statistics()`.
 
-Rules kept: nothing is measured per command, only per frame, flush and look; what the API observes
-(`GAUGES`, `COUNTERS`) is read when a reader asks, and costs nothing otherwise, and histograms are
-handed to the API from the moment that a reader is there; each name stands here once and in the
-table of the operations page, and a test holds both equal.
+Measurements are taken per frame and per flush, never per command. Gauges and counters are read only
+on collection, and histograms are recorded only once a reader exists. A test keeps the table in
+`docs/operate-raft.md` in sync with this module.
 """
 
 from __future__ import annotations
@@ -32,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Metric(NamedTuple):
-    """One metric: its unit, what it says, and the reading that it shows."""
+    """A metric's unit, its description, and its key in `readings`."""
 
     unit: str
     description: str
@@ -40,84 +38,90 @@ class Metric(NamedTuple):
 
 
 HISTOGRAMS: Mapping[str, Metric] = {
-    "raft.commit.duration": Metric("s", "From the leader's log to a majority's disks, per frame"),
-    "raft.apply.duration": Metric("s", "From agreed to in the state, per run of entries"),
-    "raft.flush.duration": Metric("s", "One write of the log, until it is durable"),
-    "raft.flush.size": Metric("By", "Entry bytes in one write of the log"),
-    "raft.snapshot.duration": Metric("s", "Taking a snapshot, until it is durable"),
+    "raft.commit.duration": Metric("s", "Time from the leader's append until a frame is committed"),
+    "raft.apply.duration": Metric("s", "Time from commit until a run of entries is applied"),
+    "raft.flush.duration": Metric("s", "Time until one log write is durable"),
+    "raft.flush.size": Metric("By", "Entry bytes in one log write"),
+    "raft.snapshot.duration": Metric("s", "Time to take a snapshot and make it durable"),
 }
 GAUGES: Mapping[str, Metric] = {
-    "raft.term": Metric("1", "The newest term that the node has seen", "term"),
+    "raft.term": Metric("1", "The latest term that the node has seen", "term"),
     "raft.leader": Metric("1", "1 on the leader", "is_leader"),
     "raft.leader.known": Metric("1", "1 while the node knows a leader", "leader_known"),
-    "raft.suspect": Metric("1", "1 while the node may have lost what it promised", "suspect"),
+    "raft.suspect": Metric("1", "1 while the node may have lost acknowledged data", "suspect"),
     "raft.members": Metric("1", "Members of the cluster", "members"),
     "raft.peers.connected": Metric("1", "Members that this node is connected to", "connected"),
-    "raft.log.last_index": Metric("1", "The last entry of the log", "last_index"),
-    "raft.log.commit_index": Metric("1", "The last agreed entry", "commit_index"),
-    "raft.log.applied_index": Metric("1", "The last entry in the state", "applied_index"),
+    "raft.log.last_index": Metric("1", "Index of the last log entry", "last_index"),
+    "raft.log.commit_index": Metric("1", "Index of the last committed entry", "commit_index"),
+    "raft.log.applied_index": Metric("1", "Index of the last applied entry", "applied_index"),
     "raft.log.entries": Metric("1", "Entries in the log", "log_entries"),
     "raft.log.size": Metric("By", "Bytes of the entries in the log", "log_bytes"),
-    "raft.snapshot.index": Metric("1", "The last entry in the snapshot", "snapshot_index"),
-    "raft.queue.proposals": Metric("1", "Proposals without an outcome", "open_proposals"),
-    "raft.queue.reads": Metric("1", "Reads without an answer", "open_reads"),
-    "raft.queue.inbox": Metric("1", "Messages that wait for the loop", "inbox"),
-    "raft.loop.lag": Metric("ms", "The latest that the event loop was of late", "loop_lag_ms"),
+    "raft.snapshot.index": Metric("1", "Index of the last entry in the snapshot", "snapshot_index"),
+    "raft.queue.proposals": Metric("1", "Pending proposals", "open_proposals"),
+    "raft.queue.reads": Metric("1", "Pending reads", "open_reads"),
+    "raft.queue.inbox": Metric("1", "Messages queued for the driver", "inbox"),
+    "raft.loop.lag": Metric("ms", "Highest recent lag of the event loop", "loop_lag_ms"),
 }
 COUNTERS: Mapping[str, Metric] = {
     "raft.proposals": Metric("1", "Accepted proposals", "proposals"),
-    "raft.proposals.refused": Metric("1", "Refused proposals", "proposals_refused"),
-    "raft.elections": Metric("1", "Elections that the node stood in", "campaigns"),
-    "raft.elections.won": Metric("1", "Elections that it won", "elections_won"),
+    "raft.proposals.refused": Metric("1", "Rejected proposals", "proposals_refused"),
+    "raft.elections": Metric("1", "Elections that the node started", "campaigns"),
+    "raft.elections.won": Metric("1", "Elections that the node won", "elections_won"),
     "raft.leadership.changes": Metric("1", "Changes of role, term or leader", "leadership_changes"),
-    "raft.quorum.lost": Metric("1", "Times a leader stepped down for lack of it", "quorums_lost"),
-    "raft.flushes": Metric("1", "Writes of the log", "flushes"),
-    "raft.messages.sent": Metric("1", "Messages to peers", "messages_sent"),
-    "raft.messages.dropped": Metric("1", "Messages that found no room", "messages_dropped"),
-    "raft.messages.overrun": Metric("1", "Those of peers that found none here", "messages_overrun"),
+    "raft.quorum.lost": Metric(
+        "1", "Times the leader stepped down without a quorum", "quorums_lost"
+    ),
+    "raft.flushes": Metric("1", "Log writes", "flushes"),
+    "raft.messages.sent": Metric("1", "Messages sent to peers", "messages_sent"),
+    "raft.messages.dropped": Metric("1", "Outgoing messages that were dropped", "messages_dropped"),
+    "raft.messages.overrun": Metric(
+        "1", "Incoming messages dropped by a full inbox", "messages_overrun"
+    ),
     "raft.snapshots.taken": Metric("1", "Snapshots taken", "snapshots_created"),
-    "raft.snapshots.failed": Metric("1", "Snapshots that the disk refused", "snapshots_failed"),
-    "raft.snapshots.sent": Metric("1", "Snapshots sent to late followers", "snapshots_sent"),
-    "raft.snapshots.installed": Metric("1", "Snapshots received", "snapshots_installed"),
+    "raft.snapshots.failed": Metric("1", "Snapshots that could not be written", "snapshots_failed"),
+    "raft.snapshots.sent": Metric("1", "Snapshots sent to lagging followers", "snapshots_sent"),
+    "raft.snapshots.installed": Metric(
+        "1", "Snapshots installed from the leader", "snapshots_installed"
+    ),
 }
 _OTHER_LEVELS: Mapping[str, str] = {
-    "heartbeat_gap_max_ms": "The longest time between two messages of the present leader",
-    "application_lag_ms": "How late the application of an isolated node is",
-    "tls_expires_at": "When the node's certificate ends, in Unix time",
+    "heartbeat_gap_max_ms": "Longest gap between two messages from the current leader",
+    "application_lag_ms": "Lag of the application of an isolated node",
+    "tls_expires_at": "Expiry of the node's certificate, in Unix time",
 }
 PEER_GAUGES: Mapping[str, Metric] = {
-    "raft.peer.lag": Metric("1", "Entries that a peer lacks, on the leader", "lag"),
+    "raft.peer.lag": Metric("1", "Entries that a peer is behind, reported by the leader", "lag"),
 }
 
 
 def is_level(name: str) -> bool:
-    """Tell whether a number of `statistics()` may fall: it says how much, not how often."""
+    """Return whether a value in `statistics()` is a gauge rather than a counter."""
     shown = {metric.reading for metric in GAUGES.values()}
     return name in shown or name in _OTHER_LEVELS or name.endswith("_max")
 
 
 def description_of(name: str) -> str:
-    """Say what a number of `statistics()` means."""
+    """Return the description of a value in `statistics()`."""
     for metric in (*GAUGES.values(), *COUNTERS.values()):
         if metric.reading == name:
             return metric.description
     for histogram, metric in HISTOGRAMS.items():
         key = Summary(histogram).key
         if name.startswith(f"{key}_"):
-            what = {"count": "how many", "sum": "all together", "max": "the most"}
+            what = {"count": "count", "sum": "sum", "max": "maximum"}
             return f"{metric.description}: {what[name.removeprefix(f'{key}_')]}"
     return _OTHER_LEVELS.get(name, name.replace("_", " "))
 
 
 class Observed(Protocol):
-    """A driver, as its readers see it."""
+    """The part of a driver that metric readers use."""
 
     identity: Identity
     core: RaftCore
     connected: set[NodeId]
 
     def statistics(self) -> dict[str, int]:
-        """Return counters and depths."""
+        """Return the counters and queue depths."""
         ...
 
 
@@ -130,21 +134,21 @@ class Sample(NamedTuple):
 
 
 def record_sample(sample: Sample) -> None:
-    """Hand a value to whoever reads metrics in this process."""
+    """Record a sample in this process's histogram, if a reader exists."""
     if _readers.present:
         _histograms[sample.name].record(sample.value, sample.attributes)
 
 
 def relay_samples(keep: Callable[[Sample], None]) -> None:
-    """From now on give what this process's nodes measure to `keep`, for `record_sample` elsewhere.
+    """Redirect this process's samples to `keep`, for `record_sample` in another process.
 
-    What is observed (`GAUGES`, `COUNTERS`) is for the other process to show.
+    The other process also exports the gauges and counters.
     """
     _readers.keep = keep
 
 
 class Summary:
-    """Number, sum and maximum of what has one name; seconds count as microseconds."""
+    """The count, sum and maximum of one histogram. Durations are kept in microseconds."""
 
     __slots__ = ("count", "factor", "key", "maximum", "name", "total")
 
@@ -156,7 +160,7 @@ class Summary:
         self.count = self.total = self.maximum = 0
 
     def add(self, value: float, attributes: Mapping[str, int | str]) -> None:
-        """Count one value, and hand it on if anybody reads metrics."""
+        """Add a value, and export it if a reader exists."""
         amount = int(value * self.factor)
         self.count += 1
         self.total += amount
@@ -168,7 +172,7 @@ class Summary:
 
 
 class NodeMetrics:
-    """The clocks of one node; make it known to the readers with `show`."""
+    """The latency measurements of one node. `show` registers it for export."""
 
     def __init__(self, identity: Identity) -> None:
         self._attributes: dict[str, int | str] = {
@@ -183,21 +187,21 @@ class NodeMetrics:
         self._snapshots = Summary("raft.snapshot.duration")
 
     def show(self, driver: Observed) -> None:
-        """Let metric readers look at the driver, until `hide`."""
+        """Export a driver's gauges and counters until `hide` is called."""
         if AVAILABLE:
             _instruments()
             _drivers[driver] = self._attributes
 
     def hide(self, driver: Observed) -> None:
-        """The driver has stopped."""
+        """Stop exporting a driver's metrics."""
         _drivers.pop(driver, None)
 
     def proposed(self, last: LogIndex) -> None:
-        """A frame that ends here was appended."""
+        """Start timing the commit of a frame that ends at `last`."""
         self._open.append((last, time.perf_counter()))
 
     def committed(self, commit_index: LogIndex) -> None:
-        """Everything up to here is agreed."""
+        """Record the commit latency of all frames up to `commit_index`."""
         waiting = self._open
         if not waiting or waiting[0][0] > commit_index:
             return
@@ -206,24 +210,24 @@ class NodeMetrics:
             self._commits.add(now - waiting.popleft()[1], self._attributes)
 
     def left_office(self) -> None:
-        """What was appended may be agreed under somebody else, or never."""
+        """Discard the pending commit timings after leadership was lost."""
         self._open.clear()
 
     def applied(self, seconds: float) -> None:
-        """What was agreed is in the state."""
+        """Record the duration of an apply."""
         self._applies.add(seconds, self._attributes)
 
     def flushed(self, seconds: float, size: int) -> None:
-        """A write is durable."""
+        """Record the duration and size of a write."""
         self._flushes.add(seconds, self._attributes)
         self._sizes.add(size, self._attributes)
 
     def snapshot_taken(self, seconds: float) -> None:
-        """A snapshot is durable."""
+        """Record the duration of a snapshot."""
         self._snapshots.add(seconds, self._attributes)
 
     def statistics(self) -> dict[str, int]:
-        """Return number, sum and maximum of what was measured; times in microseconds."""
+        """Return the count, sum and maximum of each measurement, with times in microseconds."""
         numbers: dict[str, int] = {}
         spreads = (self._commits, self._applies, self._flushes, self._sizes, self._snapshots)
         for spread in spreads:
@@ -235,7 +239,7 @@ class NodeMetrics:
 
 
 class HeartbeatGaps:
-    """The longest time between two messages of the present leader: how near an election was."""
+    """The longest gap between the leader's messages, which shows how near an election was."""
 
     def __init__(self) -> None:
         self.maximum_ms = 0
@@ -243,7 +247,7 @@ class HeartbeatGaps:
         self._heard = 0.0
 
     def heard(self, sender: NodeId, leader_id: NodeId | None) -> None:
-        """A message has come; with another leader the count begins anew."""
+        """Record a message. The maximum is reset when the leader changes."""
         if sender != leader_id:
             return
         now = time.monotonic()
@@ -255,11 +259,11 @@ class HeartbeatGaps:
 
 
 class _Readers:
-    """Whether anybody reads metrics: an SDK is there, or has asked for observations."""
+    """Tracks whether an SDK is installed or has requested observations."""
 
     present = False
     keep: Callable[[Sample], None] | None = None
-    """Takes the values of histograms, if another process shows them."""
+    """Receives histogram samples if another process exports them."""
 
 
 _readers = _Readers()
@@ -268,7 +272,7 @@ _histograms: dict[str, Histogram] = {}
 
 
 def readings(driver: Observed) -> dict[str, int]:
-    """Return everything that a gauge or counter shows of one driver."""
+    """Return the values of all gauges and counters of one driver."""
     core = driver.core
     membership, snapshot = core.membership, core.snapshot
     return {
@@ -287,7 +291,7 @@ def readings(driver: Observed) -> dict[str, int]:
 
 
 def _instruments() -> None:
-    """Make the instruments, once in a process; look whether there is an SDK behind them."""
+    """Create the instruments once per process, and detect whether an SDK is configured."""
     if not _histograms:
         _make(metrics.get_meter("conveyor_raft"))
     if type(metrics.get_meter_provider()).__module__.partition(".metrics")[0] != "opentelemetry":
@@ -319,7 +323,7 @@ def _callback(reading: str) -> Callable[[CallbackOptions], Iterable[Observation]
 
 
 def _looks() -> list[tuple[dict[str, int], Mapping[str, int | str]]]:
-    """Read all drivers; a reader asks from its own thread, so one that changes is left out."""
+    """Read all drivers from the reader's thread, skipping any that change meanwhile."""
     _readers.present = True
     looks = []
     for driver, attributes in list(_drivers.items()):

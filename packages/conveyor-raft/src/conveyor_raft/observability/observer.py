@@ -1,10 +1,8 @@
-"""The observer of a driver: what passes through the loop becomes spans, measures and events.
+"""Turns the driver's activity into spans, metrics and events.
 
-What for: the driver calls one object at each step, and does not know what is made of it. Spans are
-`telemetry`'s, numbers `measures`', what happened `events`'.
-
-Rules kept: nothing here decides anything, waits or raises; untraced work costs a look at an empty
-dict, and the rest is paid per frame and flush.
+The driver calls one observer at each step and does not depend on `telemetry`, `metrics` or the
+event codes directly. The observer never makes decisions, blocks or raises. Untraced work costs one
+check of an empty dict, and everything else is paid per frame or flush.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ from conveyor_raft.transport.base import EntryTrace
 
 
 class Observer:
-    """Sees one driver work."""
+    """Observes one driver."""
 
     def __init__(self, identity: Identity, events: EventLog) -> None:
         look_for_tracing()
@@ -45,48 +43,48 @@ class Observer:
         self._generation = 0
 
     def proposed(self, answer: Proposed, traceparents: Sequence[str | None]) -> None:
-        """A frame of proposals was appended."""
+        """Record that a frame of proposals was appended."""
         self.measures.proposed(answer.last_index)
         if any(traceparents):
             self.marks.add(frame_traces(answer.first_index, traceparents), leading=True)
 
     def received(self, messages: Sequence[Message], traces: Sequence[EntryTrace]) -> None:
-        """Messages of a peer have arrived."""
+        """Record messages from a peer."""
         if traces:
             self.marks.add(traces, leading=False)
         self.marks.received(messages)
 
     def sending(self, message: Message) -> Sequence[EntryTrace]:
-        """A message leaves; return the traces that go with it."""
+        """Record an outgoing message and return the traces to send with it."""
         return self.marks.sent(message)
 
     def writing(self, write: Write) -> None:
-        """A write is handed to the disk."""
+        """Record the start of a write."""
         self._began = time.perf_counter()
         self._bytes = sum([frame.size for frame in write.frames])
 
     def written(self) -> None:
-        """That write is durable."""
+        """Record that the current write is durable."""
         self.measures.flushed(time.perf_counter() - self._began, self._bytes)
 
     def durable(self, index: LogIndex) -> None:
-        """The log is durable up to here."""
+        """Record that the log is durable up to `index`."""
         if self.marks.open:
             self.marks.flushed(index)
 
     def committed(self, index: LogIndex) -> None:
-        """Everything up to here is agreed, and goes to the state machine."""
+        """Record that the entries up to `index` are committed and about to be applied."""
         self._agreed = time.perf_counter()
         self.measures.committed(index)
         if self.marks.open:
             self.marks.committed(index)
 
     def applied(self) -> None:
-        """What was agreed last is in the state."""
+        """Record that the committed entries were applied."""
         self.measures.applied(time.perf_counter() - self._agreed)
 
     def told(self, soft: SoftState) -> None:
-        """Role, term or leader changed."""
+        """Record a change of role, term or leader."""
         before, self._soft = self._soft, soft
         if before is None or before.term != soft.term:
             self.marks.clear()
@@ -103,32 +101,32 @@ class Observer:
             self.events.tell(RaftEvent.LOST_LEADER, term=soft.term)
 
     def stands(self, standing: MembershipStatus) -> None:
-        """The node is something else to its cluster than before."""
+        """Record a change of this node's membership status."""
         if standing is MembershipStatus.REMOVED:
             self.events.tell(RaftEvent.REMOVED)
         else:
             self.events.tell(RaftEvent.STANDING_CHANGED, standing=standing.value)
 
     def members(self, members: Sequence[Member]) -> None:
-        """Another membership is in force."""
+        """Record a new membership."""
         named = ", ".join(str(member.node_id) for member in members)
         self.events.tell(RaftEvent.MEMBERS_CHANGED, members=named)
 
     def snapshot_begins(self) -> None:
-        """The state was captured."""
+        """Record that the state was captured for a snapshot."""
         self._snapshot_began = time.perf_counter()
 
     def snapshot_taken(self, index: LogIndex) -> None:
-        """That snapshot is durable, and counts."""
+        """Record that the snapshot is durable."""
         self.measures.snapshot_taken(time.perf_counter() - self._snapshot_began)
         self.events.tell(RaftEvent.SNAPSHOT_TAKEN, index=index)
 
     def snapshot_failed(self, index: LogIndex, error: Exception) -> None:
-        """The disk refused it."""
+        """Record that the snapshot could not be written."""
         self.events.tell(RaftEvent.SNAPSHOT_FAILED, index=index, reason=str(error))
 
     def generation(self, number: int) -> None:
-        """The state is of this generation."""
+        """Record the state's generation, with an event if it changed."""
         if number != self._generation:
             if self._generation:
                 self.events.tell(RaftEvent.GENERATION_BEGAN, generation=number)

@@ -1,18 +1,17 @@
-"""One trace from a proposal to every node that applies it, through the OpenTelemetry API alone.
+"""Traces a proposal across all nodes, using only the OpenTelemetry API.
 
-What for: the caller's span goes on in `raft.propose`; each frame of the log carries the W3C trace
-parents of the proposals in it to the followers, and the steps of the frame become their children:
+`raft.propose` is a child of the caller's span. Each frame carries the W3C trace parents of its
+proposals to the followers, and these spans become their children:
 
-* `raft.flush`, on every node: from its arrival until it is durable there;
-* `raft.replicate`, on the leader, one for each peer: from sending until the peer holds it durably;
-* `raft.commit`, on the leader: from its own flush until a majority has it;
-* `raft.apply`, on every node: in the state machine.
+* `raft.flush`, on every node: from the frame's arrival until it is durable.
+* `raft.replicate`, on the leader for each peer: from sending until the peer has stored it.
+* `raft.commit`, on the leader: from its own flush until the frame is committed.
+* `raft.apply`, on every node: the time in the state machine.
 
-Rules kept: one context for each trace in a frame, not for each entry; nothing is recorded, kept or
-sent for a proposal outside a recorded trace. Where nothing in the process records spans, a proposal
-pays for a look at the loaded modules, else for a look-up of the current context; without the
-package `opentelemetry-api` (the extra `telemetry`) there is nothing to pay for. What is remembered
-is bounded, and a forgotten mark costs a span, not correctness.
+A frame carries one context per trace, not per entry. Nothing is recorded or sent for a proposal
+outside a recorded trace. Such a proposal costs one lookup in `sys.modules` if the process has no
+tracing SDK, and one context lookup otherwise. Without `opentelemetry-api` (the `telemetry` extra)
+it costs nothing. The trace state is bounded, and evicting a mark only loses a span.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ _TRACE_ID = slice(3, 35)
 
 
 def propose_span(node_id: NodeId) -> Span | None:
-    """Begin the span of one proposal as a child of the caller's; None outside of a recorded one."""
+    """Start a proposal's span, or return None if the caller's span is not recording."""
     if not AVAILABLE or (_SDK not in modules and not _elsewhere.recording):
         return None
     if not get_current() or not trace.get_current_span().is_recording():
@@ -59,32 +58,32 @@ def propose_span(node_id: NodeId) -> Span | None:
 
 
 class _SpanRelay:
-    """Whether spans are recorded by something other than OpenTelemetry's own SDK."""
+    """Tracks whether something other than the OpenTelemetry SDK records spans."""
 
     recording = False
     keep: Callable[[FinishedSpan], None] | None = None
-    """Takes the spans of this process, if another one records them."""
+    """Receives this process's spans if another process records them."""
 
 
 _elsewhere = _SpanRelay()
 
 
 def look_for_tracing() -> None:
-    """See who records spans in this process; call it when a node starts."""
+    """Detect the tracer provider. Call this when a node starts."""
     if AVAILABLE:
         provider = type(trace.get_tracer_provider()).__module__
         _elsewhere.recording = not provider.startswith("opentelemetry.trace")
 
 
 def traceparent_of(span: Span) -> str:
-    """Return what the frame carries."""
+    """Return a span's W3C trace parent."""
     return _traceparent(span.get_span_context())
 
 
 def frame_traces(first: LogIndex, traceparents: Iterable[str | None]) -> Sequence[EntryTrace]:
-    """Return the contexts of a frame whose entries have these: one for each trace, a few at most.
+    """Return a bounded number of trace contexts for a frame, one per trace.
 
-    Each stands at the first entry of its trace.
+    Each context is attached to the first entry of its trace.
     """
     found: dict[str, EntryTrace] = {}
     for offset, traceparent in enumerate(traceparents):
@@ -97,7 +96,7 @@ def frame_traces(first: LogIndex, traceparents: Iterable[str | None]) -> Sequenc
 
 @dataclass(slots=True)
 class _Mark:
-    """One trace at one entry; what is not known yet is 0 or absent."""
+    """The progress of one traced entry. Times that are not known yet are 0 or absent."""
 
     traceparent: str
     since: int
@@ -105,11 +104,11 @@ class _Mark:
     flushed: int = 0
     committed: bool = False
     sent: dict[NodeId, int] = field(default_factory=dict)
-    """When it was sent to whom, until they have it."""
+    """The send time for each peer that has not acknowledged the entry yet."""
 
 
 class FinishedSpan(NamedTuple):
-    """A step of a frame, as a child of the span that its trace parent names; times in ns."""
+    """A completed child span of `traceparent`, with times in nanoseconds."""
 
     name: str
     traceparent: str
@@ -119,7 +118,7 @@ class FinishedSpan(NamedTuple):
 
 
 def record_span(span: FinishedSpan) -> None:
-    """Hand a span to whoever records spans in this process."""
+    """Record a completed span with this process's tracer."""
     parent = _span_context(span.traceparent) if AVAILABLE else None
     if parent is not None:
         context = trace.set_span_in_context(trace.NonRecordingSpan(parent))
@@ -129,22 +128,22 @@ def record_span(span: FinishedSpan) -> None:
 
 
 def relay_spans(keep: Callable[[FinishedSpan], None]) -> None:
-    """From now on give the spans of this process's nodes to `keep`, for `record_span` elsewhere."""
+    """Redirect this process's spans to `keep`, for `record_span` in another process."""
     _elsewhere.keep = keep
 
 
 class TraceMarks:
-    """Which entries belong to a trace, until they are applied. Empty ones are false."""
+    """The traced entries that have not been applied yet. False if there are none."""
 
     def __init__(self, node_id: NodeId) -> None:
         self._node_id = node_id
         self.open: dict[EntryTrace, _Mark] = {}
-        """Look whether it holds anything before asking for more; mostly it does not."""
+        """Usually empty, so callers on the hot path check it before calling any method."""
 
     def add(self, traces: Iterable[EntryTrace], *, leading: bool) -> None:
-        """Remember traces of entries that are on their way to this node's disk.
+        """Start tracking traced entries that are about to be written.
 
-        Beyond the bound the oldest are forgotten.
+        The oldest marks are evicted when there are too many.
         """
         now = time.time_ns()
         marks = self.open
@@ -161,7 +160,7 @@ class TraceMarks:
         return [key for key in self.open if first <= key.entry_index <= last]
 
     def sent(self, message: Message) -> Sequence[EntryTrace]:
-        """A message leaves: return what it must carry."""
+        """Record an outgoing message and return the traces that it must carry."""
         if not isinstance(message.body, AppendEntries):
             return ()
         traces = self.of(message.body.frames)
@@ -172,7 +171,7 @@ class TraceMarks:
         return traces
 
     def received(self, messages: Iterable[Message]) -> None:
-        """Record `raft.replicate` for what a peer says that it holds."""
+        """Record `raft.replicate` for the entries that a peer acknowledged."""
         for message in messages:
             if isinstance(message.body, AppendAck):
                 peer = message.sender
@@ -181,23 +180,23 @@ class TraceMarks:
                         self._record("raft.replicate", mark, since, peer=peer)
 
     def flushed(self, last: LogIndex) -> None:
-        """Record `raft.flush` for what has just become durable."""
+        """Record `raft.flush` for the entries that have just become durable."""
         for mark in self._each(last):
             if not mark.flushed:
                 mark.flushed = time.time_ns()
                 self._record("raft.flush", mark, mark.since)
 
     def committed(self, last: LogIndex) -> None:
-        """Record `raft.commit` on the leader for what a majority holds."""
+        """Record `raft.commit` on the leader for newly committed entries."""
         for mark in self._each(last):
             if mark.leading and not mark.committed:
                 mark.committed = True
                 self._record("raft.commit", mark, mark.flushed or time.time_ns())
 
     def applied(self, first: LogIndex, last: LogIndex, since: int) -> None:
-        """Record `raft.apply` for the range, and forget what is complete.
+        """Record `raft.apply` for a range, and drop the completed marks.
 
-        A leader goes on to listen for the slower peers of the newest few.
+        The leader keeps the latest few marks, to record replication to slower peers.
         """
         lingering = []
         for key in [key for key in self.open if key.entry_index <= last]:
@@ -212,7 +211,7 @@ class TraceMarks:
             del self.open[key]
 
     def clear(self) -> None:
-        """Forget everything: another term begins, and indexes may come to mean other entries."""
+        """Drop all marks, because indexes can refer to other entries in a new term."""
         self.open.clear()
 
     def __bool__(self) -> bool:

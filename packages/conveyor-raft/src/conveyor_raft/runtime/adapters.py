@@ -1,6 +1,6 @@
-"""Which storage and which transport a node has if it is given none: those that its config asks for.
+"""Creates the default storage and transport from a node's configuration.
 
-Rules kept: what only some need is imported when it is asked for, and its absence names the extra.
+Optional dependencies are imported on demand. If one is missing, the error names the extra.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ if TYPE_CHECKING:
 
 
 def storage_of(config: RaftConfig) -> LogStorage:
-    """Return the storage that the config asks for."""
+    """Create the storage that the configuration specifies."""
     if config.data_dir is None:
         return MemoryLogStorage()
     return SQLiteLogStorage(config.data_dir)
 
 
 def transport_of(config: RaftConfig, network: RaftNetwork) -> RaftTransport:
-    """Return the transport that the config asks for."""
+    """Create the transport that the configuration specifies."""
     listen = config.listen_address or network.own_address
     for address in [*([] if listen is None else [listen]), *network.listed]:
         if not is_host_and_port(address):
-            raise FormationError(f"{address!r} is no address of a node; write it as host:port")
+            raise FormationError(f"{address!r} is not a valid node address; use host:port")
     if listen is not None:
         return GrpcTransport(
             listen,
@@ -52,14 +52,14 @@ def transport_of(config: RaftConfig, network: RaftNetwork) -> RaftTransport:
 
 
 def credentials_of(config: RaftConfig) -> Credentials | None:
-    """Return the certificate that the config names, read and checked."""
+    """Load and validate the configured certificate, if there is one."""
     if config.tls is None:
         return None
     try:
         from conveyor_raft.transport.credentials import Credentials  # noqa: PLC0415 - an extra
     except ImportError as error:
         raise TlsError(
-            "RaftConfig.tls needs the package cryptography; install conveyor-raft[tls]"
+            "RaftConfig.tls requires the cryptography package; install conveyor-raft[tls]"
         ) from error
     credentials = Credentials(config.tls, NodeId(config.node_id))
     credentials.refuse(config.refused_nodes)

@@ -1,9 +1,8 @@
-"""`AdminService`: what an operator asks a running node, on its raft port.
+"""`AdminService`: the operator API on a node's Raft port.
 
-Rules kept: looking costs the node nothing but the look; what changes something (who leads, and who
-belongs to the cluster) is the node's own method with its own refusals. Where nodes speak by
-certificate, so do operators: any node's certificate will do, unless that node is refused; what they
-change is in the `audit_log`.
+Status requests have no side effects. Leadership transfers and membership changes call the node's
+own methods and fail in the same ways. With mutual TLS, an operator authenticates with the
+certificate of any node that is not in `refused_nodes`, and changes are written to the audit log.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ class AdminNode(BackupNode, Protocol):
 
 
 def serve_operators(node: AdminNode, server: grpc.aio.Server, check: Check) -> None:
-    """Add to a server what operators ask a node: its status, and its backups if it has a place."""
+    """Add the admin service to a server, and the backup service if there is a directory."""
     admin_pb2_grpc.add_RaftAdminServicer_to_server(AdminService(node, check=check), server)
     if node.config.backup_dir is not None or node.config.data_dir is not None:
         backups = BackupServiceImpl(node, check=check)
@@ -57,7 +56,7 @@ def serve_operators(node: AdminNode, server: grpc.aio.Server, check: Check) -> N
 
 
 class AdminService(admin_pb2_grpc.RaftAdminServicer):
-    """Answers for one node; `check` says who may call."""
+    """The admin service of one node. `check` authorizes each call."""
 
     def __init__(self, node: AdminNode, *, check: Check = everybody) -> None:
         self._node = node
@@ -66,7 +65,7 @@ class AdminService(admin_pb2_grpc.RaftAdminServicer):
     async def GetStatus(  # noqa: N802
         self, request: pb.GetStatusRequest, context: _Context
     ) -> pb.GetStatusResponse:
-        """Return one picture of the node."""
+        """Return the node's status and recent events."""
         await self._admit(context)
         node = self._node
         response = encode_status(node.status())
@@ -79,11 +78,11 @@ class AdminService(admin_pb2_grpc.RaftAdminServicer):
     async def TransferLeadership(  # noqa: N802
         self, request: pb.TransferLeadershipRequest, context: _Context
     ) -> pb.TransferLeadershipResponse:
-        """Hand leadership over."""
+        """Transfer leadership."""
         who = await self._admit(context)
         heir = f"node {request.to}" if request.to else "any node"
         try:
-            with audited(who, context, "TransferLeadership", "hand leadership to", heir):
+            with audited(who, context, "TransferLeadership", "transfer leadership to", heir):
                 leader_id = await self._node.transfer_leadership(request.to or None)
         except RaftError as error:
             await refuse(context, error)
@@ -92,7 +91,7 @@ class AdminService(admin_pb2_grpc.RaftAdminServicer):
     async def ChangeMembership(  # noqa: N802
         self, request: pb.ChangeMembershipRequest, context: _Context
     ) -> pb.ChangeMembershipResponse:
-        """Change who belongs to the cluster."""
+        """Change the membership."""
         who = await self._admit(context)
         change = MembershipChange(
             add=tuple(map(decode_member, request.add)),
@@ -108,7 +107,7 @@ class AdminService(admin_pb2_grpc.RaftAdminServicer):
         return pb.ChangeMembershipResponse()
 
     def _updated(self, wire: raft_pb2.Member) -> Member:
-        """Return a member with its new addresses; without a client address it keeps its own."""
+        """Decode an updated member. An empty client address keeps the current one."""
         now = decode_member(wire)
         before = {member.node_id: member.client_address for member in self._node.members}
         return now._replace(client_address=now.client_address or before.get(now.node_id, ""))
@@ -131,7 +130,7 @@ def _in_words(change: MembershipChange) -> str:
 
 
 def encode_status(status: RaftStatus) -> pb.GetStatusResponse:
-    """Return a picture of a node as a message."""
+    """Convert a node's status to a message."""
     return pb.GetStatusResponse(
         node_id=status.node_id,
         cluster_id=status.cluster_id,
@@ -168,7 +167,7 @@ def encode_status(status: RaftStatus) -> pb.GetStatusResponse:
 
 
 def encode_event(record: EventRecord) -> pb.EventRecord:
-    """Return an event as a message."""
+    """Convert an event to a message."""
     return pb.EventRecord(
         code=record.event.code,
         name=record.event.name.lower(),

@@ -1,10 +1,11 @@
-"""The apply lane: committed entries into the state machine, results to whoever waits.
+"""Applies committed entries to the state machine and delivers the results.
 
-Rules kept: entries are applied in order, one at a time, on the event loop; after a few milliseconds
-the loop gets its turn, so that a long run of entries delays no heartbeat. What takes less is
-applied while it is handed over, because a task that wakes up for it costs more than most commands.
-A `CommandRejected` is a result like any other. Every other exception of the state machine ends the
-node: nobody can say whether the other nodes would have failed in the same place.
+Entries are applied in order on the event loop. The applier yields every few milliseconds, so that a
+long run of entries does not delay heartbeats. Shorter runs are applied inline, because waking a
+task costs more than most commands.
+
+`CommandRejected` is a normal result. Any other exception from the state machine stops the node,
+because the other nodes may not have failed in the same way.
 """
 
 from __future__ import annotations
@@ -33,19 +34,25 @@ S = TypeVar("S")
 _SLICE_SECONDS = 0.002
 _BATCH_ENTRIES = 256
 _STRIDE_ENTRIES_MAX = 32
-"""So many entries at most are applied between two looks at the clock; each look costs about as much
-as a cheap entry. It begins with one, and doubles as long as there is time left."""
+"""The maximum number of entries applied between two clock reads.
+
+A clock read costs about as much as a cheap entry. The stride starts at one and doubles while the
+time slice lasts.
+"""
 _FAILURES = (Exception, asyncio.CancelledError)
-"""Of a state machine. One that asks a cancelled future has failed, and nobody has cancelled the
-node."""
+"""The exceptions that count as a state machine failure.
+
+`CancelledError` is included because a state machine can get it from a canceled future even though
+the node was not canceled.
+"""
 
 Range = tuple[LogIndex, LogIndex, list[Frame]]
-"""The first entry, the last one, and the frames that hold them."""
+"""The first index, the last index and the frames that contain them."""
 Work = SnapshotMeta | Range
 
 
 class Applier(Generic[C, R, S]):
-    """Owns the state machine. `done` is called after each piece of work, with that work."""
+    """Owns the state machine, and calls `done` with each completed piece of work."""
 
     def __init__(
         self,
@@ -56,27 +63,28 @@ class Applier(Generic[C, R, S]):
     ) -> None:
         self.state_machine = state_machine
         self.index = LogIndex(0)
-        """What the state stands at; an entry that is being applied is not counted yet."""
+        """The index of the last completely applied entry."""
         self._waiters = waiters
         self._marks = marks
         self._done = done
-        # The core hands out the next work when this one is done: at most an install and a range.
+        # The core issues new work only when the previous work is done, so this holds at most one
+        # snapshot and one range.
         self._work: deque[Work] = deque()
         self._begun: Iterator[None] | None = None
-        """What is left of the first range, if that was begun while it was handed over."""
+        """The remainder of the first range, if `add` started it inline."""
         self._since_ns = 0
         self._wake = asyncio.Event()
 
     @property
     def idle(self) -> bool:
-        """Whether the state machine is between two entries, with nothing to do."""
+        """Whether no work is queued or in progress."""
         return not self._work
 
     async def restore(self, meta: SnapshotMeta, snapshots: SnapshotStore) -> None:
-        """Put the state machine where the snapshot was taken.
+        """Restore the state machine from a snapshot.
 
         Raises:
-            InvariantViolation: it does not take the snapshot.
+            InvariantViolation: The state machine failed to restore it.
         """
         with await snapshots.open(meta) as snapshot:
             restore_from = restorer(self.state_machine)
@@ -87,22 +95,22 @@ class Applier(Generic[C, R, S]):
                     self.state_machine.restore(await asyncio.to_thread(snapshot.file.read))
             except Exception as error:
                 raise InvariantViolation(
-                    f"the state machine cannot restore the snapshot of entry {meta.index}"
-                    f" ({type(error).__name__}: {error}). Its bytes are whole: correct `restore`,"
-                    " or run the release that wrote them, and start the node again"
+                    f"the state machine cannot restore the snapshot at index {meta.index} "
+                    f"({type(error).__name__}: {error}); the snapshot is intact, so fix `restore` "
+                    "or run the release that wrote it, and restart the node"
                 ) from error
         self.index = meta.index
 
     def capture(self) -> Captured | Awaitable[Captured]:
-        """Capture the state as it is now; the applier must be idle.
+        """Capture the current state. The applier must be idle.
 
         Raises:
-            InvariantViolation: the state machine has failed.
+            InvariantViolation: The state machine failed.
         """
         return capture_state(self.state_machine, self.index)
 
     def add(self, work: Work) -> None:
-        """Do what the core has handed out, or queue what is left of it after a moment."""
+        """Start work from the core inline, and queue what does not fit in one time slice."""
         if not self._work and not isinstance(work, SnapshotMeta):
             self._begun = self._begin(work)
             if self._begun is None:
@@ -111,7 +119,7 @@ class Applier(Generic[C, R, S]):
         self._wake.set()
 
     async def run(self, snapshots: SnapshotStore) -> None:
-        """Work until cancelled, or until the state machine fails."""
+        """Process queued work until canceled or until the state machine fails."""
         while True:
             while not self._work:
                 self._wake.clear()
@@ -127,7 +135,7 @@ class Applier(Generic[C, R, S]):
                 self._end(work)
 
     def _begin(self, work: Range) -> Iterator[None] | None:
-        """Apply the first entries of a range; return the rest, or None if there is none."""
+        """Apply a range for one time slice. Return the remaining steps, or None if done."""
         steps = self._steps(work[2])
         self._since_ns = time.time_ns() if self._marks.open else 0
         for _ in steps:
@@ -136,7 +144,7 @@ class Applier(Generic[C, R, S]):
         return None
 
     async def _apply(self, work: Range) -> None:
-        """Apply a range, or what is left of it, and let the loop have its turns."""
+        """Apply the rest of a range, yielding to the event loop between time slices."""
         steps, self._begun = self._begun, None
         if steps is None:
             steps, self._since_ns = self._steps(work[2]), time.time_ns()
@@ -153,7 +161,7 @@ class Applier(Generic[C, R, S]):
         self._done(work)
 
     def _steps(self, frames: list[Frame]) -> Iterator[None]:
-        """Apply the frames; yield whenever the loop should have its turn."""
+        """Apply the frames, yielding at the end of each time slice."""
         clock = time.monotonic
         until = clock() + _SLICE_SECONDS
         machine = self.state_machine
@@ -172,7 +180,7 @@ class Applier(Generic[C, R, S]):
                 index = next(steps, None)
                 while index is not None:
                     if clock() > until:
-                        self.index = LogIndex(index)  # whoever has an outcome may ask for it
+                        self.index = LogIndex(index)  # A caller with a result may read this.
                         yield
                         until, stride = clock() + _SLICE_SECONDS, 1
                     index = steps.send(stride)
@@ -188,7 +196,7 @@ class Applier(Generic[C, R, S]):
         futures: Sequence[ResultFuture | None] | None,
         apply_batch: Callable[[Sequence[Entry[Any]]], Sequence[Any]],
     ) -> Iterator[None]:
-        """Apply one frame in batches; the loop may have a turn after each."""
+        """Apply one frame in batches, yielding after each."""
         decode = self.state_machine.decode_command
         payloads = list(frame.payloads())
         for start in range(0, len(payloads), _BATCH_ENTRIES):
@@ -201,7 +209,7 @@ class Applier(Generic[C, R, S]):
                 ]
                 outcomes = apply_batch(entries)
             except _FAILURES as error:
-                where = f"the entries {first} to {first + len(batch) - 1}"
+                where = f"entries {first} to {first + len(batch) - 1}"
                 raise _broken(where, error) from error
             if futures is not None:
                 for future, outcome in zip(futures[start:], outcomes, strict=False):
@@ -216,23 +224,23 @@ class Applier(Generic[C, R, S]):
 
 
 def capture_state(state_machine: SessionLayer[Any, Any, Any], index: LogIndex) -> Captured:
-    """Return the state after the entry at the index.
+    """Capture the state, which is at `index`.
 
     Raises:
-        InvariantViolation: the state machine has failed.
+        InvariantViolation: The state machine failed.
     """
     try:
         return state_machine.snapshot()
     except _FAILURES as error:
         raise InvariantViolation(
-            f"the state machine failed to give a snapshot at entry {index}"
-            f" ({type(error).__name__}: {error}). Correct its `snapshot`, which returns bytes"
-            " or a function that writes them, and start the node again"
+            f"the state machine failed to take a snapshot at index {index} "
+            f"({type(error).__name__}: {error}); fix its `snapshot`, which must return bytes or a "
+            "function that writes them, and restart the node"
         ) from error
 
 
 def _broken(where: str, error: BaseException) -> InvariantViolation:
     return InvariantViolation(
-        f"the state machine failed at {where} ({type(error).__name__}: {error}); its state is no"
-        " longer that of the other nodes. Correct the state machine and start the node again"
+        f"the state machine failed at {where} ({type(error).__name__}: {error}), so its state may "
+        "differ from that of the other nodes; fix the state machine and restart the node"
     )

@@ -1,12 +1,11 @@
-"""What a node does while its disk cannot finish a write: it serves what it can, and leads no more.
+"""Moves leadership away from a node whose disk is full or stalled.
 
-What for: a leader whose disk is full, or does not answer, still sends heartbeats, and so keeps
-everybody else from leading; the cluster would stand still although a majority of disks is well.
+Such a leader still sends heartbeats, which prevents elections. The cluster would stall even though
+a majority of its disks is healthy.
 
-Rules kept: a leader that is hindered accepts no proposals and hands its leadership over to the most
-advanced voter, again and again until somebody has it or the disk is back; reads go on. A node that
-is hindered does not campaign, because its log is not durable (`Replica.is_busy`). If nobody can
-take over, it stays the leader, and its followers stay loyal to what is committed.
+While a write is blocked, the leader rejects proposals and repeatedly tries to transfer leadership
+to the most up-to-date voter. Reads continue. A blocked node does not start elections, because its
+log is not durable (`Replica.is_busy`). If no other node can take over, it remains the leader.
 """
 
 from __future__ import annotations
@@ -19,18 +18,18 @@ from conveyor_raft.requests.waiters import ResultFuture
 
 
 class DiskWatch:
-    """Works for one driver."""
+    """Reacts to blocked writes on behalf of one driver."""
 
     def __init__(self, core: RaftCore, pending_requests: PendingRequests, events: EventLog) -> None:
         self._core = core
         self._pending_requests = pending_requests
         self._events = events
         self.obstacle = ""
-        """Why the disk cannot finish a write at the moment; empty if it can."""
+        """The reason why writes are currently blocked, or an empty string."""
         self._transfer: ResultFuture | None = None
 
     def see(self, obstacle: str) -> None:
-        """A write cannot be finished, or still cannot; without an obstacle it is finished."""
+        """Record why a write is blocked. An empty string means that it has completed."""
         if obstacle != self.obstacle:
             self.obstacle = obstacle
             if obstacle:

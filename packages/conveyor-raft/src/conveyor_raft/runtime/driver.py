@@ -1,22 +1,22 @@
-"""The driver: the one loop in which anything is fed to the core, and the order of its effects.
+"""The driver: the single loop that feeds the core and carries out its effects.
 
-What for: the core decides (`core.raft_core`), the driver performs. The order is written here once
-(`_turn`, `_perform`): messages that wait for nothing leave first, what is committed goes to the
-apply lane, callers and watchers hear of it, and the write goes to the storage lane. What depends on
-a write leaves when that write is durable.
+The core (`core.raft_core`) makes all decisions, and the driver performs the I/O. One iteration is
+called a *turn*, and `_turn` and `_perform` define its order. Messages that need no write are sent
+first, committed entries go to the applier, callers and watchers are notified, and the write goes to
+the storage writer. Messages that depend on a write are sent once it is durable.
 
-Rules kept:
+Invariants:
 
-* One owner. Whatever happens elsewhere (a message, a finished flush, a timer) is queued as an input
-  and has a turn; everything queued shares one turn, one write, and one message for each peer.
-* What a peer says and what the disk has done have their turn at once. Proposals, which come in
-  crowds, have theirs in the next round of the event loop: then all of them are there.
-* A proposal is a future and a place in a list, and nothing here is a task.
-* The write is handed over last: the disk's thread needs the interpreter, and would wake up only to
-  wait until this turn has done with it.
-* Whatever raises here ends the node; nothing is caught and forgotten.
+* The driver is the core's only owner. Messages, completed flushes and timers are queued as inputs.
+All queued inputs share one turn, one write and one message per peer.
+* Peer messages and completed writes trigger a turn immediately. Proposals arrive in bursts, so they
+wait for the next iteration of the event loop and are batched.
+* A proposal costs a future and a list slot, but no task.
+* The write is submitted last. The storage thread needs the GIL, so waking it earlier would only
+make it wait for the turn to end.
+* Any exception stops the node. None is swallowed.
 
-Theory: Ongaro, "Consensus: Bridging Theory and Practice" (2014), §10.2, for the batching.
+For the batching, see Ongaro, "Consensus: Bridging Theory and Practice" (2014), §10.2.
 """
 
 from __future__ import annotations
@@ -73,22 +73,22 @@ S = TypeVar("S")
 
 
 class _FastRandom(random.Random):
-    """One with a quicker `randint`: followers draw a number whenever they hear their leader."""
+    """A faster `randint`, because followers draw a timeout on every leader message."""
 
     def randint(self, a: int, b: int) -> int:
-        """Return a number from `a` to `b`, both included."""
+        """Return an integer from `a` to `b`, inclusive."""
         return a + int(self.random() * (b - a + 1))
 
 
 class Driver(Generic[C, R, S]):
-    """Runs one core, from the moment its node belongs to a cluster."""
+    """Runs the core of a node that belongs to a cluster."""
 
     _leads = False
-    """Whether the node led after the last turn."""
+    """Whether the node was the leader after the last turn."""
     _roused = True
-    """Whether a turn is due; so it is until `run` has the first one."""
+    """Whether a turn is scheduled. True until `run` has taken the first one."""
     _turning = False
-    """Whether one is under way."""
+    """Whether a turn is in progress."""
     _group: asyncio.TaskGroup | None = None
 
     def __init__(
@@ -105,7 +105,7 @@ class Driver(Generic[C, R, S]):
         events: EventLog | None = None,
         applier_type: Callable[..., Applier[C, R, S]] = Applier,
     ) -> None:
-        """Prepare. `meet` is told of the members, now and whenever they change."""
+        """Create a driver. `meet` is called with the members whenever they change."""
         self.identity = identity
         self._loop = asyncio.get_running_loop()
         self.connected: set[NodeId] = set()
@@ -152,15 +152,15 @@ class Driver(Generic[C, R, S]):
         )
 
     async def run(self) -> None:
-        """Drive until cancelled, or until something fails that must not."""
+        """Run until canceled or until a fatal error occurs."""
         self._transport.connect(self.identity, self._contacts)
         self.observer.measures.show(self)
         self.observer.generation(self.applier.state_machine.generation)
         async with asyncio.TaskGroup() as group:
             self._group = group
-            group.create_task(self._lane.run(), name="raft storage lane")
+            group.create_task(self._lane.run(), name="raft storage writer")
             group.create_task(self.watchdog.run(), name="raft watchdog")
-            group.create_task(self.applier.run(self._storage.snapshots), name="raft apply lane")
+            group.create_task(self.applier.run(self._storage.snapshots), name="raft applier")
             try:
                 self._work()
                 await self._ended
@@ -170,40 +170,40 @@ class Driver(Generic[C, R, S]):
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The membership in force."""
+        """The current members."""
         membership = self.core.membership
         return () if membership is None else membership.members
 
     @property
     def has_majority(self) -> bool:
-        """Whether enough voters are connected to elect somebody else."""
+        """Whether this node and its connected peers form a quorum."""
         membership = self.core.membership
         up = self.connected | {self.identity.node_id}
         return membership is not None and is_quorum(membership.halves, up)
 
     def member(self, node_id: NodeId | None) -> Member | None:
-        """Return a member by its id."""
+        """Return the member with the given ID, or None."""
         membership = self.core.membership
         return None if node_id is None or membership is None else membership.get(node_id)
 
     @property
     def obstacle(self) -> str:
-        """Why the disk cannot finish a write at the moment; empty if it can."""
+        """The reason why writes are currently blocked, or an empty string."""
         return self.disk.obstacle
 
     @property
     def health(self) -> NodeHealth:
-        """Whether the node keeps up."""
+        """The node's overload indicators."""
         return self.watchdog.health
 
     def leadership(self) -> LeadershipChanged:
-        """Return the level that watchers see."""
+        """Return the current role, term and leader for watchers."""
         return LeadershipChanged(self.core.role, self.core.term, self.core.leader_id)
 
     # ------------------------------------------------------------------ inputs
 
     def propose(self, payload: bytes, traceparent: str | None = None) -> ResultFuture:
-        """Queue one command for the next turn; refuse at once what cannot be accepted."""
+        """Queue one command for the next turn, or raise if it cannot be accepted."""
         if (
             not self._leads
             or self.disk.obstacle
@@ -218,7 +218,7 @@ class Driver(Generic[C, R, S]):
         return future
 
     def propose_many(self, payloads: Sequence[bytes]) -> list[ResultFuture]:
-        """Queue commands in order; those that find no room have failed already."""
+        """Queue commands in order. The futures of those that do not fit have already failed."""
         self._check_office()
         futures = self._proposals.extend(payloads, self._config)
         self._rouse()
@@ -227,7 +227,7 @@ class Driver(Generic[C, R, S]):
                 raise self._refusals.busy()
             refused: ResultFuture = self._loop.create_future()
             refused.set_exception(self._refusals.busy())
-            refused.exception()  # whether anybody looks at it is the caller's affair
+            refused.exception()  # Mark it as retrieved, since the caller may ignore it.
             futures += [refused] * missing
         return futures
 
@@ -237,7 +237,7 @@ class Driver(Generic[C, R, S]):
         futures: Sequence[ResultFuture],
         traceparents: Sequence[str | None],
     ) -> None:
-        """Queue commands in order whose callers have their futures; those without room fail."""
+        """Queue commands that already have futures, and fail those that do not fit."""
         self._check_office()
         proposals = Proposals(list(payloads), list(futures), list(traceparents))
         accepted = self._proposals.take_over(proposals, self._config)
@@ -246,7 +246,7 @@ class Driver(Generic[C, R, S]):
             fail(futures[accepted:], self._refusals.busy())
 
     def _check_office(self) -> None:
-        """Raise what keeps this node from taking a command."""
+        """Raise an exception if this node cannot accept commands."""
         if self.core.role is not RaftRole.LEADER:
             raise self._refusals.not_leader()
         self.check_room()
@@ -254,12 +254,12 @@ class Driver(Generic[C, R, S]):
             raise self._refusals.hindered(self.disk.obstacle)
 
     def check_room(self) -> None:
-        """Raise `Busy` if nothing more can be asked of this node at the moment."""
+        """Raise `Busy` if the inbox is full."""
         if len(self._inbox) >= self._config.inbox_messages_max:
             raise self._refusals.overrun()
 
     def change_membership(self, change: MembershipChange) -> asyncio.Future[None]:
-        """Queue a change of the membership; it ends when it is in force for good."""
+        """Queue a membership change. The future completes when the change is committed."""
         if self.core.role is not RaftRole.LEADER:
             raise self._refusals.not_leader()
         self._tokens += 1
@@ -267,18 +267,18 @@ class Driver(Generic[C, R, S]):
         return self._changes.ask(self._tokens)
 
     def reconfigure(self, config: RaftConfig) -> None:
-        """Go on with other settings; raise `ValueError` for what cannot change now."""
+        """Apply new settings, or raise `ValueError` if they cannot change now."""
         self.core.reconfigure(config.core_options())
         self.watchdog.reconfigure(config)
         self._config = config
         self._rouse()
 
     def introduce(self, members: Sequence[Member]) -> None:
-        """Connect to these members at first, until the log says who they are."""
+        """Set the initial contacts, which are used until the log has a membership."""
         self._contacts = tuple(members)
 
     def receive(self, messages: Sequence[Message], traces: Sequence[EntryTrace] = ()) -> None:
-        """Queue messages of a peer."""
+        """Queue messages from a peer."""
         if len(self._inbox) + len(messages) > self._config.inbox_messages_max:
             self.counters["messages_overrun"] += len(messages)
             return
@@ -294,11 +294,11 @@ class Driver(Generic[C, R, S]):
         self._turn_now()
 
     async def receive_snapshot(self, message: Message, pieces: Pieces) -> None:
-        """Take a snapshot of the leader."""
+        """Accept a snapshot from the leader."""
         await self.snapshots.receive(message, pieces)
 
     def peer_changed(self, peer: NodeId, *, up: bool) -> None:
-        """Note that a connection came up or went down."""
+        """Record that the connection to a peer came up or went down."""
         (self.connected.add if up else self.connected.discard)(peer)
         self.observer.events.tell(
             RaftEvent.PEER_CONNECTED if up else RaftEvent.PEER_LOST, peer=peer
@@ -306,7 +306,7 @@ class Driver(Generic[C, R, S]):
         self._feed(partial(self.core.on_peer, peer, up=up))
 
     def abandon(self, reason: str) -> None:
-        """Tell everybody who waits that nothing more will happen here."""
+        """Fail all pending requests because the node is stopping."""
         self.observer.measures.hide(self)
         self._proposals.fail(ShuttingDown(reason))
         self._waiters.fail_all(reason)
@@ -317,12 +317,12 @@ class Driver(Generic[C, R, S]):
     # ------------------------------------------------------------------ the loop
 
     def _feed(self, function: Callable[[], object]) -> None:
-        """Queue an input of the core."""
+        """Queue an input for the core."""
         self._inbox.append(function)
         self._rouse()
 
     def _feed_aside(self, function: Callable[[], object]) -> None:
-        """Tell the core at once, and have a turn only if that leaves it something to do."""
+        """Feed an input to the core now, and take a turn only if it produces work."""
         if self._inbox or self._turning:
             self._inbox.append(function)
             self._turn_now()
@@ -338,13 +338,13 @@ class Driver(Generic[C, R, S]):
                 self._turn_now()
 
     def _rouse(self) -> None:
-        """Have a turn soon; what comes until then takes part in it."""
+        """Schedule a turn, which also handles all inputs that arrive before it."""
         if not self._roused:
             self._roused = True
             self._loop.call_soon(self._work, context=self._context)
 
     def _turn_now(self) -> None:
-        """Have a turn at once, unless one is due or under way: each round of the loop costs."""
+        """Take a turn now to save a loop iteration, unless one is scheduled or running."""
         if self._turning:
             self._rouse()
         elif not self._roused:
@@ -352,7 +352,7 @@ class Driver(Generic[C, R, S]):
             self._context.run(self._work)
 
     def _work(self) -> None:
-        """Take a turn, and see when the next one is due."""
+        """Take a turn and set the timer for the next one."""
         if self._ended.done():
             return
         self._roused, self._turning = False, True
@@ -365,16 +365,16 @@ class Driver(Generic[C, R, S]):
             self._turning = False
         if not self._roused:
             deadline = self.core.next_deadline
-            # A tenth of a millisecond later, so that the clock surely shows the deadline.
+            # Add 0.1 ms, so that the rounded clock has reached the deadline.
             self._alarm.set(None if deadline is None else (deadline + 0.1) / 1000)
 
     def _end_with(self, error: Exception) -> None:
-        """End the node: nobody can say what it would do after that."""
+        """Stop the node, because its state is undefined after an unexpected error."""
         self._ended.set_exception(error)
-        self._ended.exception()  # `run` may have been cancelled meanwhile, and not look at it
+        self._ended.exception()  # Mark it as retrieved, in case `run` was canceled.
 
     def _turn(self) -> None:
-        """Feed everything that is queued to the core, and perform what it wants done."""
+        """Feed all queued inputs to the core and perform its output."""
         core, inbox = self.core, self._inbox
         core.tick(self._now_ms(), strained=self.watchdog.strained)
         for _ in range(len(inbox)):
@@ -387,7 +387,7 @@ class Driver(Generic[C, R, S]):
         self._perform(out)
 
     def _submit(self, proposals: Proposals) -> None:
-        """Hand commands to the core, for one frame."""
+        """Submit one frame of commands to the core."""
         payloads, futures, traceparents = proposals
         self._tokens += 1
         wall_ms = time.time_ns() // 1_000_000
@@ -401,12 +401,12 @@ class Driver(Generic[C, R, S]):
         fail(futures, self._refusals.explain(answer))
 
     def _perform(self, out: Output) -> None:
-        """Do what the core wants done, in an order that `core.output` allows."""
+        """Perform the core's output in an order that `core.output` allows."""
         self._reconnect()
         for message in out.messages:
             self._send(message)
         for write_id, message in out.messages_after:
-            if write_id <= self._durable_write:  # It ended while the core was still waiting.
+            if write_id <= self._durable_write:  # The write completed before the core knew.
                 self._send(message)
             else:
                 self._after_write.append((write_id, message))
@@ -441,13 +441,13 @@ class Driver(Generic[C, R, S]):
     # ------------------------------------------------------------------ effects
 
     def _finish(self, finished: Sequence[tuple[int, Outcome]]) -> None:
-        """Tell those who wait how commands and changes of the membership have ended."""
+        """Complete the futures of finished commands and membership changes."""
         for token, outcome in finished:
             if not self._changes.finish(token, outcome):
                 self._waiters.finish(token, outcome)
 
     def _reconnect(self) -> None:
-        """Keep connections to the members, and to those who go and are still needed."""
+        """Maintain connections to the members and to departing nodes that are still needed."""
         contacts = self.core.contacts
         if contacts and contacts != self._contacts:
             self._contacts = contacts
@@ -460,7 +460,7 @@ class Driver(Generic[C, R, S]):
         self._transport.send(message, traces)
 
     def _written(self, write_id: int) -> None:
-        """A write is durable: release what waited for it, and tell the core."""
+        """Send the messages that waited for a durable write, and notify the core."""
         self._durable_write = write_id
         self.observer.written()
         after = self._after_write
@@ -473,7 +473,7 @@ class Driver(Generic[C, R, S]):
         self.observer.durable(self.core.durable_index)
 
     def _applied(self, work: Work) -> None:
-        """The apply lane has done a piece of work."""
+        """Handle a piece of work that the applier has completed."""
         if isinstance(work, SnapshotMeta):
             self.snapshots.installed(work)
         else:
@@ -497,7 +497,7 @@ class Driver(Generic[C, R, S]):
         self._group.create_task(coroutine)
 
     def statistics(self) -> dict[str, int]:
-        """Counters since the start, of the driver, the core and the transport."""
+        """Return the counters of the driver, the core and the transport."""
         own = {"flushes": self._lane.flushes, "inbox": len(self._inbox), **self.counters}
         own["heartbeat_gap_max_ms"] = self._gaps.maximum_ms
         own["flush_ms"] = self._lane.flush_ms

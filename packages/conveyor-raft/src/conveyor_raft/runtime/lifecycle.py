@@ -1,8 +1,8 @@
-"""The life of a node: its disk, its port, its cluster, and what ends it.
+"""The lifecycle of a node: opening storage, binding the port, running and stopping.
 
-Rules kept: the disk is opened before the port is bound, so nobody is answered by a node that may
-not exist; the first thing that fails decides why the node stopped; whatever ends it, everybody who
-waits is told, and disk and port are released.
+The storage is opened before the port is bound, so a node that cannot start never responds to peers.
+The first failure is recorded as the reason for stopping. However the node stops, all pending calls
+complete and the storage and port are released.
 """
 
 from __future__ import annotations
@@ -54,11 +54,11 @@ S = TypeVar("S")
 
 _MOVES_SECONDS = 1.0
 _LEARNERS_MAX = 16
-"""So many learners a leader has at most by their own wish; others an operator adds."""
+"""The leader stops admitting nodes automatically at this number of learners."""
 
 
 class NodeLifecycle(Generic[C, R, S]):
-    """One run of a node. It is the transport's `Receiver`."""
+    """One run of a node. It is also the transport's `Receiver`."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class NodeLifecycle(Generic[C, R, S]):
         self._network = network
         self._storage = storage or storage_of(config)
         self.offered: list[Callable[[grpc.aio.Server, Check], None]] = []
-        """What else the raft port serves; see `GrpcTransport.offer`."""
+        """Additional services for the Raft port. See `GrpcTransport.offer`."""
         self.applier_type: Callable[..., Applier[C, R, S]] = Applier
         self._own_transport = transport is None
         self._transport = transport or transport_of(config, network)
@@ -92,7 +92,7 @@ class NodeLifecycle(Generic[C, R, S]):
 
     @property
     def started(self) -> bool:
-        """Whether `start` was called, ever."""
+        """Whether `start` has ever been called."""
         return self._supervisor is not None
 
     @property
@@ -116,39 +116,43 @@ class NodeLifecycle(Generic[C, R, S]):
         self._parents_driver, self.driver = self.driver, None
 
     def list_peers(self, peers: Peers, *, joining: bool = False) -> None:
-        """Name the peers, before the start and instead of the constructor."""
+        """Set the peers before the start, if the constructor got none."""
         if self.started:
-            raise RuntimeError("the node was started before; bootstrap and join take its place")
+            raise RuntimeError(
+                "the node was already started; call bootstrap or join instead of start"
+            )
         if self._network.listed:
-            raise FormationError("the node has peers already: make it without, or start it")
+            raise FormationError(
+                "the node already has peers; create it without peers, or call start"
+            )
         self._network.expect(peers)
         self._network.joining = joining
         if not self._network.listed and joining:
-            raise FormationError("there is nobody to join: name the address of a member")
+            raise FormationError("there is no cluster to join; give the address of a member")
         if self._own_transport:
             self._transport = transport_of(self.config, self._network)
 
     def reconfigure(self, config: RaftConfig) -> None:
-        """Go on with other settings; raise as `running`, and `ValueError` if they cannot be."""
+        """Apply new settings. Raises like `running`, or `ValueError` for invalid ones."""
         self.running().reconfigure(config)
         self.config = config
         if isinstance(self._transport, GrpcTransport):
             self._transport.refuse(config.refused_nodes)
 
     async def resign(self) -> None:
-        """Hand leadership over if this node leads, as long as somebody can take it."""
+        """Transfer leadership if this node is the leader and a quorum is connected."""
         driver = self.driver
         if self.closing or driver is None or driver.core.role is not RaftRole.LEADER:
             return
         if len(driver.members) > 1 and driver.has_majority:
-            with suppress(RaftError, TimeoutError):  # The others elect somebody by themselves.
+            with suppress(RaftError, TimeoutError):  # Otherwise an election follows.
                 async with asyncio.timeout(2 * self.config.election_timeout_max_ms / 1000):
                     await driver.pending_requests.transfer(None)
 
     async def start(self) -> None:
-        """Begin; return when disk and port are there, and a cluster of one leads."""
+        """Start the node. Return once the storage and port are open and a lone node leads."""
         if self._supervisor is not None:
-            raise RuntimeError("the node was started before; make a new one")
+            raise RuntimeError("the node was already started; create a new one")
         loop = self._loop = asyncio.get_running_loop()
         self._thread = get_ident()
         started: asyncio.Future[None] = loop.create_future()
@@ -163,7 +167,7 @@ class NodeLifecycle(Generic[C, R, S]):
             raise
 
     async def end(self) -> None:
-        """Stop, and wait until it has stopped. Safe to call twice."""
+        """Stop the node and wait for it. Calling this twice is safe."""
         if self._supervisor is not None and not self.forked:
             if not self.closing:
                 self._supervisor.cancel()
@@ -171,34 +175,34 @@ class NodeLifecycle(Generic[C, R, S]):
             await asyncio.wait([self._supervisor])
 
     async def wait(self) -> None:
-        """Return when it has ended as it was told; raise `NodeStopped` if it ended by itself."""
+        """Wait until the node has stopped, and raise `NodeStopped` if it failed."""
         await self.wait_ended()
         self.raise_failure()
 
     async def wait_ended(self) -> None:
-        """Return when it has ended, for whatever reason."""
+        """Wait until the node has stopped for any reason."""
         if self._supervisor is None:
             raise NotReady("the node has not started")
         await asyncio.wait([self._supervisor])
 
     def raise_failure(self) -> None:
-        """Raise `NodeStopped` if something has ended it."""
+        """Raise `NodeStopped` if the node has failed."""
         if self.failure is not None:
             raise NodeStopped(in_words(self.failure)) from self.failure
 
     def running(self) -> Driver[C, R, S]:
-        """Return the driver; say what to do if there is none.
+        """Return the driver, or raise an exception that says why there is none.
 
         Raises:
-            RuntimeError: the caller is on another thread or event loop; nothing was done.
+            RuntimeError: The caller is on another thread or event loop.
         """
-        # Asking for the running loop is a call of the system, so it is left for when it matters.
+        # Getting the running loop makes a system call, so do it only if the cheap check fails.
         at_home = self._loop is None or (get_ident() == self._thread and self._loop.is_running())
         if not at_home and _running_loop() is not self._loop and not self.forked:
             raise RuntimeError(
-                "this node lives on another event loop, and nothing was done. From another thread,"
-                " call asyncio.run_coroutine_threadsafe(node.propose(command), loop).result(), with"
-                " the loop on which the node was started"
+                "this node runs on another event loop, so the call had no effect; from another "
+                "thread, call asyncio.run_coroutine_threadsafe(node.propose(command), "
+                "loop).result() with the loop on which the node was started"
             )
         if self.failure is not None:
             if self.forked:
@@ -207,13 +211,13 @@ class NodeLifecycle(Generic[C, R, S]):
         if self.closing:
             raise ShuttingDown("this node is stopping; try another one")
         if self.driver is None:
-            raise NotReady("this node has no cluster yet; wait_for_leader waits for it")
+            raise NotReady("this node has no cluster yet; call wait_for_leader to wait for one")
         return self.driver
 
     # ------------------------------------------------------------------ the receiver
 
     def hello(self, asker: Member, *, joining: bool = False) -> Answer | None:
-        """Say who this node is; None until it knows. A leader takes in who wants to join."""
+        """Respond to `Hello`, or return None if not ready. A leader admits a joining node."""
         try:
             self._network.check_asker(asker)
         except FormationError as error:
@@ -224,44 +228,44 @@ class NodeLifecycle(Generic[C, R, S]):
         return self._network.answer(self.own, self.identity())
 
     def identity(self) -> Identity | None:
-        """Return who this node is within its cluster."""
+        """Return this node's identity, or None if it has no cluster yet."""
         return None if self.driver is None else self.driver.identity
 
     def receive(self, messages: Sequence[Message], traces: Sequence[EntryTrace] = ()) -> None:
-        """Take messages of a peer."""
+        """Accept messages from a peer."""
         if self.driver is not None:
             self.driver.receive(messages, traces)
 
     def spool(self) -> Pieces:
-        """Make room for a snapshot of a peer."""
+        """Create a spool for an incoming snapshot."""
         return self._storage.snapshots.spool()
 
     async def receive_snapshot(self, message: Message, pieces: Pieces) -> None:
-        """Take a snapshot of a peer."""
+        """Accept a snapshot from a peer."""
         if self.driver is None:
             raise NotReady("this node has no cluster yet")
         await self.driver.receive_snapshot(message, pieces)
 
     def peer_changed(self, peer: NodeId, *, up: bool) -> None:
-        """Note that the connection to a peer changed."""
+        """Record that the connection to a peer came up or went down."""
         if self.driver is not None:
             self.driver.peer_changed(peer, up=up)
 
     def transport_failed(self, error: BaseException) -> None:
-        """End the node, because it cannot speak with the others any more."""
+        """Stop the node, because it can no longer communicate with its peers."""
         if self._fail is not None and not self._fail.done():
             self._fail.set_exception(error)
 
     async def _supervise(self, started: asyncio.Future[None]) -> None:
-        """Run the node from its disk to its end; whatever ends it is told to everybody."""
+        """Run the node until it stops, and record the reason."""
         assert self._fail is not None
         try:
             async with asyncio.TaskGroup() as group:
-                group.create_task(_until(self._fail), name="raft doom")
+                group.create_task(_until(self._fail), name="raft failure watch")
                 await self._live(group, started)
         except asyncio.CancelledError:
             if not started.done():
-                started.set_exception(ShuttingDown("the node was shut down while it started"))
+                started.set_exception(ShuttingDown("the node was shut down during startup"))
             if not self.closing:
                 raise
         except BaseException as error:
@@ -271,12 +275,12 @@ class NodeLifecycle(Generic[C, R, S]):
             else:
                 started.set_exception(self.failure)
         finally:
-            self.closing = True  # From here on it ends by itself; nobody may cut it short.
+            self.closing = True  # From here on, `end` must not cancel the cleanup.
             if not self.forked:
                 await run_to_the_end(self._release())
 
     def _admit(self, driver: Driver[C, R, S], asker: Member) -> None:
-        """Add a node that asks for it, if this node leads; it asks again if it was not added."""
+        """Add a joining node as a learner if this node leads. The node retries otherwise."""
         membership = driver.core.membership
         full = membership is not None and len(membership.learners) >= _LEARNERS_MAX
         if full or driver.core.role is not RaftRole.LEADER:
@@ -286,7 +290,7 @@ class NodeLifecycle(Generic[C, R, S]):
             future.add_done_callback(_ended)
 
     async def _live(self, group: asyncio.TaskGroup, started: asyncio.Future[None]) -> None:
-        """Open the disk, bind the port, find the cluster, and drive."""
+        """Open the storage, bind the port, find the cluster and start the driver."""
         stored = await self._check_disk(await self._storage.open(self.own.node_id))
         self.own = self.own._replace(incarnation=stored.incarnation)
         if isinstance(self._transport, GrpcTransport):
@@ -309,7 +313,7 @@ class NodeLifecycle(Generic[C, R, S]):
             started.set_result(None)
 
     async def _record_moves(self, driver: Driver[C, R, S]) -> None:
-        """Whenever this node leads, have the log say where the members are."""
+        """While this node is the leader, write members' changed addresses to the log."""
         while True:
             await asyncio.sleep(_MOVES_SECONDS)
             membership = driver.core.membership
@@ -318,11 +322,11 @@ class NodeLifecycle(Generic[C, R, S]):
             cluster_id = driver.identity.cluster_id
             if moved := await self._network.moved(self._transport, self.own, cluster_id):
                 change = MembershipChange(update=moved, expected=membership.version)
-                with suppress(RaftError):  # Another change is under way, or another node leads.
+                with suppress(RaftError):  # Another change is running, or leadership was lost.
                     await driver.change_membership(change)
 
     async def _check_disk(self, stored: Stored) -> Stored:
-        """Go on with a disk that may have lost something, if the others can give it back."""
+        """Accept suspect storage only if peers can restore its data or the copy is trusted."""
         loaded = stored.loaded
         if not loaded.suspect:
             return stored
@@ -332,20 +336,20 @@ class NodeLifecycle(Generic[C, R, S]):
         else:
             alone = membership.electors == (self.own.node_id,)
         if stored.copied and (alone or self.config.accept_copied_data):
-            # What a cluster of one has promised, it has promised itself.
+            # No other node relies on what a single-node cluster acknowledged.
             await self._storage.trust()
             return replace(stored, loaded=replace(loaded, suspect=False))
         if not alone:
             self.events.tell(RaftEvent.SUSPECT, reason=stored.explanation)
             return stored
         raise Corrupt(
-            f"{stored.suspicion}. This node has no peers that could give it back; restore a"
-            " backup, list its peers if it has any, or go on without what is lost by"
-            " `conveyor-raft recover`"
+            f"{stored.suspicion}. This node has no peers to recover the data from; restore a "
+            "backup, list its peers if it has any, or accept the loss with `conveyor-raft "
+            "recover`"
         )
 
     async def _join(self, stored: Stored) -> Driver[C, R, S]:
-        """Return the driver of a member: with what is on the disk, or with a new cluster."""
+        """Create the driver from the stored state, or after forming or joining a cluster."""
         loaded = stored.loaded
         roster: tuple[Member, ...] = ()
         if stored.cluster_id is None or not (loaded.frames or loaded.snapshot):
@@ -357,8 +361,8 @@ class NodeLifecycle(Generic[C, R, S]):
                 await self._storage.form(cluster_id, loaded)
             elif stored.cluster_id != cluster_id:
                 raise WrongIdentity(
-                    f"the data directory belongs to the cluster {stored.cluster_id.hex()[:12]}, the"
-                    f" peers to {cluster_id.hex()[:12]}; correct the peers"
+                    f"the data directory belongs to cluster {stored.cluster_id.hex()[:12]}, but "
+                    f"the peers belong to cluster {cluster_id.hex()[:12]}; correct the peers"
                 )
             self.events.tell(RaftEvent.CLUSTER_JOINED, cluster=cluster_id.hex()[:12])
         else:
@@ -393,7 +397,7 @@ class NodeLifecycle(Generic[C, R, S]):
         return driver
 
     async def _settled_in(self, driver: Driver[C, R, S]) -> None:
-        """Wait until a cluster of one leads, with everything in its state that is in its log."""
+        """In a single-node cluster, wait until the node leads and has applied its log."""
         if len(driver.members) == 1:
             async for _ in self.watchers.add(driver.leadership(), Applied(LogIndex(0))):
                 leads = driver.core.role is RaftRole.LEADER
@@ -415,7 +419,7 @@ class NodeLifecycle(Generic[C, R, S]):
 
 
 def stored_membership(loaded: LoadedState) -> Membership | None:
-    """Return the newest membership that a log holds, if it holds any."""
+    """Return the latest membership in the stored log or snapshot, if there is one."""
     for frame in reversed(loaded.frames):
         if frame.kind is EntryKind.CONFIG:
             return Membership.decode(frame.payloads()[-1])
@@ -430,20 +434,20 @@ def _running_loop() -> asyncio.AbstractEventLoop | None:
 
 
 def _ended(admission: asyncio.Future[None]) -> None:
-    """Whoever was not added asks again; the events tell of whoever was."""
+    """Ignore the outcome: a node that was not added retries, and events report the rest."""
     if not admission.cancelled():
         admission.exception()
 
 
 def _first(error: BaseException) -> BaseException:
-    """Return the error that began it, out of the groups that carried it here."""
+    """Return the original error from nested exception groups."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
 
 
 def in_words(error: BaseException) -> str:
-    """Return the error as a sentence; a foreign one with its kind."""
+    """Format an error, prefixed with its type unless it is a `RaftError`."""
     return str(error) if isinstance(error, RaftError) else f"{type(error).__name__}: {error}"
 
 

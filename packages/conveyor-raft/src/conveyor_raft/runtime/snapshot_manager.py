@@ -1,11 +1,14 @@
-"""The keeper of snapshots: takes them, has them kept, and sends them to followers that are late.
+"""Takes and stores snapshots, and sends them to followers that lag too far.
 
-Rules kept: a snapshot is captured between two entries, in one turn of the loop; it counts once its
-bytes and the storage's reference to it are durable, and only then is the log behind it freed and
-the one before it deleted; at most one is being kept at a time. A tenth of the time at most goes
-into them, however fast entries come or however large the state is, unless the log since the last
-one reaches its bound in bytes, or somebody asks. If the disk refuses one, nothing is lost but
-space, and another is tried later.
+Invariants:
+
+* A snapshot is captured between two entries, within one turn.
+* It takes effect once both its data and the storage's reference to it are durable. Only then is the
+log compacted and the previous snapshot deleted.
+* At most one snapshot is written at a time.
+* Snapshots take at most a tenth of the time, unless the log reaches its size limit or a caller
+requests one.
+* A failed write loses no data, and is retried later.
 """
 
 from __future__ import annotations
@@ -35,14 +38,14 @@ from conveyor_raft.transport.base import RaftTransport
 
 _RETRY_SECONDS = 30.0
 _REST = 9.0
-"""After a snapshot, this many times as long as it took passes before the next."""
+"""The pause after a snapshot, as a multiple of its duration."""
 _SHORT_REST = 49.0
 _SHORT_REST_SECONDS_MAX = 2.0
-"""After a quick one it is this many times, up to so long: their flushes delay those of the log."""
+"""Quick snapshots get the larger multiple up to this limit, as their flushes delay the log."""
 
 
 class SnapshotManager:
-    """Works for one driver: `feed` queues an input of its core, `spawn` runs a task for it."""
+    """Manages snapshots for one driver. `feed` queues core inputs and `spawn` runs tasks."""
 
     def __init__(
         self,
@@ -75,14 +78,14 @@ class SnapshotManager:
         self._open: set[ResultFuture] = set()
 
     def ask(self) -> asyncio.Future[SnapshotMeta]:
-        """Take a snapshot as soon as possible; the future has its meta when it is kept."""
+        """Request a snapshot. The future has its metadata once it is durable."""
         future = self._new()
         self._asked.append(future)
         self._feed(_nothing)
         return future
 
     def compact(self, keep: int) -> asyncio.Future[LogIndex]:
-        """Free the log behind the snapshot, but for so many entries; say where it begins then."""
+        """Compact the log, keeping `keep` entries. The future has the new first index."""
         future = self._new()
 
         def compact() -> None:
@@ -94,11 +97,11 @@ class SnapshotManager:
         return future
 
     def abandon(self, error: RaftError) -> None:
-        """Nothing more will be kept here."""
+        """Fail all pending requests because the node is stopping."""
         fail(tuple(self._open), error)
 
     def take_if_due(self) -> None:
-        """Capture the state, if it is time and the state machine stands between two entries."""
+        """Capture the state if a snapshot is due and the applier is idle."""
         if not (self._asked or self._core.snapshot_due) or self._keeping or not self._applier.idle:
             return
         index = self._core.applied_index
@@ -109,7 +112,7 @@ class SnapshotManager:
             return
         self._promised, self._asked = self._asked, []
         if not index:
-            fail(self._promised, NotReady("nothing is applied here yet, so there is no snapshot"))
+            fail(self._promised, NotReady("cannot take a snapshot: no entry has been applied yet"))
             return
         if self._core.snapshot is not None and self._core.snapshot.index == index:
             self._answer(self._core.snapshot)
@@ -120,11 +123,11 @@ class SnapshotManager:
         self._spawn(self._keep(meta, self._applier.capture()))
 
     def send(self, send: SnapshotSend) -> None:
-        """Send the newest snapshot to a peer; the core learns how that ended."""
+        """Send the latest snapshot to a peer and report the outcome to the core."""
         self._spawn(self._send(send))
 
     async def receive(self, message: Message, pieces: Pieces) -> None:
-        """Keep a snapshot that arrived whole, then hand over what announces it."""
+        """Store a completely received snapshot, then pass its message to the core."""
         assert isinstance(message.body, InstallSnapshot)
         meta = message.body.meta
         if meta.index > self._core.commit_index:
@@ -134,7 +137,7 @@ class SnapshotManager:
         self._feed(partial(self._core.step, message))
 
     def installed(self, meta: SnapshotMeta) -> None:
-        """A snapshot of the leader is in the state machine now."""
+        """Handle the installation of the leader's snapshot in the state machine."""
         self._feed(partial(self._core.on_snapshot_installed, meta))
         self._lane.add_chore(partial(self._storage.snapshots.prune, meta))
         self._counters["snapshots_installed"] += 1
@@ -142,11 +145,11 @@ class SnapshotManager:
 
     async def _keep(self, meta: SnapshotMeta, captured: Captured | Awaitable[Captured]) -> None:
         try:
-            if isinstance(captured, Awaitable):  # The state is kept in another process.
+            if isinstance(captured, Awaitable):  # The state lives in another process.
                 captured = await captured
             await self._storage.snapshots.put(meta, captured)
         except StorageError as error:
-            # The log is whole and the snapshot before it as well: nothing is lost but space.
+            # The log and the previous snapshot are intact, so only compaction is delayed.
             self._observer.snapshot_failed(meta.index, error)
             self._counters["snapshots_failed"] += 1
             self._retry_after = monotonic() + _RETRY_SECONDS
@@ -161,7 +164,7 @@ class SnapshotManager:
 
     def _on_created(self, meta: SnapshotMeta) -> None:
         self._core.on_snapshot_created(meta)
-        # Not before: until now the core may have asked for the older one to be sent.
+        # Prune only now, because until now the core could ask to send the older snapshot.
         self._lane.add_chore(partial(self._storage.snapshots.prune, meta))
         self._counters["snapshots_created"] += 1
         self._observer.snapshot_taken(meta.index)
@@ -203,7 +206,7 @@ class SnapshotManager:
         self._feed(sent)
 
     async def newest(self, meta: SnapshotMeta) -> tuple[SnapshotMeta, OpenSnapshot]:
-        """Open the node's snapshot, which may be replaced while it is read."""
+        """Open the latest snapshot, retrying if it is replaced meanwhile."""
         while True:
             meta = self._core.snapshot or meta
             try:
@@ -214,4 +217,4 @@ class SnapshotManager:
 
 
 def _nothing() -> None:
-    """Have the driver look."""
+    """Do nothing. Queuing this triggers a turn."""

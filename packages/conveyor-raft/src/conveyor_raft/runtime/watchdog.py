@@ -1,23 +1,22 @@
-"""The watchdog: does the event loop keep up, and does the node with what it is sent?
+"""The watchdog, which detects a lagging event loop and an overloaded inbox.
 
-What for: a node that shares its loop with slow code, or its processor with others, may answer its
-peers just in time and still be the slowest leader that the cluster could have. It notices, says
-what holds it up, hands its leadership over, and leaves campaigning to others until it keeps up
-again. The disk is watched where it is written (`storage.lane`).
+A node that shares its loop with slow code, or its CPU with other processes, may respond just in
+time to stay leader while it slows the whole cluster. The watchdog reports the cause, transfers
+leadership and delays the node's own elections until it recovers. `storage.writer` monitors the
+disk.
 
-Rules kept:
+Rules:
 
-* One late turn is told (E7001, with the line of code that held the loop up) and nothing more: the
-  core itself judges its leadership and its lease by the clock, first thing in the next turn.
-* Several late ones of the last few looks, or a long inbox, are a trouble; it ends when no look has
-  shown it for as long. A leader in trouble hands over, at most once in a while, so that two weak
-  nodes do not pass leadership back and forth.
-* A trouble keeps a node from campaigning for some election timeouts only: where every node is
-  slow, a slow leader is better than none.
-* What the inbox has no room for is refused: messages are dropped, which Raft allows, and callers
-  get `Busy`.
+* A single late check is only reported (E7001, with the blocking line of code). The core verifies
+its leadership and lease against the clock at the start of its next turn.
+* Several late checks within the recent window, or a long inbox, count as a `Trouble`. It ends after
+a whole window without the symptom. A troubled leader transfers leadership at a limited rate, so
+that two slow nodes do not pass it back and forth.
+* A trouble suppresses elections for only a few election timeouts. If all nodes are slow, a slow
+leader is better than none.
+* When the inbox is full, messages are dropped, which Raft tolerates, and callers get `Busy`.
 
-The judgement (`look`) is a function of the numbers that it is given; only `run` has a clock.
+`look` depends only on its arguments and earlier calls. Only `run` reads the clock.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ _GRACE_ELECTION_TIMEOUTS = 10
 
 
 class Trouble(enum.Enum):
-    """What keeps a node from keeping up."""
+    """A reason why a node cannot keep up."""
 
     LATE_LOOP = "the event loop is late"
     LONG_INBOX = "messages arrive faster than they are handled"
@@ -51,7 +50,7 @@ class Trouble(enum.Enum):
 
 
 class Watchdog:
-    """Works for one driver; in its `inbox` inputs wait for the next turn."""
+    """Monitors one driver and its `inbox` of queued inputs."""
 
     def __init__(
         self,
@@ -62,7 +61,7 @@ class Watchdog:
         inbox: Sized,
     ) -> None:
         self.strained = False
-        """Whether the node should leave campaigning to others."""
+        """Whether the node should let other nodes start elections first."""
         self.counters: Counter[str] = Counter()
         self._core = core
         self._pending_requests = pending_requests
@@ -77,7 +76,7 @@ class Watchdog:
         self._transfer: ResultFuture | None = None
 
     def reconfigure(self, config: RaftConfig) -> None:
-        """Judge by these settings from now on."""
+        """Apply new thresholds."""
         self._inbox_max = config.inbox_messages_max
         self._late_max_ms = config.loop_lag_max_ms or config.election_timeout_min_ms
         self._interval_ms = config.heartbeat_interval_ms
@@ -86,16 +85,16 @@ class Watchdog:
 
     @property
     def health(self) -> NodeHealth:
-        """Return what was seen of late."""
+        """The results of the recent checks."""
         troubles = tuple(trouble.value for trouble in self._troubles)
         return NodeHealth(max(self._late, default=0), len(self._inbox), troubles)
 
     def statistics(self) -> dict[str, int]:
-        """Return counters since the start, and the greatest lag of late."""
+        """Return the counters and the highest recent lag."""
         return {"loop_lag_ms": max(self._late, default=0), **self.counters}
 
     async def run(self) -> None:
-        """Look again and again, until cancelled."""
+        """Check periodically until canceled."""
         loop = asyncio.get_running_loop()
         with self._witness:
             while True:
@@ -106,13 +105,15 @@ class Watchdog:
                 self.look(int((now - due) * 1000), int(now * 1000), self._witness.beat())
 
     def look(self, late_ms: int, now_ms: int, where: str = "") -> None:
-        """Judge one turn of the loop, which came so much later than it should have."""
+        """Evaluate one check, which ran `late_ms` later than scheduled."""
         self._late.append(late_ms)
         self._long.append(len(self._inbox) > self._inbox_max // 2)
         if late_ms > self._late_max_ms:
             self.counters["loop_stalls"] += 1
             self._events.tell(
-                RaftEvent.LOOP_STALLED, late_ms=late_ms, where=where or "code that was not seen"
+                RaftEvent.LOOP_STALLED,
+                late_ms=late_ms,
+                where=where or "the blocking code was not observed",
             )
         late = [one > self._late_max_ms for one in self._late]
         self._judge(Trouble.LATE_LOOP, sum(late) >= _LATE_LOOKS, any(late), now_ms)
@@ -124,7 +125,7 @@ class Watchdog:
             self._hand_over(now_ms)
 
     def judge_application(self, *, stalled: bool, now_ms: int) -> None:
-        """Judge an application in another process; a trouble counts from the next look on."""
+        """Record whether an isolated node's application is stalled, for the next check."""
         self._judge(Trouble.SILENT_APPLICATION, stalled, stalled, now_ms)
 
     def _judge(self, trouble: Trouble, begins: bool, lasts: bool, now_ms: int) -> None:
@@ -138,7 +139,7 @@ class Watchdog:
             self._events.tell(RaftEvent.CANNOT_KEEP_UP, trouble=trouble.value)
 
     def _hand_over(self, now_ms: int) -> None:
-        """Give leadership to somebody who keeps up, if there is somebody."""
+        """Transfer leadership, if there is another voter."""
         recently = (
             self._handed_over_ms is not None and now_ms - self._handed_over_ms < self._grace_ms
         )
@@ -152,7 +153,7 @@ class Watchdog:
         self._transfer.add_done_callback(self._handed_over)
 
     def _handed_over(self, transfer: ResultFuture) -> None:
-        """Nobody asked for it, so nobody but the events hears how it ended."""
+        """Report a failed transfer as an event, since no caller is waiting for it."""
         self._transfer = None
         if not transfer.cancelled() and isinstance(error := transfer.exception(), RaftError):
             self._events.tell(RaftEvent.TRANSFER_FAILED, reason=str(error))

@@ -135,7 +135,7 @@ def troubles(cluster: Cluster) -> list[str]:
             lines.append(f"node {answer.node_id} cannot write: {answer.disk_obstacle}")
         if answer.standing == "removed":
             lines.append(f"node {answer.node_id} was removed from the cluster: stop it")
-        lines += [f"node {answer.node_id} {trouble}" for trouble in answer.troubles]
+        lines += [f"node {answer.node_id}: {trouble}" for trouble in answer.troubles]
         if answer.stopped_because:
             lines.append(f"node {answer.node_id} has stopped: {answer.stopped_because}")
         lost = [str(peer.node_id) for peer in answer.peers if not peer.connected]
