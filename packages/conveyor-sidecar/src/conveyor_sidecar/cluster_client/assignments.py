@@ -1,20 +1,19 @@
-"""One reducer for everything that the routers say: table updates and answers to heartbeats.
+"""A pure reducer for the routers' messages: table updates and heartbeat responses.
 
-The watch stream is the authority: its client hands over whole tables, and asks for everything again
-after a gap, so nothing is ever patched here. Heartbeats carry hints: the leader's revision, and
-commands. Both are reduced here to what is to be done, without any I/O, so that every order of
-arrival can be tested:
+The watch stream is authoritative. Its client delivers complete tables and resynchronizes after a
+gap, so nothing is patched here. Heartbeat responses carry hints: the leader's revision, and
+commands. Both are reduced to actions without I/O, so that every arrival order can be tested:
 
-* a table is taken over if it is for this boot and newer than the one in force;
-* "not registered", from either side, means register again, unless the news is older than the last
-  registration;
-* a watched router that for several heartbeats does not come to where the leader was at the first of
-  them lags: watch another one;
-* a leader that stays behind the table in force has lost what was once agreed on, because the disks
-  of the routers were set back. Its terms and revisions begin in that past, and what this process
-  knows cannot be compared with them: it has to begin anew;
-* so it is with a leader of another cluster, which is what a backup was restored into, or a mistake:
-  sidecars that were started since then would refuse this one's lanes.
+- A table is applied if it is for this boot and not older than the current one.
+- "Not registered", from either source, triggers a new registration, unless it predates the last
+  one.
+- If the watched router does not reach, within several heartbeats, the revision that the leader had
+  at the first of them, it is lagging, and the sidecar watches another router.
+- A leader that stays behind the current table has lost committed state, because the routers' disks
+  were rolled back. Its terms and revisions cannot be compared with this process's, so the process
+  must restart.
+- The same applies to the leader of a different cluster, which results from restoring a backup or
+  from a mistake. Sidecars started since then would reject this one's lanes.
 """
 
 from __future__ import annotations
@@ -26,12 +25,14 @@ from conveyor_grpc.wire import table_pb2
 
 _LAGGING_HEARTBEATS_MAX = 3
 BEHIND_MAX_S = 15.0
-"""A new leader has applied by then what was agreed, and one that was cut off no longer leads."""
+"""Within this time a new leader has applied all committed entries and an isolated one steps
+down.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class SwapTable:
-    """Put this table in force."""
+    """Apply this table."""
 
     table: table_pb2.SidecarTable
 
@@ -45,7 +46,7 @@ class Register:
 
 @dataclass(frozen=True, slots=True)
 class Rewatch:
-    """Open the table watch anew, at another router; with ``forget``, from nothing."""
+    """Reopen the table watch at another router; with `forget`, from revision 0."""
 
     reason: str
     forget: bool = False
@@ -53,7 +54,7 @@ class Rewatch:
 
 @dataclass(frozen=True, slots=True)
 class RestartProcess:
-    """End this process, so that another one takes its place."""
+    """Exit, so that a new process replaces this one."""
 
     reason: str
 
@@ -62,7 +63,7 @@ Action = SwapTable | Register | Rewatch | RestartProcess
 
 
 class Assignments:
-    """What is known of this sidecar's assignments."""
+    """Tracks the revisions of this sidecar's assignments and decides how to react."""
 
     def __init__(self, sidecar_id: str, boot_id: str) -> None:
         self._sidecar_id = sidecar_id
@@ -77,12 +78,12 @@ class Assignments:
         self.cluster_id = ""
 
     def on_registered(self, revision: int, cluster_id: str = "") -> None:
-        """A registration was accepted at this revision; the first tells whose sidecar this is."""
+        """Note an accepted registration. The first one fixes the cluster ID."""
         self.revision_registered = max(self.revision_registered, revision)
         self.cluster_id = self.cluster_id or cluster_id
 
     def on_update(self, update: wire.TableUpdate) -> list[Action]:
-        """A message of the watch stream."""
+        """Handle a message from the watch stream."""
         self.revision_seen = max(self.revision_seen, update.revision)
         if not update.registered:
             if update.revision >= self.revision_registered:
@@ -102,10 +103,12 @@ class Assignments:
         return [SwapTable(table)]
 
     def on_heartbeat(self, response: wire.SidecarHeartbeatResponse, now_s: float) -> list[Action]:
-        """The leader's answer to a heartbeat, at a time on any even clock."""
+        """Handle the leader's heartbeat response. `now_s` is monotonic time."""
         if self.cluster_id and response.cluster_id not in ("", self.cluster_id):
             return [
-                RestartProcess(f"they are cluster {response.cluster_id}, not {self.cluster_id}")
+                RestartProcess(
+                    f"the cluster ID is now {response.cluster_id}, not {self.cluster_id}"
+                )
             ]
         actions: list[Action] = []
         if not any(command.HasField("resync") for command in response.commands):

@@ -1,8 +1,8 @@
-"""Noticing that nothing is left here of a pipeline that drains.
+"""Detects when this sidecar holds no more records of a draining pipeline.
 
-The routers stop a pipeline when the last heartbeat of each of its sidecars says so, and somebody
-waits for that: a checkpoint, for which the pipeline rests. The next regular heartbeat may be
-seconds away.
+The routers stop a pipeline once the latest heartbeat of each of its sidecars reports that. A
+checkpoint keeps the pipeline paused while it waits for this, and the next regular heartbeat may be
+seconds away, so an extra one is sent immediately.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_grpc.wire import table_pb2
 
 LOOK_S = 0.005
-"""Between two looks, or `_PAUSE_PER_LOOK` times as long as one takes."""
+"""The poll interval, or `_PAUSE_PER_LOOK` times the duration of a poll if that is longer."""
 _PAUSE_PER_LOOK = 20
 _SPREAD_PER_INSTANCE_S, _SPREAD_MAX_S = 0.001, 0.25
-"""The sidecars of a large pipeline do not all speak in the same moment."""
+"""Jitter, so that the sidecars of a large pipeline do not all report at once."""
 
 
 class DrainWatch:
-    """Looks at what is held while pipelines drain; `run` is its task.
+    """Polls the engine while pipelines drain. Run `run` as a task.
 
     Args:
-        held: Returns the pipelines of which records have not ended here, or are not committed.
-        tell: Has a heartbeat sent at once.
+        held: Returns the pipelines with unacknowledged or uncommitted records on this sidecar.
+        tell: Sends a heartbeat immediately.
     """
 
     def __init__(self, held: Callable[[], Collection[str]], tell: Callable[[], None]) -> None:
@@ -35,12 +35,12 @@ class DrainWatch:
         self._tell = tell
         self._draining: set[str] = set()
         self._awaited: set[str] = set()
-        """Those of them of which the routers have not heard that nothing is left."""
+        """The draining pipelines that have not yet been reported as empty."""
         self._spread_s = 0.0
         self._wanted = asyncio.Event()
 
     def on_table(self, table: table_pb2.SidecarTable) -> None:
-        """A table is in force."""
+        """Note which pipelines of a new table are draining."""
         found = [one for one in table.pipelines if one.phase == "Draining"]
         before, self._draining = self._draining, {one.pipeline for one in found}
         self._awaited = (self._awaited & self._draining) | (self._draining - before)
@@ -50,14 +50,14 @@ class DrainWatch:
             self._wanted.set()
 
     def on_heartbeat(self, request: wire.SidecarHeartbeatRequest) -> None:
-        """The routers are told this."""
+        """Note what an outgoing heartbeat reports."""
         if self._draining:
             held = {one.pipeline for one in request.stages if one.open_records or one.uncommitted}
             self._awaited = self._draining & held
             self._wanted.set()
 
     async def run(self) -> None:
-        """Look until cancelled."""
+        """Poll until cancelled."""
         while True:
             await self._wanted.wait()
             await asyncio.sleep(random.uniform(0, self._spread_s))

@@ -1,6 +1,7 @@
-"""What a heartbeat says: counters, load, dead letters. It never enters the routers' log.
+"""Builds heartbeats, which carry counters, load and dead-letter counts.
 
-Counters are cumulative since this boot, so a lost heartbeat loses nothing.
+Heartbeats are not written to the routers' Raft log. Counters are cumulative since this boot, so a
+lost heartbeat loses no information.
 """
 
 from __future__ import annotations
@@ -27,16 +28,16 @@ def heartbeat_request(
     last_errors: Mapping[tuple[str, str], str],
     table_age_s: float = 0.0,
 ) -> wire.SidecarHeartbeatRequest:
-    """A heartbeat of this moment.
+    """Build a heartbeat from the current state.
 
     Args:
-        identity: Who speaks.
-        revision_applied: Of the table in force.
-        statistics: The engine's, where there is one.
-        records_max: What the engine may hold; load is measured against it.
-        dead_letters: Held here, by pipeline.
-        last_errors: For each (pipeline, stage) the reason of its latest failure.
-        table_age_s: Since a router last confirmed the table in force.
+        identity: The sidecar's identity.
+        revision_applied: The revision of the current routing table.
+        statistics: The engine's statistics, or None before the engine exists.
+        records_max: The engine's record limit, against which load is measured.
+        dead_letters: The dead letters on this sidecar, by pipeline.
+        last_errors: The reason for the latest failure, by (pipeline, stage).
+        table_age_s: The time since a router last confirmed the routing table.
     """
     request = wire.SidecarHeartbeatRequest(
         sidecar_id=identity.sidecar_id,
@@ -75,7 +76,7 @@ def heartbeat_request(
 
 
 def _within_stages(statistics: EngineStatistics) -> list[wire.EdgeAccount]:
-    """What came into each stage has left it in a way that has a name, or is there."""
+    """Check that each record a stage received is either settled or still held."""
     found: list[wire.EdgeAccount] = []
     for (pipeline, stage), counters in list(statistics.stages.items())[:_STAGES_MAX]:
         if not counters.received:
@@ -89,20 +90,20 @@ def _within_stages(statistics: EngineStatistics) -> list[wire.EdgeAccount]:
             account.disagreements = 1
             account.missing, account.surplus = max(0, lost), max(0, -lost)
             account.problem = (
-                f"{counters.received} records came in, "
-                f"and {counters.received - lost} are accounted for"
+                f"{counters.received} records were received, but {counters.received - lost} are "
+                "accounted for"
             )
         found.append(account)
     return found
 
 
 def _edges(statistics: EngineStatistics) -> list[wire.EdgeAccount]:
-    """The ledger, and how the lanes of each edge stand."""
+    """Return the ledger and the lane states of each edge."""
     found: dict[tuple[str, str], wire.EdgeAccount] = {}
     for (pipeline, edge), account in list(statistics.edges.items())[:_EDGES_MAX]:
         found[pipeline, edge] = wire.EdgeAccount(
             pipeline=pipeline,
-            edge=edge.replace(">", "->"),  # as manifests name it
+            edge=edge.replace(">", "->"),  # The spelling used in manifests.
             sent=account.sent,
             confirmed=account.confirmed,
             returned=account.returned,

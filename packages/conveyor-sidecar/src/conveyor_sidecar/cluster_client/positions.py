@@ -1,9 +1,9 @@
-"""Position commits: the engine's batches to the routers, and the routers' decisions back.
+"""Sends the engine's position commits to the routers and returns their decisions.
 
-Idempotent and monotone on the routers' side, so a commit whose outcome is unknown is reported as
-failed and the engine sends it again. A commit that was refused because somebody else owns the
-partition is a decision, not a failure. No router is needed for records to move: without one,
-commits fail, records flow, and the window that a crash would read again grows.
+Commits are idempotent and monotonic on the routers, so one with an unknown outcome is reported as
+failed and the engine resends it. A rejection because the partition has another owner is a decision,
+not a failure. Records keep flowing without a router: commits fail, and the range that would be
+reread after a crash grows.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _REFUSED = (
 
 
 class PositionCommitter:
-    """Performs ``CommitPositions``; the engine has at most one outstanding."""
+    """Performs `CommitPositions`; the engine has at most one outstanding."""
 
     def __init__(
         self,
@@ -59,11 +59,11 @@ class PositionCommitter:
         self.failed_total = 0
 
     def start(self, effect: CommitPositions) -> None:
-        """Begin a commit; ``PositionsCommitted`` or ``PositionsFailed`` follows."""
+        """Start a commit; `PositionsCommitted` or `PositionsFailed` follows."""
         self._tasks.start(self._run(effect), f"commit {effect.request_id}")
 
     async def close(self) -> None:
-        """Give up what is under way, without events."""
+        """Cancel the commit in flight without posting an event."""
         await self._tasks.close()
 
     async def _run(self, effect: CommitPositions) -> None:
@@ -86,7 +86,9 @@ class PositionCommitter:
             if self._is_refused(position, result)
         )
         if len(response.results) != len(commits):
-            reason = f"{len(commits)} commits were answered with {len(response.results)} results"
+            reason = (
+                f"the routers returned {len(response.results)} results for {len(commits)} commits"
+            )
             self._post(PositionsFailed(effect.request_id, reason))
             return
         self._post(PositionsCommitted(effect.request_id, refused))
@@ -95,7 +97,7 @@ class PositionCommitter:
         if result.outcome not in _REFUSED:
             return False
         logger.warning(
-            "position of %s was refused: %s %s",
+            "position commit for %s was rejected: %s %s",
             "/".join(position.partition),
             wire.CommitOutcome.Name(result.outcome),
             result.message,

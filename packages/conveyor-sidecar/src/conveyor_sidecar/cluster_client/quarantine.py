@@ -1,8 +1,8 @@
-"""Records that kill services: from the engine's verdict to the whole cluster's knowledge.
+"""Reports poison records to the routers, which share them with the whole cluster.
 
-A report is repeated until the routers have taken it; there is no hurry in it, since this sidecar
-has the record on its disk already. Reports beyond the bound are dropped: such a record is found out
-again where it comes again.
+A report is retried until the routers accept it. It is not urgent, because this sidecar has already
+stored the record as a dead letter. Reports beyond `REPORTS_MAX` are dropped; such a record is
+isolated again if it reappears.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ _REFUSED = (ConflictError, InvalidRequestError, NotFoundError)
 
 
 class QuarantineReporter:
-    """Performs ``QuarantineRecord``."""
+    """Performs `QuarantineRecord`."""
 
     def __init__(self, client: SidecarClient) -> None:
         self._client = client
         self._tasks = OwnedTasks()
 
     def start(self, effect: QuarantineRecord) -> None:
-        """Begin to tell the routers."""
+        """Start reporting a record to the routers."""
         logger.warning(
             "a record of stage %s of %s is quarantined: %s",
             effect.stage,
@@ -44,14 +44,18 @@ class QuarantineReporter:
             self._tasks.start(self._run(effect), "quarantine")
 
     async def release(self, pipeline: str, fingerprints: Iterable[bytes]) -> None:
-        """Such records are redriven: they may be tried again, wherever they come from."""
+        """Release records from quarantine for a redrive, so that any copy may be retried."""
         try:
             await self._client.release_records(pipeline, fingerprints, "redriven")
         except ControlError as error:
-            logger.warning("only the redriven copies of quarantined records are tried: %s", error)
+            logger.warning(
+                "cannot release records from quarantine, so only their redriven copies are "
+                "retried: %s",
+                error,
+            )
 
     async def close(self) -> None:
-        """Give up what is not told yet."""
+        """Cancel the pending reports."""
         await self._tasks.close()
 
     async def _run(self, effect: QuarantineRecord) -> None:
@@ -66,7 +70,7 @@ class QuarantineReporter:
             try:
                 await self._client.quarantine_records(effect.pipeline, [record])
             except _REFUSED as error:
-                logger.warning("the routers do not take a quarantined record: %s", error)
+                logger.warning("the routers rejected the report of a quarantined record: %s", error)
             except ControlError:
                 await asyncio.sleep(next(delays))
                 continue

@@ -1,16 +1,16 @@
-"""Registration: telling the routers who this sidecar is and what runs beside it.
+"""Registers this sidecar and its local services with the routers.
 
-A registration is whole: it replaces the sidecar's services in one step, so it is sent again
-whenever the scan found something else, and whenever the routers say that they do not know this
-sidecar. What another living sidecar registered first is left out by them and named in the answer;
-that is reported once per holder and does not hold up the rest. Neither does a service that cannot
-be recorded, because of an impossible name or number: when routers refuse a registration, it is left
-out by the check that they make.
+A registration replaces all of the sidecar's services atomically. It is resent whenever a scan finds
+a change or the routers report that they do not know the sidecar. The routers omit any service that
+another live sidecar registered first, and list it in the response. Such a conflict is logged once
+per holder and does not block the other services. Neither does a service with an invalid name or
+value: if the routers reject a registration, the sidecar runs their validation locally and omits the
+services that fail it.
 
-Services are named ``<sidecar id>/<port>/<name>``, which stays the same over restarts of either
-process; where a process has two of one name, a source and a sink say, ``<name>.<kind>``. A process
-without ``ServiceInfo`` is registered once for each kind that it lists, named ``<kind>-<port>``,
-with what reflection showed, so that a document can bind it by ``match``.
+A service's ID is `<sidecar id>/<port>/<name>`, which is stable across restarts of either process.
+If a process has two services with one name, such as a source and a sink, the last part is
+`<name>.<kind>`. A process without `ServiceInfo` is registered once per listed kind, as
+`<kind>-<port>` with its reflection results, so that a manifest can bind it with `match`.
 """
 
 from __future__ import annotations
@@ -43,14 +43,14 @@ _KIND = {
     "lookup": info_pb2.KIND_LOOKUP,
 }
 SECOND_CHANCE_S = 30.0
-"""After it a withdrawn service is tried again: its process may have been replaced unnoticed."""
+"""A withdrawn service is retried after this time, as its process may have been replaced."""
 _GRPC_SERVICES_MAX = 64
 _GRPC_SERVICE_CHARACTERS_MAX = 253
 
 
 @dataclass(frozen=True, slots=True)
 class SidecarIdentity:
-    """What a registration says of the sidecar itself."""
+    """The sidecar's own details in a registration."""
 
     sidecar_id: str
     boot_id: str
@@ -62,7 +62,7 @@ class SidecarIdentity:
 
 
 class Registrar:
-    """Registers, and remembers what was registered and what was refused."""
+    """Sends registrations, and tracks withdrawn, invalid and conflicting services."""
 
     def __init__(self, client: SidecarClient, identity: SidecarIdentity) -> None:
         self._client = client
@@ -72,35 +72,35 @@ class Registrar:
         self._registered_s = 0.0
         self.conflicts: dict[str, str] = {}
         self.is_incomplete = False
-        """Whether the routers have not recorded all that services say of themselves."""
+        """Whether the routers recorded only part of the services' descriptions."""
         self.registrations_total = 0
 
     def withdraw(self, service_id: str, reason: str) -> None:
-        """From the next registration on, the service is unhealthy for this reason."""
+        """Report a service as unhealthy, with this reason, from the next registration on."""
         self._withdrawn[service_id] = reason, asyncio.get_running_loop().time()
 
     def restore(self, service_id: str) -> bool:
-        """The service's process was replaced; True if it had been withdrawn."""
+        """Clear a service's withdrawal. Return True if it had been withdrawn."""
         return self._withdrawn.pop(service_id, None) is not None
 
     @property
     def second_chances(self) -> list[str]:
-        """Services that have been withdrawn for long enough."""
+        """The services that have been withdrawn long enough to be retried."""
         before = asyncio.get_running_loop().time() - SECOND_CHANCE_S
         return [one for one, (_, since) in self._withdrawn.items() if since <= before]
 
     @property
     def age_s(self) -> float:
-        """Time since the latest registration."""
+        """The seconds since the latest registration."""
         return asyncio.get_running_loop().time() - self._registered_s
 
     async def register(
         self, endpoint: str, processes: Iterable[FoundProcess]
     ) -> wire.RegisterSidecarResponse:
-        """Replace what the routers know of this sidecar.
+        """Replace the routers' record of this sidecar and its services.
 
         Raises:
-            ControlError: it is not known to have happened; send it again.
+            ControlError: The registration failed or its outcome is unknown; retry it.
         """
         identity = self._identity
         found = [one for each in processes for one in local_services(identity.sidecar_id, each)]
@@ -149,7 +149,7 @@ class Registrar:
         )
 
     def _fit(self, services: list[wire.LocalService]) -> list[wire.LocalService]:
-        """The services that can be recorded; of each other one the log says once why not."""
+        """Return the valid services, and log the reason for each invalid one once."""
         fit: dict[str, wire.LocalService] = {}
         unfit: dict[str, str] = {}
         for service in services:
@@ -163,7 +163,7 @@ class Registrar:
                 continue
             unfit[service.service_id] = reason
             if self._unfit.get(service.service_id) != reason:
-                text = "service %s is left out, it cannot be registered: %s"
+                text = "skipping service %s, which cannot be registered: %s"
                 logger.warning(text, service.service_id, reason)
         self._unfit = unfit
         return list(fit.values())
@@ -176,11 +176,11 @@ class Registrar:
             if self.conflicts.get(item_id) == present[item_id]:
                 continue
             if item.reason:
-                logger.warning("service %s is left out for now: %s", item_id, item.reason)
+                logger.warning("service %s is not registered for now: %s", item_id, item.reason)
             else:
                 logger.warning(
-                    "service %s is already registered by sidecar %s, which keeps it; "
-                    "narrow DISCOVERY_START_PORT..DISCOVERY_END_PORT of one of the two",
+                    "service %s is already registered by sidecar %s, which keeps it; narrow "
+                    "DISCOVERY_START_PORT..DISCOVERY_END_PORT on one of the two sidecars",
                     item_id,
                     holder,
                 )
@@ -188,17 +188,17 @@ class Registrar:
 
 
 def service_id(sidecar_id: str, endpoint: str, name: str) -> str:
-    """The id of a local service: the same over restarts of service and sidecar."""
+    """Return a local service's ID, which is stable across restarts of both processes."""
     return f"{sidecar_id}/{place_of(endpoint)}/{name}"
 
 
 def place_of(endpoint: str) -> str:
-    """What tells a local process from others: its port, or the name of its socket."""
+    """Return the port or socket name that identifies a local process."""
     return endpoint.rpartition("/" if endpoint.startswith("unix:") else ":")[2]
 
 
 def local_services(sidecar_id: str, found: FoundProcess) -> list[wire.LocalService]:
-    """What one process contributes to a registration."""
+    """Return the registration entries for one process."""
     listed = [name for name in found.listed if len(name) <= _GRPC_SERVICE_CHARACTERS_MAX]
     if found.described:
         kinds = Counter(name for name, _ in {(one.name, one.kind) for one in found.services})
@@ -229,7 +229,7 @@ def local_services(sidecar_id: str, found: FoundProcess) -> list[wire.LocalServi
 
 
 def description(service: DescribedService) -> info_pb2.ServiceDescription:
-    """A service's own description, as it goes to the routers."""
+    """Convert a service's description to the message sent to the routers."""
     message = info_pb2.ServiceDescription(
         name=service.name,
         kind=_KIND[service.kind],
@@ -259,7 +259,7 @@ def engine_options(
     identity: SidecarIdentity,
     response: wire.RegisterSidecarResponse,
 ) -> EngineOptions:
-    """The engine's options, with what the cluster hands out; unset limits keep their defaults."""
+    """Build the engine's options from the settings and any limits that the cluster sets."""
     options = EngineOptions(
         sidecar_id=identity.sidecar_id,
         boot_id=identity.boot_id,

@@ -1,8 +1,8 @@
-"""The standing conversation with the routers: register, watch the table, send heartbeats.
+"""The sidecar's session with the routers: registration, table watch and heartbeats.
 
-Three loops, none of which ever gives up, because the data plane goes on without routers and has
-to be found again when they are back. Failures are logged when they begin and when they end, not
-each time. What is to be done is decided by the one reducer (``Assignments``).
+All three loops retry forever, because the data plane keeps running without routers and must
+reconnect when they return. A failure is logged when it starts and when it ends, not on every
+attempt. `Assignments` decides how to react to the routers' messages.
 """
 
 from __future__ import annotations
@@ -38,19 +38,19 @@ logger = logging.getLogger(__name__)
 _RETRY_MIN_S, _RETRY_MAX_S = 0.2, 3.0
 _REGISTRATION_PAUSE_S = 0.2
 _WATCH_PAUSE_MAX_S = 2.0
-"""Before the first watch, at most."""
+"""The maximum delay before the first watch."""
 _FORGOTTEN_MAX, _FORGOTTEN_S = 5, 60.0
 _EXTRA_HEARTBEAT_S = (0.05, 0.25)
 _HEARTBEAT_SPREAD = 0.75, 0.9
-"""Of the interval: one heartbeat begins so long after the other."""
+"""The time between the starts of two heartbeats, as a fraction of the interval."""
 _FIRST_HEARTBEAT = 0.5, 1.0
-"""Of the interval, after the registration: a burst of them ends before heartbeats begin."""
+"""The first heartbeat's delay as a fraction of the interval; lets a registration burst end."""
 _PAUSE_MIN = 0.25
-"""Of that time: routers that answer late are given so much peace at least."""
+"""The minimum pause after a late response, as a fraction of the time between heartbeats."""
 
 
 class ClusterSession:
-    """Keeps this sidecar known to the routers and its table current."""
+    """Keeps this sidecar registered and its routing table current."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class ClusterSession:
         self._on_revoked = on_revoked
         self._vitals = VitalsReporter(vitals)
         self.gone: frozenset[tuple[str, str]] = frozenset()
-        """The (pipeline, stage or edge) that this sidecar counts and the cluster has no more."""
+        """The (pipeline, stage or edge) pairs that have counters here but no longer exist."""
         self._wanted = asyncio.Event()
         self._registered = asyncio.Event()
         self._rewatch = asyncio.Event()
@@ -96,31 +96,31 @@ class ClusterSession:
         self.assignments = Assignments(identity.sidecar_id, identity.boot_id)
         self._confirmed_s: float | None = None
         self._answered_in_s = 0.0
-        """How long the routers took to answer the newest registration."""
+        """The response time of the latest registration."""
 
     @property
     def table_age_s(self) -> float:
-        """Seconds since a router last confirmed the table in force; 0 while there is none."""
+        """The seconds since a router last confirmed the table, or 0 without a table."""
         if self._confirmed_s is None:
             return 0.0
         return asyncio.get_running_loop().time() - self._confirmed_s
 
     @property
     def is_registered(self) -> bool:
-        """Whether a registration was ever accepted in this life."""
+        """Whether any registration of this process has been accepted."""
         return self._registered.is_set()
 
     @property
     def may_be_registered(self) -> bool:
-        """Whether the routers may know this life: one under way may have reached them."""
+        """Whether the routers may know this process, counting a registration in flight."""
         return self.is_registered or self._registering.locked()
 
     def register_soon(self) -> None:
-        """What runs beside the sidecar has changed: send the registration again."""
+        """Register again soon, because the local services have changed."""
         self._wanted.set()
 
     def heartbeat_soon(self) -> None:
-        """Something came to an end: let the routers have the counters without delay."""
+        """Send a heartbeat soon, because the routers may be waiting for the counters."""
         self._counters_wanted.set()
 
     def _heartbeat_now(self) -> None:
@@ -128,10 +128,11 @@ class ClusterSession:
         self._counters_awaited.set()
 
     async def run(self) -> None:
-        """Talk to the routers until cancelled.
+        """Run the session until cancelled.
 
         Raises:
-            ClusterRollbackError: This process cannot go on with them.
+            ClusterRollbackError: The routers were rolled back or replaced; the process must
+                restart.
         """
         set_back: Sequence[BaseException] = ()
         try:
@@ -146,10 +147,10 @@ class ClusterSession:
             raise set_back[0]
 
     async def leave(self, timeout_s: float) -> None:
-        """Say the last counters and deregister, if the routers answer in time.
+        """Send the final counters and deregister, within the timeout.
 
-        Otherwise the lease ends by itself. A registration that is under way ends first, and no
-        other one follows: it would bring the sidecar back.
+        If that fails, the lease expires instead. A registration in flight finishes first and no
+        other follows, because it would register the sidecar again.
         """
         identity = self._identity
         self._leaving = True
@@ -159,15 +160,15 @@ class ClusterSession:
                     await self._client.heartbeat(self._heartbeat(self.assignments.revision_applied))
                 await self._client.deregister_sidecar(identity.sidecar_id, identity.boot_id)
         except (ControlError, TimeoutError) as error:
-            logger.warning("could not deregister, the lease will end by itself: %s", error)
+            logger.warning("cannot deregister, so the lease will expire instead: %s", error)
 
     async def announce_drain(self, timeout_s: float) -> None:
-        """Ask the routers to take the assignments away, if they answer in time."""
+        """Ask the routers to reassign this sidecar's work, within the timeout."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._client.drain_sidecar(self._identity.sidecar_id, "the sidecar stops")
         except (ControlError, TimeoutError) as error:
-            logger.warning("could not announce the drain: %s", error)
+            logger.warning("cannot announce the drain to the routers: %s", error)
 
     async def _register_loop(self) -> None:
         delays = backoff_delays(_RETRY_MIN_S, _RETRY_MAX_S, jitter=0.5)
@@ -196,8 +197,8 @@ class ClusterSession:
 
     async def _watch_loop(self) -> None:
         await self._registered.wait()
-        # A late answer means that many register, and the routers are to know all of them before
-        # they tell tables, which would change with each.
+        # A slow response means that many sidecars are registering. Let them finish before watching,
+        # because each registration would change the tables.
         await asyncio.sleep(min(self._answered_in_s, _WATCH_PAUSE_MAX_S) * random.random())
         while True:
             self._rewatch.clear()
@@ -227,10 +228,11 @@ class ClusterSession:
 
     async def _heartbeat_loop(self) -> None:
         await self._registered.wait()
-        # A registration says as much as a heartbeat; those who registered together begin apart.
+        # The registration counts as a heartbeat. Jitter spreads out sidecars that registered
+        # together.
         await self._pause(self._heartbeat_interval_s * random.uniform(*_FIRST_HEARTBEAT))
         loop = asyncio.get_running_loop()
-        while not self._leaving:  # `leave` sends the last one
+        while not self._leaving:  # `leave` sends the last one.
             pause_s = self._heartbeat_interval_s * random.uniform(*_HEARTBEAT_SPREAD)
             began_s = loop.time()
             try:
@@ -246,22 +248,23 @@ class ClusterSession:
             else:
                 self._well("heartbeat")
                 self.gone = frozenset((one.pipeline, one.place) for one in response.gone)
-                # Who is not known is told nothing but to register.
+                # A response to an unknown sidecar has no revocation list.
                 if not any(one.HasField("re_register") for one in response.commands):
                     self._on_revoked(response.revoked)
                 now_s = loop.time()
                 self._vitals.asked(response.vitals_question, now_s - began_s)
                 self._perform(self.assignments.on_heartbeat(response, now_s))
-                # A new leader answers late, and wants to hear of everybody soon.
+                # Subtract the response time: a new leader responds late and needs all heartbeats
+                # soon.
                 pause_s = max(pause_s - (now_s - began_s), pause_s * _PAUSE_MIN)
             await self._pause(pause_s)
 
     async def _pause(self, seconds: float) -> None:
-        """Wait until the next heartbeat is due, or the counters are wanted earlier."""
+        """Wait until the next heartbeat is due or an early one is requested."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._counters_wanted.wait()
-                # Not all sidecars of a cluster in the same moment, and not many in a row.
+                # Jitter spreads early heartbeats across sidecars and limits their rate.
                 async with asyncio.timeout(random.uniform(*_EXTRA_HEARTBEAT_S)):
                     await self._counters_awaited.wait()
         self._counters_wanted.clear()
@@ -273,7 +276,7 @@ class ClusterSession:
                 case SwapTable(table):
                     self._on_table(table)
                     self._drains.on_table(table)
-                    # Who has no work and had none tells nothing new by having its table.
+                    # A sidecar that was idle and stays idle has nothing new to report.
                     if table.pipelines or self._works:
                         self.heartbeat_soon()
                     self._works = bool(table.pipelines)
@@ -282,30 +285,30 @@ class ClusterSession:
                     self._note_forgotten()
                     self._wanted.set()
                 case Rewatch(reason, forget):
-                    logger.info("watching the table anew: %s", reason)
+                    logger.info("restarting the table watch: %s", reason)
                     self._forget = self._forget or forget
                     self._rewatch.set()
                 case RestartProcess(reason):
                     raise ClusterRollbackError(
-                        f"these are not the routers of before: {reason}; restart it"
+                        f"the routers were rolled back or replaced: {reason}; restart this sidecar"
                     )
 
     def _note_forgotten(self) -> None:
-        """Being forgotten over and over means that somebody else registers under our id."""
+        """Warn if the routers keep forgetting this sidecar, which suggests a duplicate ID."""
         now = asyncio.get_running_loop().time()
         self._forgotten_s.append(now)
         if len(self._forgotten_s) == _FORGOTTEN_MAX and now - self._forgotten_s[0] < _FORGOTTEN_S:
             self._forgotten_s.clear()
             logger.warning(
-                "the routers forgot sidecar %s %d times within a minute: another process seems to "
-                "use the same id; give each sidecar its own SIDECAR_ID",
+                "the routers forgot sidecar %s %d times within a minute: another process seems "
+                "to use the same ID; give each sidecar its own SIDECAR_ID",
                 self._identity.sidecar_id,
                 _FORGOTTEN_MAX,
             )
 
     def _trouble(self, what: str, error: Exception) -> None:
         if what not in self._troubles:
-            logger.warning("%s fails and is repeated: %s", what, error)
+            logger.warning("%s failed; retrying: %s", what, error)
         self._troubles[what] = str(error)
 
     def _well(self, what: str) -> None:

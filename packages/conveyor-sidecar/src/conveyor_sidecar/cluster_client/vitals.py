@@ -1,10 +1,12 @@
-"""Answers the leader's question for this sidecar's vitals: clock, disk, certificate and settings.
+"""Reports this sidecar's vitals to the leader: clock, disk, certificate and settings.
 
-The leader asks in the answer to a heartbeat, now and then; a later heartbeat has the answer.
-Routers of an earlier release never ask. No heartbeat waits for the disk: a thread looks at it.
+The leader occasionally requests them in a heartbeat response, and a later heartbeat carries the
+report. Routers of earlier releases never ask. A thread inspects the disk, so that no heartbeat
+waits for it.
 
-The question was put between the sending of that heartbeat and the arrival of its answer. With these
-two times the leader knows this machine's clock, and how exactly: a slow network is no wrong clock.
+The leader made its request between the sending of a heartbeat and the arrival of the response. From
+these two local times it derives this machine's clock offset and its uncertainty, so that a slow
+network is not mistaken for a wrong clock.
 """
 
 from __future__ import annotations
@@ -21,13 +23,13 @@ TOLD_SETTINGS = (
     "data_plane.max_message_size",
     "data_plane.resume_timeout_ms",
 )
-"""Those that have to fit the settings of other processes."""
+"""The settings that must be compatible with those of other processes."""
 
 logger = logging.getLogger(__name__)
 
 
 class VitalsReporter:
-    """Keeps one question until it is answered; for the event loop only.
+    """Holds one vitals request until it is reported. Use it only from the event loop.
 
     Args:
         look: Returns the vitals; called in a thread.
@@ -39,7 +41,7 @@ class VitalsReporter:
         self._looking: asyncio.Future[wire.Vitals] | None = None
 
     def asked(self, question: int, took_s: float) -> None:
-        """The answer to a heartbeat has come, after so long, with a question; 0: with none."""
+        """Handle a heartbeat response that took `took_s`. `question` 0 means no request."""
         if not question:
             return
         now_s = time.time()
@@ -48,17 +50,17 @@ class VitalsReporter:
             asked_after_ms=int((now_s - took_s) * 1000),
             asked_before_ms=int(now_s * 1000) + 1,
         )
-        if self._looking is None:  # a disk that hangs keeps one thread, and no more
+        if self._looking is None:  # A hanging disk blocks at most one thread.
             self._looking = asyncio.get_running_loop().run_in_executor(None, self._look)
 
     def add_to(self, heartbeat: wire.SidecarHeartbeatRequest) -> None:
-        """Put the answer into a heartbeat, once, if it is ready."""
+        """Add the report to a heartbeat, once, if it is ready."""
         looking = self._looking
         if looking is None or not looking.done():
             return
         self._looking = None
         if (error := looking.exception()) is not None:
-            logger.warning("disk and certificate cannot be looked at: %r", error)
+            logger.warning("cannot check the disk and the certificate: %r", error)
             return
         heartbeat.vitals.CopyFrom(self._answer)
         heartbeat.vitals.found.CopyFrom(looking.result())

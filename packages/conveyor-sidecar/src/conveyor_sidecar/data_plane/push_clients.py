@@ -1,12 +1,14 @@
-"""Applications that push, as the sidecar beside them remembers them.
+"""The sidecar's state for each application that pushes records.
 
-Sequences grow on a stream, and a new stream begins with the lowest that has no answer. So a batch
-that is not above the highest and not open has ended, and is answered again without being processed
-again. What still waits for a pipeline when its application leaves is let go: the application has it
-and repeats it, and those that never come back would fill the memory behind a slow sink.
+Sequence numbers increase within a stream, and a new stream starts with the lowest unacknowledged
+one. A batch that is not open and not above the highest sequence seen was therefore already
+acknowledged, and is acknowledged again without being reprocessed. Batches that are still queued
+when their client disconnects are discarded. The client retains and resends them, and clients that
+never return would otherwise fill the memory while a sink is slow.
 
-The response to a repeated batch must not call a dead-lettered record written. So the outcomes of
-recent batches that were not fully written are kept, and older batches have an unknown outcome.
+The response to a repeated batch must not report a dead-lettered record as written. The outcomes of
+recent batches that were not fully written are therefore kept, and older batches have an unknown
+outcome.
 """
 
 from __future__ import annotations
@@ -23,9 +25,9 @@ from conveyor_sdk.wire import ingress_pb2, record_pb2
 from conveyor_sidecar.routing.services.pushed_sources import PushedBatch
 
 WINDOW_RECORDS = 1_000
-"""Records that one application may have on their way to the engine."""
+"""The number of records that one client may have queued for the engine."""
 DEAD_LETTERS_REMEMBERED_MAX = 2_000
-"""Indexes of dead-lettered records that are kept for one application's repeated batches."""
+"""How many indexes of dead-lettered records are kept per client, for repeated batches."""
 
 Context = grpc.aio.ServicerContext[bytes, bytes]
 Failures = Sequence[record_pb2.Failure]
@@ -53,11 +55,11 @@ def _outcome_of(batch: PushedBatch) -> PushResult:
 
 
 class PushingClient:
-    """What is remembered of one application.
+    """The state of one push client.
 
     Attributes:
-        open: Its batches that have not ended, by sequence.
-        stream: Its present connection.
+        open: Its unacknowledged batches, by sequence.
+        stream: Its current stream.
     """
 
     def __init__(self) -> None:
@@ -71,7 +73,7 @@ class PushingClient:
         self._unknown_up_to = 0
 
     def has_ended(self, sequence: int) -> bool:
-        """Whether a batch that is not open has ended before; if not, it is new from now on."""
+        """Return whether a batch that is not open was acknowledged; if not, mark it seen."""
         ended = sequence <= self._highest and sequence not in self._taken_back
         self._highest = max(self._highest, sequence)
         self._taken_back.discard(sequence)
@@ -82,7 +84,7 @@ class PushingClient:
         return PushResult(self._outcomes.get(sequence, ()), sequence > self._unknown_up_to)
 
     def gone(self, take_back: Callable[[PushedBatch], bool]) -> None:
-        """The application has left: let go of what nobody has taken yet, if it can be had back."""
+        """Handle a disconnect by discarding the batches that no stage has taken yet."""
         self.stream = None
         for sequence, batch in list(self.open.items()):
             if take_back(batch):
@@ -121,7 +123,7 @@ class PushingClient:
 
 
 class ClientStream:
-    """The present connection of an application: its credit and its answers."""
+    """A client's current stream, with its credit and pending responses."""
 
     def __init__(self, window_bytes: int) -> None:
         self._window_bytes = window_bytes
@@ -137,21 +139,21 @@ class ClientStream:
 
     @property
     def has_credit(self) -> bool:
-        """Whether another request may come."""
+        """Whether the client may send another request."""
         return (
             self._records < self._taken_records + WINDOW_RECORDS
             and self._bytes < self._taken_bytes + self._window_bytes
         )
 
     def receive(self, sequence: int, records: int, size: int) -> None:
-        """Count a request."""
+        """Charge a request against the credit."""
         self.last = sequence
         self._records += records
         self._bytes += size
         self._untaken[sequence] = (records, size)
 
     def taken(self, sequence: int) -> None:
-        """What was received is on its way: as much again may come."""
+        """Return a request's credit, because the engine has taken its records."""
         records, size = self._untaken.pop(sequence, (0, 0))
         self._taken_records += records
         self._taken_bytes += size
@@ -165,7 +167,7 @@ class ClientStream:
         self._changed.set()
 
     async def write_answers(self, context: Context, is_over: Callable[[], bool]) -> None:
-        """Write what there is to say until it is over and everything is said."""
+        """Write responses and credit until `is_over` holds and none are pending."""
         while not (is_over() and not self._answers):
             self._changed.clear()
             while self._answers or self._credit_due:
@@ -180,19 +182,19 @@ class ClientStream:
                 response.credit.records_limit = self._taken_records + WINDOW_RECORDS
                 response.credit.bytes_limit = self._taken_bytes + self._window_bytes
                 self._credit_due = False
-                # A write that has begun cannot be called back, and must end before the stream may.
+                # A started write cannot be cancelled, and must finish before the stream ends.
                 self._writing = asyncio.ensure_future(context.write(response.SerializeToString()))
                 await asyncio.shield(self._writing)
             if not is_over():
                 await self._changed.wait()
 
     async def settle(self) -> None:
-        """Wait until no write is under way, however it ends."""
+        """Wait for the current write, if any, to finish or fail."""
         if self._writing is not None:
             await asyncio.wait({self._writing})
             if not self._writing.cancelled():
-                self._writing.exception()  # a broken stream is told by its reader
+                self._writing.exception()  # The reader reports a broken stream.
 
     def wake(self) -> None:
-        """Look again whether everything is said."""
+        """Wake the writer to check whether the stream is complete."""
         self._changed.set()

@@ -1,23 +1,22 @@
-"""The sidecar's own servers: lanes over both carriers, health, reflection, and what is added.
+"""The data plane's servers: lanes on both transports, health, reflection and others.
 
-``DataPlane.Lanes`` is served by a raw handler: messages arrive and leave as the bytes that the wire
-carries, and ``lane_codec`` alone decides what is opened. One stream is one link, named here with a
-prefix that the engine never uses. The engine learns of a link by its first bundle, a hello.
+`DataPlane.Lanes` has a raw handler that receives and sends serialized messages, so that only
+`lane_codec` decides what to decode. Each stream is one link, named with a prefix that the engine
+never uses. The engine learns of a link from its first bundle, a hello.
 
-The stream carrier has a place of its own, which peers learn from ``DataPlane.Greet``: any free port
-or, on the loopback interface, a unix socket. grpcio does not share its listening socket, and to
-look at the first bytes of every connection in front of it would copy all that gRPC carries.
-GRPC_PORT stays the one address that has to be known; where only that one can be reached, lanes stay
-on gRPC.
+The stream transport listens on its own address, which peers learn from `DataPlane.Greet`: a free
+port, or a Unix socket for loopback. It cannot share gRPC's port, because grpcio does not share its
+listening socket and a proxy in front of it would copy all gRPC traffic. `GRPC_PORT` remains the
+only address to configure; if no other port is reachable, lanes use gRPC.
 
-Rules kept here:
+Invariants:
 
-* The address is bound alone (``so_reuseport`` off): a second sidecar on the port is an error, not a
-  lottery.
-* HTTP/2's windows are wider than any credit, so that credit decides.
-* Links are bounded, those of both carriers together; one more is refused as busy before anything is
-  read from it, and the others do not notice.
-* With a local token, who calls in the clear from this machine has to show it, on both carriers.
+- The address is bound exclusively (`so_reuseport` is off), so a second sidecar on the same port
+  fails to start.
+- HTTP/2 windows are larger than any credit window, so that credit limits the flow.
+- One limit covers the links of both transports. An excess link is rejected as busy before it is
+  read, without affecting the others.
+- With a local token, plaintext clients on this machine must present it on both transports.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ from conveyor_sidecar.routing.peers.grpc_link import LANES_SERVICE, GrpcLink, Po
 from conveyor_sidecar.routing.peers.stream_link import LANES_PURPOSE, StreamLink
 from conveyor_sidecar.routing.stream_clients import each_message
 
-if TYPE_CHECKING:  # who speaks in the clear needs no cryptography
+if TYPE_CHECKING:  # A plaintext sidecar does not need to import cryptography.
     from conveyor_grpc.identity.credentials import Credentials
     from conveyor_sidecar.routing.peers.security import PeerSecurity
 
@@ -69,10 +68,10 @@ _LINK_PREFIX = "from-peer-"
 
 
 class DataPlaneOptions(ServerOptions):
-    """A Conveyor server's options, and HTTP/2 windows wider than any credit."""
+    """The standard server options, with HTTP/2 windows larger than any credit window."""
 
     def arguments(self) -> list[tuple[str, int]]:
-        """Return the channel arguments of grpc."""
+        """Return the gRPC channel arguments."""
         return [
             *ServerOptions.arguments(self),
             ("grpc.http2.lookahead_bytes", WINDOW_BYTES),
@@ -80,7 +79,7 @@ class DataPlaneOptions(ServerOptions):
 
 
 def _callers(credentials: Credentials) -> Sequence[grpc.aio.ServerInterceptor]:
-    """Have other machines prove who calls; the processes here have no certificate."""
+    """Require a certificate from remote clients; local processes have none."""
     from conveyor_grpc.identity.callers import CallerInterceptor  # noqa: PLC0415 - see above
 
     return [CallerInterceptor(credentials, loopback_is_open=True)]
@@ -147,15 +146,15 @@ class DataPlane:
         self._server.offers([LANES_SERVICE])
 
     def add(self, name: str, servicer: T, add: Callable[[T, grpc.aio.Server], None]) -> None:
-        """Offer another service on this port; before `start`."""
+        """Serve another gRPC service on this port. Call this before `start`."""
         add(servicer, self._server.open())
         self._server.offers([name])
 
     async def start(self) -> int:
-        """Bind and serve; returns the port (the given one, unless it was 0).
+        """Start serving and return the bound port.
 
         Raises:
-            BindError: the address is taken or not ours.
+            BindError: The address is in use or does not belong to this machine.
         """
         try:
             await self._server.start()
@@ -167,33 +166,36 @@ class DataPlane:
                 place = await self._listener.listen_beside(host.strip("[]"))
                 self._offer = Offer(place, new_ticket())
             except OSError as error:
-                logger.warning("lanes come over gRPC only: no port for the stream: %s", error)
+                logger.warning(
+                    "cannot listen for the stream transport, so incoming lanes use gRPC only: %s",
+                    error,
+                )
         return int(port)
 
     def open(self) -> None:
-        """From now on lanes are accepted: there is somebody to take them."""
+        """Start accepting lanes, now that the engine exists."""
         self._accepting = True
 
     async def set_serving(self, serving: bool) -> None:
-        """What health checks answer for the data plane: whether it has a table."""
+        """Set the health status, which shows whether the sidecar has a routing table."""
         await self._server.set_ready(serving)
 
     def send(self, link: str, message: LaneMessage) -> bool:
-        """Queue a bundle; False if the link is not (or no longer) one that was accepted here."""
+        """Queue a bundle. Return False if the link is not an open, accepted link."""
         stream = self._streams.get(link)
         if stream is not None:
             stream.send(message)
         return stream is not None
 
     def close_link(self, link: str) -> bool:
-        """Let an accepted link go without an event."""
+        """Close an accepted link without posting an event."""
         stream = self._streams.pop(link, None)
         if stream is not None:
             stream.finish()
         return stream is not None
 
     async def stop(self, grace_s: float) -> None:
-        """Accept nothing more, end the streams, and stop."""
+        """Stop accepting links, close the open ones, and shut the server down."""
         for stream in self._streams.values():
             stream.finish()
         if self._listener is not None:
@@ -201,25 +203,25 @@ class DataPlane:
         await self._server.stop(grace_s)
 
     def allow(self, streams_max: int) -> None:
-        """Let so many other sidecars send here from now on; those that do already may stay."""
+        """Change the limit on incoming links. Existing links stay open."""
         self._streams_max = streams_max
         if self._listener is not None:
             self._listener.connections_max = streams_max
 
     @property
     def links(self) -> int:
-        """Links that are open, over both carriers."""
+        """The number of open links on both transports."""
         return len(self._streams)
 
     def statistics(self) -> dict[str, float]:
-        """Links that peers have opened, under the names of their metrics."""
+        """Return the metrics of incoming links by name."""
         streamed = sum(isinstance(stream, StreamLink) for stream in self._streams.values())
         return {"links_in": self.links, "links_in_streamed": streamed}
 
     async def _greet(
         self, hello: frame_pb2.Hello, context: grpc.aio.ServicerContext[Any, Any]
     ) -> frame_pb2.HelloAck:
-        """Say where the carriers are that a peer speaks."""
+        """Offer the stream transport's address, if the peer supports that transport."""
         refusal = self._refusal()
         if refusal is not None:
             await context.abort(*refusal)
@@ -227,9 +229,9 @@ class DataPlane:
         return frame_pb2.HelloAck(protocol=lane_codec.PROTOCOL, carriers=chosen)
 
     def _meet(self, introduction: carrier_pb2.Introduction, stream: MessageStream) -> Receive:
-        """A peer comes on a stream."""
+        """Accept a peer's stream transport connection."""
         if self._offer is None or not self._offer.admits(introduction.ticket):
-            raise StreamRefused("the ticket is another process's")
+            raise StreamRefused("the ticket was issued by another process")
         refusal = self._refusal()
         if refusal is not None:
             raise StreamRefused(refusal[1])
@@ -243,17 +245,17 @@ class DataPlane:
         return lanes.receive
 
     def _refusal(self) -> tuple[grpc.StatusCode, str] | None:
-        """Why no further link is accepted at present, if so."""
+        """Return why new links are currently rejected, or None if they are accepted."""
         if not self._accepting:
-            reason = "this sidecar is not registered yet; try again"
+            reason = "this sidecar is not registered yet; retry later"
             return grpc.StatusCode.UNAVAILABLE, reason
         if len(self._streams) >= self._streams_max:
-            reason = f"this sidecar has {self._streams_max} lane streams, which is its limit"
+            reason = f"this sidecar already has the maximum of {self._streams_max} lane streams"
             return grpc.StatusCode.RESOURCE_EXHAUSTED, reason
         return None
 
     def _over(self, link: str, reason: str) -> None:
-        """A link has ended; one that the engine has closed is gone already, and says nothing."""
+        """Post `LinkDown` for a link that ended, unless the engine closed it."""
         if self._streams.pop(link, None) is not None:
             self._post(LinkDown(link, gone=False, reason=reason))
 
@@ -272,7 +274,7 @@ class DataPlane:
             )
         except ProtocolError as error:
             reason = str(error)
-            logger.warning("a lane stream from %s is refused: %s", context.peer(), error)
+            logger.warning("rejected a lane stream from %s: %s", context.peer(), error)
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, reason[:1024])
         except (asyncio.InvalidStateError, grpc.aio.UsageError, grpc.RpcError) as error:
             reason = f"the stream broke: {error}"

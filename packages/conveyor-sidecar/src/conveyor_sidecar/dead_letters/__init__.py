@@ -1,4 +1,4 @@
-"""Dead letters of this sidecar: one letter, the log of a pipeline, the store of all of them."""
+"""This sidecar's dead letters: the record format, per-pipeline logs, and the store."""
 
 from conveyor_sidecar.dead_letters.dead_letter import (
     Damage,

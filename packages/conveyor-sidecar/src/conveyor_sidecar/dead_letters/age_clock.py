@@ -1,20 +1,19 @@
-"""How old dead letters are, on a machine whose clock may be wrong.
+"""Measures the age of dead letters on a machine whose clock may be wrong.
 
-Letters go by age, and what has gone is lost, so no clock may make a letter older than it is. A
-letter's age is compared with the time that a sidecar has *seen pass*, not with the calendar:
+Expired dead letters are deleted for good, so a clock error must never make one appear older. Age is
+measured by the time that a running sidecar has observed, not by the wall clock:
 
-* Between two rounds the time is that of the earlier one plus what has passed since then by the
-  monotonic clock. It dates the letters' files, too.
-* At each round wall time is compared with it. If they differ by more than `TOLERANCE_MS`, the clock
-  has jumped. After a jump ahead the dates of all letters move ahead by as much, so that each is as
-  old as it was: those that lay there when the clock went wrong, and those that were written while
-  it was far in the past (a machine without a battery). After a jump back a letter from the future
-  counts as written now.
-* Time in which no sidecar ran is a jump like any other, for nobody can tell them apart. The file
-  ``clock`` beside the letters is dated with the latest round.
-* Nothing expires until the clock has run evenly for `STEADY_MS`.
+- Between two expiry rounds, the time is that of the earlier round plus the elapsed monotonic time.
+  The files are dated with this time.
+- Each round compares it with the wall clock. A difference above `TOLERANCE_MS` is a jump. After a
+  forward jump, all dates move forward by the same amount, so ages are preserved. This also covers
+  dead letters written while the clock was far in the past, as on a machine without a battery. After
+  a backward jump, dates in the future are reset to the present.
+- Time during which no sidecar ran cannot be told from a jump and is treated as one. The
+  modification time of the file `clock` records the latest round.
+- Nothing expires until the clock has been steady for `STEADY_MS`.
 
-So a letter may stay for longer than its pipeline asked, and never for less.
+A dead letter may therefore be kept longer than configured, but never shorter.
 """
 
 from __future__ import annotations
@@ -26,18 +25,18 @@ from collections.abc import Callable
 logger = logging.getLogger(__name__)
 
 TOLERANCE_MS = 10_000
-"""By so much the clock may be set between two rounds without a word."""
+"""Clock adjustments up to this size between two rounds do not count as jumps."""
 STEADY_MS = 10 * 60_000
 
 _DAY_MS = 86_400_000
 
 
 class AgeClock:
-    """Wall time that jumps only when somebody lets it `catch_up`.
+    """A wall clock that jumps only when `catch_up` is called.
 
     Args:
-        wall_s: Unix time in seconds.
-        running_s: Seconds that pass evenly, from any beginning.
+        wall_s: Returns Unix time in seconds.
+        running_s: A monotonic clock in seconds.
     """
 
     def __init__(
@@ -53,18 +52,18 @@ class AgeClock:
 
     @property
     def now_ms(self) -> int:
-        """Unix time in milliseconds by which letters are dated and grow old."""
+        """The Unix time in milliseconds that dates and ages dead letters."""
         return int((self._begin_s + self._running_s()) * 1000)
 
     @property
     def steady(self) -> bool:
-        """Whether the clock has run evenly for long enough to let letters go."""
+        """Whether the clock has gone without a jump long enough to allow expiry."""
         return (self._running_s() - self._even_since_s) * 1000 >= STEADY_MS
 
     def catch_up(self) -> int:
-        """Take over wall time; return by how many ms it jumped, 0 within the tolerance.
+        """Adopt the wall time and return the jump in ms, or 0 if within the tolerance.
 
-        The first jump after a steady time is a warning in the log.
+        The first jump after a steady period is logged as a warning.
         """
         begin_s = self._wall_s() - self._running_s()
         jump_ms = int((begin_s - self._begin_s) * 1000)
@@ -84,8 +83,8 @@ def _warn(jump_ms: int) -> None:
     length = f"{size / _DAY_MS:.1f} days" if size >= _DAY_MS else f"{size // 1000} s"
     logger.warning(
         "the clock of this machine jumped %s by %s, or the machine slept. Dead letters are kept: "
-        "none counts as older for it, and none expires until the clock has run evenly for %d min. "
-        "Check the time with `date`, and set it (or mend its NTP service) if it is wrong",
+        "the jump does not age them, and none expires until the clock has been steady for %d "
+        "min. Check the time with `date`; if it is wrong, set it or fix the NTP service",
         "ahead" if jump_ms > 0 else "back",
         length,
         STEADY_MS // 60_000,

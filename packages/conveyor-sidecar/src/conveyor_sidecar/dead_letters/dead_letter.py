@@ -1,16 +1,18 @@
-"""One dead letter, and the form in which it lies on disk.
+"""A dead letter and its on-disk format.
 
-The files, one folder per pipeline::
+Each pipeline has a directory of segment files:
 
-    <data dir>/dead-letters/<pipeline>/<number of the first entry, 20 digits>.letters
+```text
+<data dir>/dead-letters/<pipeline>/<number of the first entry, 20 digits>.letters
 
-    entry   = length u32 | crc32 u32 | header_length u32 | header | record      (little endian)
-    length  = bytes after the crc; crc = zlib.crc32 of the same bytes
-    header  = one JSON object, UTF-8 (the fields of DeadLetter without ``record``)
-    record  = the serialized conveyor.service.v1.Record, as it came; empty for a tombstone
+entry   = length u32 | crc32 u32 | header_length u32 | header | record   (little endian)
+length  = bytes after the crc; crc = zlib.crc32 of the same bytes
+header  = one JSON object, UTF-8 (the fields of DeadLetter except record)
+record  = the serialized conveyor.service.v1.Record as received; empty for a tombstone
+```
 
-Every letter has a number: its segment's, plus its place there. Damage before the tail of a segment
-is not repaired: reading stops there, says so, and goes on with the next segment.
+A dead letter's number is its segment's number plus its index in the segment. Corruption before a
+segment's tail is not repaired: the reader reports it and continues with the next segment.
 """
 
 from __future__ import annotations
@@ -33,10 +35,11 @@ _DETAIL_CHARACTERS_MAX = 16 * 1024
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """One record and why it went no further. ``at_ms`` is wall time in Unix milliseconds.
+    """A record that could not be processed, with the reason.
 
-    ``incarnation`` is that of its pipeline if it may be redriven under its original ID. Letters of
-    release 0.2.0 and earlier have none: transactional services have their IDs marked as written.
+    `at_ms` is the wall time in Unix milliseconds. `incarnation` is the pipeline's incarnation if
+    the record may be redriven under its original ID. Dead letters from release 0.2.0 and earlier
+    have none, because transactional services have marked their IDs as written.
     """
 
     pipeline: str
@@ -63,7 +66,7 @@ class DeadLetter:
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """A place in a segment that cannot be read; what stands before it was read."""
+    """An unreadable position in a segment. The entries before it were read."""
 
     segment: Path
     offset: int
@@ -71,7 +74,7 @@ class Damage:
 
 
 def encode_entry(letter: DeadLetter) -> bytes:
-    """One entry as it stands in a segment."""
+    """Serialize a dead letter as a segment entry."""
     header = asdict(letter)
     record: bytes = header.pop("record")
     header["reason"] = letter.reason[:_REASON_CHARACTERS_MAX]
@@ -82,17 +85,20 @@ def encode_entry(letter: DeadLetter) -> bytes:
 
 
 def segment_name(number: int) -> str:
-    """The file whose first letter has this number."""
+    """Return the name of the segment that starts with this number."""
     return f"{number:020d}{_SUFFIX}"
 
 
 def segments(directory: Path) -> list[Path]:
-    """A pipeline's segments in the order in which they were written."""
+    """Return a pipeline's segment files, oldest first."""
     return sorted(path for path in directory.glob(f"*{_SUFFIX}") if path.stem.isdigit())
 
 
 def read_dead_letters(directory: Path) -> Iterator[DeadLetter | Damage]:
-    """All letters of one pipeline's folder, oldest first; damage is named and stepped over."""
+    """Yield the dead letters in a pipeline's directory, oldest first.
+
+    Corruption yields a `Damage`, and reading continues with the next segment.
+    """
     for _, found in read_numbered(segments(directory)):
         yield found
 
@@ -100,7 +106,7 @@ def read_dead_letters(directory: Path) -> Iterator[DeadLetter | Damage]:
 def read_numbered(
     paths: Iterable[Path], first: int = 0
 ) -> Iterator[tuple[int, DeadLetter | Damage]]:
-    """The letters of segments from number `first` on; a segment that has gone has none."""
+    """Yield numbered dead letters from `first` on, skipping deleted segments."""
     for path in paths:
         number, offset = int(path.stem), 0
         try:
@@ -119,7 +125,7 @@ def read_numbered(
 
 
 def _next_body(handle: IO[bytes]) -> bytes | str | None:
-    """The next entry's body, None at the end, or the description of the damage."""
+    """Return the next entry's body, None at the end, or a description of corruption."""
     prefix = handle.read(_PREFIX.size)
     if not prefix:
         return None
@@ -145,7 +151,7 @@ def _decode(body: bytes) -> DeadLetter:
 
 
 def count_entries(path: Path) -> tuple[int, int]:
-    """Entries that are whole, and the length of the file up to the last of them."""
+    """Return the number of intact entries and the file's length up to their end."""
     count, good = 0, 0
     with path.open("rb") as handle:
         while isinstance(body := _next_body(handle), bytes):

@@ -1,9 +1,8 @@
-"""Everything about dead letters in one sidecar, put together: store, writer, returns, service.
+"""Assembles a sidecar's dead-letter store, writer, redelivery and gRPC service.
 
-Letters go by age whether or not new ones arrive, but only while the clock runs evenly, and a clock
-that was wrong makes none older (`age_clock.py` has the rule). How long a pipeline keeps them stands
-in the routing table; those of a pipeline that is not in it any more are kept as long as it said
-last.
+Dead letters expire whether or not new ones arrive, but only while the clock is steady (see
+`age_clock.py`). The routing table gives each pipeline's retention period. A pipeline that is no
+longer in the table keeps its last known period.
 """
 
 from __future__ import annotations
@@ -35,12 +34,12 @@ EXPIRY_INTERVAL_S = 60.0
 
 
 class DeadLetters:
-    """The dead letters of a sidecar.
+    """The dead-letter components of a sidecar.
 
     Attributes:
-        store: They lie there.
-        writer: Performs ``StoreDeadLetter``.
-        redelivery_requests: Performs ``Redelivered``.
+        store: Stores dead letters on disk.
+        writer: Performs `StoreDeadLetter`.
+        redelivery_requests: Performs `Redelivered`.
     """
 
     def __init__(
@@ -71,17 +70,17 @@ class DeadLetters:
         )
 
     async def open(self, data_plane: DataPlane) -> None:
-        """Look at what earlier lives left, and offer the service on a port that is not open yet.
+        """Load existing dead letters, and add the service to a server that has not started.
 
         Raises:
-            DeadLetterError: the directory cannot be read or written.
+            DeadLetterError: The directory cannot be read or written.
         """
         await self.store.load()
         data_plane.add(SERVICE, self._service, add_DeadLettersServicer_to_server)
         self._tasks.start(self._expire(), "expiry of dead letters")
 
     def held(self) -> list[DeadLetterCount]:
-        """What lies here, for the heartbeats."""
+        """Return the dead-letter counts by pipeline, for heartbeats."""
         return [
             DeadLetterCount(
                 pipeline=pipeline,
@@ -93,7 +92,7 @@ class DeadLetters:
         ]
 
     def statistics(self) -> dict[str, float]:
-        """The store's numbers, under the names of their metrics."""
+        """Return the store's metrics by name."""
         numbers = self.store.statistics()
         return {
             "dead_letters_stored_total": numbers["stored_total"],
@@ -102,7 +101,7 @@ class DeadLetters:
         }
 
     async def close(self) -> None:
-        """End what is under way; letters that are being written are finished."""
+        """Stop background work, letting writes in progress finish."""
         await self._tasks.close()
         await self._service.close()
         await self.writer.close()
@@ -113,13 +112,13 @@ class DeadLetters:
             try:
                 await self.store.follow_clock()
             except DeadLetterError as error:
-                logger.warning("old dead letters stay: %s", error)
+                logger.warning("cannot expire old dead letters: %s", error)
             known = self._table.routes.dead_letters
-            # Without a table nobody knows what the pipelines want by now.
+            # Without a routing table the current retention periods are unknown.
             held = self.store.held() if self._table.routes.table.revision else []
             for pipeline, _, _ in held:
                 try:
                     await self.store.expire(pipeline, limits=known.get(pipeline))
                 except DeadLetterError as error:
-                    logger.warning("old dead letters stay: %s", error)
+                    logger.warning("cannot expire old dead letters: %s", error)
             await asyncio.sleep(EXPIRY_INTERVAL_S)

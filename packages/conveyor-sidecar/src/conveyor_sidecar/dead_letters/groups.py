@@ -1,15 +1,15 @@
-"""Which dead letters belong together: those of one stage that failed in the same way.
+"""Groups the dead letters of a stage that failed in the same way.
 
-A group is named by the fingerprint of its reason, not of its records: a broken service makes a
-letter of every record, and an operator wants to see one line for them. Reasons name what they are
-about ("no price for order 4711"), so before the digest is taken from stage, kind and reason
+A broken service dead-letters every record, and an operator wants one line for all of them. A group
+is therefore identified by a fingerprint of the stage, the kind and the reason. Reasons often
+mention their record ("no price for order 4711"), so they are normalized first:
 
-* what stands in quotes, in whatever quotes, becomes ``'…'``;
-* words with a digit in them (numbers, ids, addresses, times, digests) become ``#``;
-* runs of blanks become one, and nothing after the first 200 characters counts.
+- Quoted text, in any kind of quotes, becomes `'…'`.
+- Words that contain a digit (numbers, IDs, addresses, times, digests) become `#`.
+- Runs of whitespace become one space, and only the first 200 characters count.
 
-The fingerprint has 8 hexadecimal digits; it is the same on every sidecar and in every release that
-normalises alike.
+The fingerprint has 8 hexadecimal digits. It is the same on every sidecar, and in every release with
+the same normalization.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ _CHARACTERS_MAX = 200
 
 
 def normalised(reason: str) -> str:
-    """The reason without what differs from record to record."""
+    """Return the reason without its record-specific parts."""
     text = _NUMBERED.sub("#", _QUOTED.sub("'…'", reason[: 8 * _CHARACTERS_MAX]))
     return _BLANKS.sub(" ", text).strip()[:_CHARACTERS_MAX]
 
 
 def group_of(letter: DeadLetter) -> str:
-    """The fingerprint of the group that a letter belongs to."""
+    """Return the fingerprint of a dead letter's group."""
     text = "\0".join((letter.stage, letter.kind, normalised(letter.reason)))
     return blake2b(text.encode(), digest_size=4).hexdigest()

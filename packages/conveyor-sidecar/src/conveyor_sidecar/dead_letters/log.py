@@ -1,14 +1,15 @@
-"""One pipeline's dead letters on disk: segments that are appended to, and marks.
+"""One pipeline's dead letters on disk: append-only segments, and marks.
 
-A torn tail (a crash in the middle of an append) is cut off when the segment is next opened for
-writing: what was torn was never reported as stored. Numbers are never used again, so the newest
-segment stays, if only as an empty file, when all letters have gone.
+A torn tail, left by a crash during an append, is truncated when the log is next opened. Those
+entries were never reported as stored. Numbers are never reused, so the newest segment remains as an
+empty file when all dead letters are gone.
 
-No file stays open between two appends: a sidecar may have letters of any number of pipelines.
+No file stays open between appends, because a sidecar may hold dead letters of any number of
+pipelines.
 
-A segment's modification time is that of its newest letter, by the store's `AgeClock`.
-The file ``keep`` says for how many milliseconds the pipeline last wanted its letters kept: they are
-here longer than the pipeline may be.
+A segment's modification time is that of its newest entry, by the store's `AgeClock`. The file
+`keep` holds the last known retention period in milliseconds, because dead letters can outlive their
+pipeline.
 """
 
 from __future__ import annotations
@@ -25,21 +26,21 @@ from conveyor_sidecar.dead_letters.marks import Marks
 from conveyor_sidecar.identity import sync_directory
 
 KEEP_MS = 7 * 24 * 3600 * 1000
-"""How long letters are kept if nobody says."""
+"""The default retention period."""
 _SEGMENT_BYTES_MAX = 16 * 1024 * 1024
 
 
 class DeadLetterLog:
-    """One pipeline's segments. Blocking; the store calls it from a thread, one call at a time.
+    """One pipeline's segments. Methods block; the store calls them serially in a thread.
 
     Attributes:
-        next_number: Of the letter that comes next.
-        marks: What became of the letters.
+        next_number: The number of the next dead letter.
+        marks: Which dead letters were removed or redriven.
     """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._newest: Path | None = None  # goes on with the next append; None: that begins another
+        self._newest: Path | None = None  # The segment to append to; None starts a new one.
         self._sizes: dict[Path, int] = {}
         directory.mkdir(parents=True, exist_ok=True)
         sync_directory(directory.parent)
@@ -59,25 +60,25 @@ class DeadLetterLog:
 
     @property
     def letters_kept(self) -> int:
-        """Letters on disk; segments are named by number, so this needs no reading."""
+        """The number of stored dead letters, computed without reading the segments."""
         return self.next_number - self._first - len(self.marks.gone)
 
     @property
     def bytes_kept(self) -> int:
-        """Bytes of all segments."""
+        """The total size of the segments."""
         return sum(self._sizes.values())
 
     @property
     def segments(self) -> list[Path]:
-        """The files, oldest first."""
+        """The segment files, oldest first."""
         return [self._path(number) for number in self._numbers()]
 
     def expire(self, now_ms: int, keep_ms: int | None) -> int:
-        """Remove the segments whose newest entry is too old; returns how many went.
+        """Delete the segments whose newest entry has expired, and return how many.
 
         Args:
-            now_ms: The time by the store's clock.
-            keep_ms: How long letters are kept; None: as the pipeline said last.
+            now_ms: The time on the store's clock.
+            keep_ms: The retention period, or None for the last known one.
         """
         oldest_ms = now_ms - (keep_ms or self._keep_ms or KEEP_MS)
         gone = [path for path, size in self._sizes.items() if size and dated_ms(path) < oldest_ms]
@@ -85,17 +86,17 @@ class DeadLetterLog:
         return len(gone)
 
     def keep_for(self, keep_ms: int) -> None:
-        """Remember, durably, how long the pipeline wants its letters kept."""
+        """Store the pipeline's retention period durably."""
         if keep_ms != self._keep_ms:
             self._remember(keep_ms)
 
     def move_dates(self, ahead_ms: int, now_ms: int) -> None:
-        """Date all letters later by so much, but none in the future."""
+        """Move all segment dates forward by `ahead_ms`, but not past `now_ms`."""
         for path in self.segments:
             date_file(path, min(dated_ms(path) + ahead_ms, now_ms))
 
     def remove(self, numbers: Iterable[int]) -> None:
-        """Take letters away; segments of which none is left are removed."""
+        """Remove dead letters, deleting segments that have none left."""
         wanted = set(numbers)
         starts = [*self._numbers(), self.next_number]
         empty = [
@@ -103,12 +104,12 @@ class DeadLetterLog:
             for first, end in pairwise(starts)
             if end > first and all(n in wanted or n in self.marks.gone for n in range(first, end))
         ]
-        # First what frees space: a mark needs some, and the disk may be full.
+        # Free space first, because writing a mark needs some and the disk may be full.
         self._unlink([self._path(first) for first in empty])
         self.marks.remove(number for number in wanted if self._first <= number < self.next_number)
 
     def append(self, blob: bytes, count: int, now_ms: int) -> None:
-        """Write, date, fsync; on any failure the segment is abandoned at its last good length."""
+        """Append and fsync. On failure, abandon the segment at its last good length."""
         if self._newest is not None and self._sizes[self._newest] >= _SEGMENT_BYTES_MAX:
             self._newest = None
         path = self._newest or self._path(self.next_number)
@@ -118,7 +119,7 @@ class DeadLetterLog:
                 self._newest, self._sizes[path] = path, 0
             try:
                 _write_all(writer, blob)
-                with suppress(OSError):  # not every file system can; then it has that of the write
+                with suppress(OSError):  # If unsupported, the time of the write applies.
                     date_file(path, now_ms)
                 os.fsync(writer.fileno())
             except OSError:
@@ -129,11 +130,11 @@ class DeadLetterLog:
 
     @property
     def _first(self) -> int:
-        """The lowest number that may still be there."""
+        """The lowest number that may still be stored."""
         return min(self._numbers(), default=self.next_number)
 
     def _numbers(self) -> list[int]:
-        """The first number of each segment, ascending."""
+        """Return the first number of each segment, in ascending order."""
         return sorted(int(path.stem) for path in self._sizes)
 
     def _path(self, number: int) -> Path:
@@ -162,18 +163,19 @@ class DeadLetterLog:
         self._keep_ms = keep_ms
 
     def _hold_number(self) -> None:
-        """Let an empty segment say which number comes next."""
+        """Create an empty segment, whose name preserves the next number."""
         newest = self._path(self.next_number)
         newest.touch()
         self._sizes[newest] = 0
 
     def _abandon(self, path: Path, writer: IO[bytes]) -> None:
-        """After a failed write or fsync nothing beyond the last good length can be trusted."""
+        """Truncate a segment after a failed write or fsync, and stop appending to it."""
         good, self._newest = self._sizes[path], None
         try:
             os.ftruncate(writer.fileno(), good)
         except OSError:
-            # Unreadable tails are cut at the next opening; the number below keeps names apart.
+            # The bad tail is truncated at the next start. Skip a number, so that the next segment
+            # gets a different name.
             self.next_number += 1
         if good == 0:
             path.unlink(missing_ok=True)
@@ -182,13 +184,13 @@ class DeadLetterLog:
 
 
 def _number(path: Path) -> int | None:
-    """The number in a file; None if there is none."""
+    """Return the number stored in a file, or None if there is none."""
     text = path.read_bytes().strip() if path.exists() else b""
     return int(text) if text.isdigit() else None
 
 
 def dated_ms(path: Path) -> int:
-    """A file's modification time in Unix milliseconds."""
+    """Return a file's modification time in Unix milliseconds."""
     return path.stat().st_mtime_ns // 1_000_000
 
 
@@ -198,10 +200,10 @@ def date_file(path: Path, at_ms: int) -> None:
 
 
 def _write_all(handle: IO[bytes], blob: bytes) -> None:
-    """An unbuffered write may be short (a full disk); go on until it is whole or refused."""
+    """Write all bytes, repeating the short writes that a nearly full disk can cause."""
     view = memoryview(blob)
     while view:
         written = handle.write(view)
         if not written:
-            raise OSError("the disk took no bytes")
+            raise OSError("no bytes could be written")
         view = view[written:]

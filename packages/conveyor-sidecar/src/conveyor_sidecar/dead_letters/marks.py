@@ -1,13 +1,13 @@
-"""What became of letters since they were stored: gone, or sent on their way again.
+"""Records which dead letters have been removed or sent for a redrive.
 
-A letter cannot be taken out of the middle of a segment, so its removal is a mark beside the
-segments, and the segment goes when all its letters have. A redrive marks letters, too, before it
-sends them: who repeats an interrupted one finds under which replay id they were sent, and sends
-them under the same, so that whoever got them already can tell.
+An entry cannot be deleted from the middle of a segment, so removal is recorded as a mark, and the
+segment is deleted once all its entries are marked. A redrive also marks dead letters before it
+sends them. If it is interrupted, the next redrive reuses their replay ID, so that receivers can
+deduplicate.
 
-The file ``marks`` has one line per mark: crc32 of the rest in 8 hexadecimal digits, a blank, and
-JSON, ``{"letters": [[first, last], …]}`` with ``"replay": id`` for those that were sent. What a
-crash tore off at its end is cut; whatever was promised by then had been synced.
+The file `marks` has one line per mark: the CRC-32 of the rest of the line in 8 hexadecimal digits,
+a space, and the JSON `{"letters": [[first, last], …]}`, with `"replay": id` for sent dead letters.
+A line torn by a crash is truncated; every confirmed mark had already been synced.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ _COMPACT_LINES = 1_000
 
 
 class Marks:
-    """The marks of one pipeline's letters. Blocking, one call at a time.
+    """The marks of one pipeline's dead letters. Methods block and must be called serially.
 
     Attributes:
-        gone: Numbers of the letters that are no more.
-        replays: For letters that were sent again the replay id.
+        gone: The numbers of the removed dead letters.
+        replays: The replay ID of each dead letter that was sent for a redrive.
     """
 
     def __init__(self, path: Path, first: int) -> None:
-        """Read them; what is about letters before the number `first` is over."""
+        """Load the marks, ignoring those for numbers below `first`."""
         self._path = path
         self.gone: set[int] = set()
         self.replays: dict[int, str] = {}
@@ -44,7 +44,7 @@ class Marks:
             os.truncate(path, good)
 
     def remove(self, numbers: Iterable[int]) -> None:
-        """These letters are no more."""
+        """Mark dead letters as removed."""
         found = sorted(set(numbers) - self.gone)
         if found:
             self._append(_line({"letters": _ranges(found)}))
@@ -53,14 +53,14 @@ class Marks:
                 self.replays.pop(number, None)
 
     def send(self, numbers: Iterable[int], replay: str) -> None:
-        """These letters are about to be sent again."""
+        """Mark dead letters as about to be sent under a replay ID."""
         found = sorted(number for number in numbers if self.replays.get(number) != replay)
         if found:
             self._append(_line({"letters": _ranges(found), "replay": replay}))
             self.replays.update(dict.fromkeys(found, replay))
 
     def forget(self, first: int) -> None:
-        """There are no letters before this number."""
+        """Drop the marks for numbers below `first`."""
         self.gone = {number for number in self.gone if number >= first}
         self.replays = {
             number: replay
@@ -69,7 +69,7 @@ class Marks:
         }
 
     def _read(self) -> tuple[int, int]:
-        """Take over the lines that are whole; return their number and length."""
+        """Load the intact lines, and return their count and total length."""
         count = good = 0
         if not self._path.exists():
             return count, good
@@ -94,7 +94,7 @@ class Marks:
                 sync_directory(self._path.parent)
             try:
                 if handle.write(line) != len(line):
-                    raise OSError("the disk took only a part of a mark")
+                    raise OSError("a mark was only partly written")
                 os.fsync(handle.fileno())
             except OSError:
                 os.ftruncate(handle.fileno(), good)
@@ -120,7 +120,7 @@ def _line(mark: dict[str, object]) -> bytes:
 
 
 def _ranges(numbers: Iterable[int]) -> list[list[int]]:
-    """Ascending numbers as first and last of each run."""
+    """Compress ascending numbers to inclusive ranges."""
     ranges: list[list[int]] = []
     for number in numbers:
         if ranges and ranges[-1][1] == number - 1:

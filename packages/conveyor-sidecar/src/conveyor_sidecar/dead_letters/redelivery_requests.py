@@ -1,7 +1,7 @@
-"""Letters that come back to a stage of this sidecar: from the call to the engine, and its answer.
+"""Passes redriven dead letters to a local stage and waits for the engine's result.
 
-A caller that gives up waiting does not end what it began: it asks again, and finds the same record
-under way instead of starting it once more.
+A caller's timeout does not cancel the delivery. When the caller retries, it joins the delivery in
+flight instead of starting another.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from conveyor_sidecar.core.redrive_ids import wrapped
 from conveyor_sidecar.routing.routing_table import RoutingTable
 
 ORIGIN_STAGE = "dead-letters"
-"""In the place of a source stage, in the origin of records that are redriven under a new ID."""
+"""The source stage name in the origin of records that are redriven under a new ID."""
 RETURNS_MAX = 1_024
 RETURNS_BYTES_MAX = 64 * 1024 * 1024
-"""Of their records: no lane has given credit for them."""
+"""The limit on their total size, needed because no lane's credit covers them."""
 
 
 class _Return(NamedTuple):
@@ -45,7 +45,7 @@ class _Open(NamedTuple):
 
 
 class RedeliveryRequests:
-    """Redriven letters that the engine has."""
+    """The redriven dead letters that are in flight in the engine."""
 
     def __init__(self, table: RoutingTable, post: Callable[[Event], None]) -> None:
         self._table = table
@@ -56,18 +56,18 @@ class RedeliveryRequests:
         self._bytes = 0
 
     async def take(self, request: wire.RedeliverRequest) -> None:
-        """Give a letter to its stage; returns when it has ended.
+        """Deliver a dead letter to its stage, and return once it is acknowledged.
 
         Raises:
-            NotReadyError: it has not, and may be sent again, here or elsewhere.
-            BusyError: too many are under way.
-            InvalidRequestError: it cannot be a letter.
+            NotReadyError: It was not acknowledged, and may be resent to any instance.
+            BusyError: Too many redriven records are in flight.
+            InvalidRequestError: The request is invalid.
         """
         if not request.record or not request.replay:
-            raise InvalidRequestError("a letter has a record and a replay id")
+            raise InvalidRequestError("a redelivery requires a record and a replay ID")
         if len(request.record) > RECORD_BYTES_MAX:
             raise InvalidRequestError(
-                f"a record of {len(request.record)} bytes; the limit is {RECORD_BYTES_MAX}"
+                f"the record has {len(request.record)} bytes; the limit is {RECORD_BYTES_MAX}"
             )
         letter = _Return(
             request.pipeline, request.stage, request.replay, request.holder, request.number
@@ -78,7 +78,7 @@ class RedeliveryRequests:
             raise NotReadyError(f"{request.stage}: {reason}")
 
     def finish(self, effect: Redelivered) -> None:
-        """The engine answers."""
+        """Complete a request with the engine's result."""
         letter = self._by_number.pop(effect.request_id)
         found = self._open.pop(letter)
         self._bytes -= found.size
@@ -86,11 +86,12 @@ class RedeliveryRequests:
 
     def _begin(self, letter: _Return, request: wire.RedeliverRequest) -> _Open:
         if letter.pipeline not in self._table.routes.table.pipelines:
-            raise NotReadyError(f"this sidecar has no part in {letter.pipeline}")
+            raise NotReadyError(f"this sidecar runs no stage of {letter.pipeline}")
         size = len(request.record)
         if len(self._open) >= RETURNS_MAX or self._bytes + size > RETURNS_BYTES_MAX:
             raise BusyError(
-                f"{len(self._open)} redriven letters of {self._bytes} bytes are under way here"
+                f"{len(self._open)} redriven records ({self._bytes} bytes) are already in flight "
+                "on this sidecar"
             )
         found = self._open[letter] = _Open(asyncio.get_running_loop().create_future(), size)
         self._bytes += size
@@ -100,7 +101,7 @@ class RedeliveryRequests:
         return found
 
     def _event(self, number: int, request: wire.RedeliverRequest) -> Redeliver:
-        """Give the record its original ID if that still holds, and a new one otherwise."""
+        """Give the record its original ID if that is still valid, and a new one otherwise."""
         pipeline, original = request.pipeline, request.original
         facts = self._table.routes.stages.get((pipeline, request.stage))
         if request.HasField("original") and facts and facts.incarnation == original.incarnation:
@@ -120,5 +121,5 @@ class RedeliveryRequests:
 
 
 def _replay_id(*names: object) -> int:
-    """Return an odd number: 0 stands for live records."""
+    """Return an odd number, because 0 denotes live records."""
     return zlib.crc32(" ".join(map(str, names)).encode()) | 1

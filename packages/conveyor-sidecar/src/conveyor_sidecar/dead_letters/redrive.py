@@ -1,13 +1,13 @@
-"""A redrive: letters leave this sidecar's disk and go through their pipeline once more.
+"""Redrive: sends this sidecar's dead letters through their pipeline again.
 
-Each letter is handed to a sidecar that runs the stage (maybe this one), which answers when its
-record and everything made of it has ended; then, and only then, the letter is removed. Before
-letters are sent they are marked with the replay id, on disk: should this process die, whoever
-redrives them again sends them under the same id, so that a sink recognises what it has had.
+Each dead letter goes to a sidecar that runs its stage, possibly this one. That sidecar responds
+once the record and all records derived from it are acknowledged, and only then is the dead letter
+removed. Before sending, dead letters are durably marked with the replay ID. If this process dies,
+the next redrive reuses that ID, so a sink can deduplicate.
 
-What cannot be delivered stays, with the reason. What was sent is seen through, even if nobody waits
-for the result any more; but not for ever: after `QUESTIONS_MAX` questions without an answer the
-letter stays, marked, and the redrive sends nothing more. The next one may fare better.
+A dead letter that cannot be delivered stays in the store, and the reason is reported. Records
+already sent are awaited even if the client disconnects. After `QUESTIONS_MAX` requests for one
+record time out, its dead letter stays, still marked, and the redrive sends no more.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ logger = logging.getLogger(__name__)
 
 UNDER_WAY_MAX = 32
 PLACE_BYTES = 1024 * 1024
-"""A larger record takes the places of several."""
+"""A record takes one more in-flight slot for each multiple of this size."""
 ATTEMPTS = 10
-"""About 25 s: a pipeline that had completed gets its stages back in that time."""
+"""About 25 s in total, enough for a completed pipeline to have its stages reassigned."""
 ANSWER_TIMEOUT_S = 50.0
 QUESTIONS_MAX = 12
-"""So often a letter that is under way is asked after: for 10 min."""
+"""How many requests for one record may time out, which takes 10 minutes."""
 _PAUSE_MIN_S, _PAUSE_MAX_S = 0.1, 5.0
 _UNFIT = frozenset({"oversize"})
 
@@ -48,10 +48,10 @@ Release = Callable[[str, Iterable[bytes]], Awaitable[None]]
 
 
 class Redrive:
-    """One redrive of one pipeline's letters on this sidecar.
+    """One redrive of one pipeline's dead letters on this sidecar.
 
     Attributes:
-        progress: What has become of them so far.
+        progress: The results so far.
     """
 
     def __init__(
@@ -79,15 +79,15 @@ class Redrive:
         self._next_s = 0.0
 
     def stop(self) -> None:
-        """Send nothing more."""
+        """Stop sending further dead letters."""
         self._stopping = True
 
     async def run(self) -> None:
-        """Send all that is selected and see it through; nothing is raised, all is in `progress`.
+        """Send the selected dead letters and await them. Errors are reported in `progress`.
 
-        A dry run goes the same way, and only counts.
+        A dry run takes the same path but only counts.
         """
-        # What becomes a dead letter once more is not for this redrive.
+        # Exclude records that are dead-lettered again during this redrive.
         end = self._store.next_number(self._selection.pipeline)
         try:
             async with asyncio.TaskGroup() as group:
@@ -99,7 +99,7 @@ class Redrive:
             await self._remove_ended()
         except* DeadLetterError as errors:
             self.progress.reason = str(errors.exceptions[0])
-            logger.warning("a redrive ends early: %s", self.progress.reason)
+            logger.warning("redrive aborted: %s", self.progress.reason)
         self.progress.done = not self._stopping
 
     async def _send(self, page: list[KeptLetter], group: asyncio.TaskGroup) -> None:
@@ -134,7 +134,7 @@ class Redrive:
             group.create_task(self._see_through(kept, below[kept.replay or replay]))
 
     def _fit(self, page: list[KeptLetter]) -> list[KeptLetter]:
-        """The letters that can be sent; the others are counted."""
+        """Return the dead letters that can be sent, and count the others."""
         whole = [kept for kept in page if kept.letter.record and kept.letter.kind not in _UNFIT]
         self.progress.unfit += len(page) - len(whole)
         stages = self._request.stages
@@ -143,7 +143,7 @@ class Redrive:
         return fit
 
     def _stage(self, kept: KeptLetter) -> str:
-        """Where a letter begins."""
+        """Return the stage at which a dead letter re-enters the pipeline."""
         return self._request.to_stage or kept.letter.stage
 
     async def _see_through(self, kept: KeptLetter, ended_below: int) -> None:
@@ -174,7 +174,7 @@ class Redrive:
             self._next_s += 1 / self._request.rate
 
     async def _deliver(self, kept: KeptLetter, ended_below: int) -> str:
-        """Have a letter end; return why it did not, if it did not."""
+        """Deliver a dead letter. Return the reason for a failure, or an empty string."""
         letter = kept.letter
         stage = self._stage(kept)
         request = wire.RedeliverRequest(
@@ -192,7 +192,7 @@ class Redrive:
         delays = backoff_delays(_PAUSE_MIN_S, _PAUSE_MAX_S)
         while attempt < ATTEMPTS:
             endpoints = self._endpoints(stage)
-            reason = f"nobody runs stage {stage}, as far as this sidecar knows"
+            reason = f"this sidecar knows of no running instance of stage {stage}"
             if endpoints:
                 endpoint = endpoints[(kept.number + attempt) % len(endpoints)]
                 stub = DeadLettersStub(self._peers.channel(endpoint))
@@ -209,10 +209,10 @@ class Redrive:
                     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
                         questions += 1
                         if questions < QUESTIONS_MAX:
-                            continue  # it is in good hands there: ask again how it is
+                            continue  # It is still in flight there, so keep waiting.
                         self._unanswered = True
                         waited_s = QUESTIONS_MAX * ANSWER_TIMEOUT_S
-                        return f"{endpoint} did not say within {waited_s:g} s that it has ended"
+                        return f"{endpoint} did not acknowledge the record within {waited_s:g} s"
                 else:
                     return ""
             attempt += 1
@@ -220,7 +220,7 @@ class Redrive:
         return reason
 
     def _endpoints(self, stage: str) -> Sequence[str]:
-        """Where a stage runs; by the caller's word, if this sidecar has no part in the pipeline."""
+        """Return a stage's endpoints from the routing table, or else from the request."""
         return self._table.endpoints(self._selection.pipeline, stage) or [
             instance.sidecar_endpoint
             for instance in self._request.instances

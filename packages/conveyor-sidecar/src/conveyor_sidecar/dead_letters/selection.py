@@ -1,4 +1,4 @@
-"""Which letters somebody means: by stage, by group, by number, by what their records say."""
+"""Selects dead letters by stage, group, number or a predicate on their records."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from conveyor_sidecar.dead_letters.store import DeadLetterStore, KeptLetter
 
 
 class Selection:
-    """The letters of one pipeline for which everything holds that was asked for.
+    """The dead letters of one pipeline that meet all the requested criteria.
 
     Raises:
-        InvalidRequestError: no pipeline is named, or the filter is no predicate.
+        InvalidRequestError: The pipeline is missing, or the filter is not a valid predicate.
     """
 
     def __init__(self, asked: wire.LetterSelection) -> None:
         if not asked.pipeline:
-            raise InvalidRequestError("name a pipeline: namespace/name")
+            raise InvalidRequestError("a pipeline is required, as namespace/name")
         self.pipeline = asked.pipeline
         self._stage = asked.stage
         self._renamed = dict(asked.renamed)
@@ -35,7 +35,7 @@ class Selection:
         try:
             self._predicate = parse_predicate(asked.filter) if asked.filter else None
         except PredicateError as error:
-            raise InvalidRequestError(f"the filter is not valid: {error}") from error
+            raise InvalidRequestError(f"invalid filter: {error}") from error
 
     def __contains__(self, kept: KeptLetter) -> bool:
         letter = kept.letter
@@ -50,7 +50,7 @@ class Selection:
     async def of(
         self, store: DeadLetterStore, first: int = 0
     ) -> AsyncIterator[tuple[list[KeptLetter], int]]:
-        """Pages of the selected letters from a number on, each with the places of damage in it."""
+        """Yield pages of selected dead letters, each with its count of corrupt positions."""
         place: int | None = max(first, min(self._numbers, default=0))
         while place is not None and (self._below is None or place < self._below):
             page, place = await store.read(self.pipeline, first=place)
@@ -59,7 +59,7 @@ class Selection:
             yield [item for item in letters if item in self], damaged
 
     def _current(self, kept: KeptLetter) -> KeptLetter:
-        """Return a letter with the current ID of its stage."""
+        """Return a dead letter with its stage's current ID."""
         stage = self._renamed.get(kept.letter.stage)
         return kept if stage is None else replace(kept, letter=replace(kept.letter, stage=stage))
 

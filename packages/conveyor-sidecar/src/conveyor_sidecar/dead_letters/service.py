@@ -1,4 +1,4 @@
-"""``DeadLetters``: what the command line and other sidecars ask of the letters here."""
+"""The `DeadLetters` gRPC service, which the CLI and other sidecars call."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ PROGRESS_INTERVAL_S = 0.5
 
 
 class DeadLettersServicer(_Servicer):
-    """Answers from this sidecar's disk."""
+    """Serves the dead letters on this sidecar's disk."""
 
     def __init__(
         self,
@@ -53,17 +53,17 @@ class DeadLettersServicer(_Servicer):
 
     @property
     def redriving(self) -> Collection[str]:
-        """Pipelines whose letters are being redriven."""
+        """The pipelines with a redrive in progress."""
         return self._redrives.keys()
 
     async def close(self) -> None:
-        """End redrives; what they have sent is marked, and can be sent again."""
+        """Cancel redrives. Their sent dead letters stay marked and can be redriven again."""
         await self._tasks.close()
 
     async def ListGroups(  # noqa: N802
         self, request: wire.ListGroupsRequest, context: Context
     ) -> wire.ListGroupsResponse:
-        """Return the selected letters, grouped; what comes in the meantime is not among them."""
+        """Group the selected dead letters, excluding any that arrive during the call."""
         groups: dict[str, wire.LetterGroup] = {}
         asked = request.selection
         end = self._store.next_number(asked.pipeline)
@@ -81,7 +81,7 @@ class DeadLettersServicer(_Servicer):
     async def Read(  # noqa: N802
         self, request: wire.ReadLettersRequest, context: Context
     ) -> wire.ReadLettersResponse:
-        """Return whole letters."""
+        """Return a page of complete dead letters."""
         response = wire.ReadLettersResponse()
         size = 0
         with _from_disk():
@@ -99,7 +99,7 @@ class DeadLettersServicer(_Servicer):
     async def Drop(  # noqa: N802
         self, request: wire.DropLettersRequest, context: Context
     ) -> wire.DropLettersResponse:
-        """Remove the selected letters for good."""
+        """Delete the selected dead letters permanently."""
         selection = Selection(request.selection)
         self._require_quiet(selection.pipeline)
         response = wire.DropLettersResponse()
@@ -114,9 +114,9 @@ class DeadLettersServicer(_Servicer):
     async def Redrive(  # noqa: N802
         self, request: wire.RedriveRequest, context: Context
     ) -> AsyncIterator[wire.RedriveProgress]:
-        """Send the selected letters on their way again, or say what that would do."""
+        """Redrive the selected dead letters, or count them in a dry run."""
         if not request.replay:
-            raise InvalidRequestError("a redrive has a replay id of its own")
+            raise InvalidRequestError("a redrive requires a replay ID")
         redrive = Redrive(
             request,
             self._store,
@@ -143,7 +143,7 @@ class DeadLettersServicer(_Servicer):
     async def Redeliver(  # noqa: N802
         self, request: wire.RedeliverRequest, context: Context
     ) -> wire.RedeliverResponse:
-        """Take a letter back into a stage; answers when it has ended."""
+        """Deliver a dead letter to a local stage, and respond once it is acknowledged."""
         await self._redelivery_requests.take(request)
         return wire.RedeliverResponse()
 
@@ -154,13 +154,14 @@ class DeadLettersServicer(_Servicer):
     def _require_quiet(self, pipeline: str) -> None:
         if pipeline in self._redrives:
             raise ConflictError(
-                f"letters of {pipeline} are being redriven from this sidecar; wait until that ends"
+                f"dead letters of {pipeline} are being redriven from this sidecar; wait for that "
+                "to finish"
             )
 
 
 @contextmanager
 def _from_disk() -> Iterator[None]:
-    """Say what the disk refused in the words of the control plane."""
+    """Convert storage errors to control-plane errors."""
     try:
         yield
     except DeadLetterError as error:

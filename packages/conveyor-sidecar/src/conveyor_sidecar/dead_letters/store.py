@@ -1,11 +1,13 @@
-"""Dead letters: the records that nobody could take, kept on this sidecar's disk with the reason.
+"""Stores the records that could not be processed on the sidecar's disk, with reasons.
 
-A record that is dead-lettered has *ended*: its source position may move past it. So "stored" is
-said only after ``fsync``, and when the disk refuses or the pipeline's bound is reached nothing is
-stored and nothing is thrown away either: the caller keeps the record, tries again, and in the
-meantime the pipeline slows down by itself because its credit stays out. What leaves the store
-leaves by age (``keep``, on a `LetterClock`), a whole segment at a time, and is counted; or because
-somebody said so: it was dropped, or redriven and has ended.
+A dead-lettered record is acknowledged, so its source position may move past it. `append` therefore
+returns only after `fsync`. If the disk fails or the pipeline's size limit is reached, nothing is
+stored and nothing is evicted: the caller retains the record and retries, and backpressure slows the
+pipeline down.
+
+Dead letters leave the store when they expire (`keep`, measured by an `AgeClock`), a whole segment
+at a time, which is counted. They are also removed when an operator drops them or a redrive is
+acknowledged.
 """
 
 from __future__ import annotations
@@ -33,9 +35,9 @@ _PAGE_BYTES = 4 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class KeptLetter:
-    """A letter that is there, with its number.
+    """A stored dead letter with its number.
 
-    ``replay`` is the id under which it was sent again, if it was and has not ended by then.
+    `replay` is the replay ID of a redrive that has sent it but has not been acknowledged.
     """
 
     number: int
@@ -45,20 +47,20 @@ class KeptLetter:
 
 @dataclass(frozen=True, slots=True)
 class DeadLetterLimits:
-    """How much one pipeline may keep here, and for how long."""
+    """The size limit and retention period of one pipeline's dead letters on a sidecar."""
 
     bytes_max: int = 1024 * 1024 * 1024
     keep_ms: int = KEEP_MS
 
 
 class DeadLetterStore:
-    """All pipelines' dead letters of this sidecar; ``append`` returns once they are on disk."""
+    """The dead letters of all pipelines on this sidecar."""
 
     def __init__(self, directory: Path, clock: AgeClock | None = None) -> None:
         self._directory = directory
         self._clock = clock or AgeClock()
         self._seen = directory / "clock"
-        self._ahead_ms: int | None = None  # that the letters' dates have yet to follow
+        self._ahead_ms: int | None = None  # A clock jump not yet applied to the files' dates.
         self._logs: dict[str, DeadLetterLog] = {}
         self._lock = asyncio.Lock()
         self.stored_total = 0
@@ -71,80 +73,81 @@ class DeadLetterStore:
         *,
         limits: DeadLetterLimits | None = None,
     ) -> None:
-        """Store the letters of one pipeline, durably, all of them or none.
+        """Store dead letters of one pipeline durably, either all or none.
 
         Raises:
-            DeadLettersFullError: the pipeline's bound is reached; nothing was written.
-            DeadLetterError: the disk refused; nothing is to be relied on.
+            DeadLettersFullError: The pipeline's size limit is reached; nothing was written.
+            DeadLetterError: The write failed; treat the dead letters as not stored.
         """
         await self._do(lambda: self._append(pipeline, letters, limits))
 
     async def read(
         self, pipeline: str, *, first: int = 0, count: int = 10_000
     ) -> tuple[list[KeptLetter | Damage], int | None]:
-        """Some letters of a pipeline from a number on, oldest first, and where to go on.
+        """Read a page of a pipeline's dead letters from number `first` on, oldest first.
 
-        None in the place of the next number: there are no more.
+        Returns:
+            The page, and the number at which the next page starts or None if there is none.
 
         Raises:
-            DeadLetterError: the disk cannot be read.
+            DeadLetterError: The files cannot be read.
         """
         return await self._do(lambda: self._read(pipeline, first, count))
 
     async def remove(self, pipeline: str, numbers: Iterable[int]) -> None:
-        """Take letters away for good.
+        """Delete dead letters permanently.
 
         Raises:
-            DeadLetterError: the disk refused; some may still be there.
+            DeadLetterError: A disk operation failed; some may remain.
         """
         await self._do(lambda: self._on_log(pipeline, lambda log: log.remove(numbers)))
 
     async def follow_clock(self) -> None:
-        """Compare the clock with the time that has passed; if it jumped, letters stay as old.
+        """Detect a jump of the wall clock, and adjust the dates so that ages are preserved.
 
         Raises:
-            DeadLetterError: the disk refused; nothing expires until another call succeeds.
+            DeadLetterError: A disk operation failed. Nothing expires until a later call succeeds.
         """
         await self._do(self._follow_clock)
 
     async def expire(self, pipeline: str, *, limits: DeadLetterLimits | None = None) -> None:
-        """Let go of what is older than the pipeline keeps; without a word on that, as it said last.
+        """Delete expired dead letters, by `limits` or else the last known retention period.
 
-        Nothing goes while the clock is not steady.
+        Nothing expires while the clock is not steady.
 
         Raises:
-            DeadLetterError: the disk refused; some may still be there.
+            DeadLetterError: A disk operation failed; some may remain.
         """
         await self._do(lambda: self._on_log(pipeline, lambda log: self._expire(log, limits)))
 
     def next_number(self, pipeline: str) -> int:
-        """The number that the next letter of a pipeline will have."""
+        """Return the number that a pipeline's next dead letter will get."""
         log = self._logs.get(pipeline)
         return 0 if log is None else log.next_number
 
     def sent_before(self, pipeline: str, replay: str) -> int:
-        """The first letter that was sent under a replay id and has not ended; 0 if none was."""
+        """Return the lowest unacknowledged number sent under a replay ID, or 0 if none."""
         marked = self._logs[pipeline].marks.replays if pipeline in self._logs else {}
         return min((number for number, one in marked.items() if one == replay), default=0)
 
     async def mark_sent(self, pipeline: str, numbers: Iterable[int], replay: str) -> None:
-        """Remember, durably, under which replay id letters are about to be sent.
+        """Durably record the replay ID under which dead letters are about to be sent.
 
         Raises:
-            DeadLetterError: the disk refused; do not send them.
+            DeadLetterError: The write failed; do not send them.
         """
         await self._do(lambda: self._on_log(pipeline, lambda log: log.marks.send(numbers, replay)))
 
     async def load(self) -> None:
-        """Open what earlier lives left here, so that it is counted (and torn tails are cut).
+        """Open the dead letters of previous runs, truncating torn tails.
 
         Raises:
-            DeadLetterError: the directory cannot be read or written.
+            DeadLetterError: The directory cannot be read or written.
         """
         await self._do(self._load)
 
     def held(self) -> list[tuple[str, int, int]]:
-        """For each pipeline with dead letters here: its name, letters and bytes."""
+        """Return the name, count and bytes of each pipeline that has dead letters here."""
         return [
             (pipeline, log.letters_kept, log.bytes_kept)
             for pipeline, log in self._logs.items()
@@ -152,12 +155,12 @@ class DeadLetterStore:
         ]
 
     async def close(self) -> None:
-        """Wait for what is being written, and forget what is there; `load` finds it again."""
+        """Wait for the current write and unload all logs; `load` reopens them."""
         async with self._lock:
             self._logs.clear()
 
     def statistics(self) -> dict[str, int]:
-        """Letters stored in this life, bytes kept on disk, segments that went by age."""
+        """Return the dead letters stored in this run, bytes on disk, and expired segments."""
         return {
             "stored_total": self.stored_total,
             "bytes": sum(log.bytes_kept for log in self._logs.values()),
@@ -165,9 +168,9 @@ class DeadLetterStore:
         }
 
     async def _do(self, work: Callable[[], T]) -> T:
-        """Do blocking work in a thread, one at a time."""
+        """Run blocking work in a thread, one operation at a time."""
         async with self._lock:
-            # A cancelled caller must not leave a thread behind that writes beside the next one.
+            # A cancelled caller must not leave a thread that writes concurrently with the next.
             task = asyncio.ensure_future(asyncio.to_thread(work))
             try:
                 return await asyncio.shield(task)
@@ -183,7 +186,7 @@ class DeadLetterStore:
             work(log)
         except OSError as error:
             raise DeadLetterError(
-                f"dead letters of pipeline {pipeline} cannot be changed in {self._directory}: "
+                f"cannot update the dead letters of pipeline {pipeline} in {self._directory}: "
                 f"{error.strerror or error}"
             ) from error
 
@@ -191,7 +194,7 @@ class DeadLetterStore:
         keep_ms = None if limits is None else limits.keep_ms
         if self._ahead_ms is None and self._clock.steady:
             self.expired_segments_total += log.expire(self._clock.now_ms, keep_ms)
-        if keep_ms is not None:  # after what frees space: the disk may be full
+        if keep_ms is not None:  # After expiry, because the disk may be full.
             log.keep_for(keep_ms)
 
     def _follow_clock(self) -> None:
@@ -208,8 +211,8 @@ class DeadLetterStore:
             date_file(self._seen, now_ms)
         except OSError as error:
             raise DeadLetterError(
-                f"files in {self._directory} cannot be dated: {error.strerror or error}; they must "
-                "belong to the user of this process"
+                f"cannot set file times in {self._directory}: {error.strerror or error}; the "
+                "sidecar's user must own the files"
             ) from error
 
     def _read(
@@ -222,7 +225,7 @@ class DeadLetterStore:
             found, more = _page(log, first, count)
         except OSError as error:
             raise DeadLetterError(
-                f"dead letters of pipeline {pipeline} cannot be read in {self._directory}: "
+                f"cannot read the dead letters of pipeline {pipeline} in {self._directory}: "
                 f"{error.strerror or error}"
             ) from error
         return found, more
@@ -237,7 +240,7 @@ class DeadLetterStore:
             self._ahead_ms = max(self._clock.now_ms - seen_ms, 0)
         except OSError as error:
             raise DeadLetterError(
-                f"dead letters in {self._directory} cannot be opened: {error.strerror or error}"
+                f"cannot open the dead letters in {self._directory}: {error.strerror or error}"
             ) from error
 
     def _append(
@@ -256,8 +259,8 @@ class DeadLetterStore:
                 log.keep_for(limits.keep_ms)
             if log.bytes_kept + len(blob) > bytes_max:
                 raise DeadLettersFullError(
-                    f"dead letters of pipeline {pipeline} fill their {bytes_max} bytes in "
-                    f"{self._directory}; make room with `conveyor dlq redrive` or "
+                    f"dead letters of pipeline {pipeline} have reached their limit of {bytes_max} "
+                    f"bytes in {self._directory}; free up space with `conveyor dlq redrive` or "
                     "`conveyor dlq drop`, or raise deadLetters.bytes"
                 )
             log.append(blob, len(letters), self._clock.now_ms)
@@ -270,14 +273,14 @@ class DeadLetterStore:
 
 
 def folder_name(pipeline: str) -> str:
-    """The folder of a pipeline: its name, with ``namespace/name`` flattened reversibly."""
+    """Return a pipeline's directory name: `namespace/name` becomes `namespace~name`."""
     return pipeline.replace("/", "~")
 
 
 def _page(
     log: DeadLetterLog, first: int, count: int
 ) -> tuple[list[KeptLetter | Damage], int | None]:
-    """At most `count` letters and about `_PAGE_BYTES` from a number on, and the next number."""
+    """Return up to `count` entries or about `_PAGE_BYTES`, and the next number."""
     page: list[KeptLetter | Damage] = []
     size = 0
     for number, found in _kept(log, first):
@@ -290,7 +293,7 @@ def _page(
 
 
 def _kept(log: DeadLetterLog, first: int) -> Iterator[tuple[int, KeptLetter | Damage]]:
-    """The letters of a log from a number on that are not gone."""
+    """Yield a log's entries from number `first` on, except those marked as removed."""
     paths = log.segments
     later = [path for path in paths if int(path.stem) > first]
     began = [path for path in paths if int(path.stem) <= first]

@@ -1,12 +1,11 @@
-"""From the engine's dead letters to the store: one entry per record, then the answer.
+"""Writes the engine's dead letters to the store, one entry per record, and confirms.
 
-The engine names a letter by number and hands over the frame that failed; here it is taken apart
-(this is the one place where records are handled one by one, and it is the road of the few), stored
-with fsync, and confirmed. A store that refuses is a ``DeadLetterFailed``: the engine says so, keeps
-the records and comes again.
+The engine passes a numbered request with the failed frame. The frame is split into records, which
+is affordable because failures are rare, stored with fsync, and confirmed. A storage failure
+produces `DeadLetterFailed`; the engine then logs it, retains the records and retries.
 
-A service that is broken makes a dead letter of every record; the log then gets a line in some
-seconds, with their number and the latest reason. Each letter has its own reason on disk.
+A broken service dead-letters every record, so the log gets one line per stage every few seconds,
+with the count and the latest reason. Each dead letter keeps its own reason on disk.
 """
 
 from __future__ import annotations
@@ -38,10 +37,10 @@ REPORT_INTERVAL_S = 5.0
 
 
 class DeadLetterWriter:
-    """Performs ``StoreDeadLetter``.
+    """Performs `StoreDeadLetter`.
 
     Attributes:
-        problems: For each (pipeline, stage) whose letters cannot be stored the reason.
+        problems: Why dead letters cannot be stored, by (pipeline, stage).
     """
 
     def __init__(
@@ -55,11 +54,11 @@ class DeadLetterWriter:
         self.problems: dict[tuple[str, str], str] = {}
 
     def start(self, effect: StoreDeadLetter) -> None:
-        """Begin to store; ``DeadLetterStored`` or ``DeadLetterFailed`` follows."""
+        """Start storing; `DeadLetterStored` or `DeadLetterFailed` follows."""
         self._tasks.start(self._run(effect), f"dead letter {effect.letter_id}")
 
     async def close(self) -> None:
-        """Stop; what is being written is finished, what waits is not."""
+        """Stop. A write in progress finishes, and queued writes are cancelled."""
         await self._tasks.close()
         self._report.finish()
 
@@ -69,7 +68,7 @@ class DeadLetterWriter:
         facts = self._table.routes.stages.get((pipeline, effect.instance.stage))
         incarnation = facts.incarnation if facts is not None and effect.keeps_ids else None
         letters = letters_of(effect, time.time_ns() // 1_000_000, incarnation)
-        if facts is not None and facts.identity:  # `Selection` maps it to the stage's current ID
+        if facts is not None and facts.identity:  # `Selection` maps it to the current ID.
             letters = [replace(letter, stage=facts.identity) for letter in letters]
         try:
             await self._store.append(pipeline, letters, limits=limits)
@@ -83,14 +82,14 @@ class DeadLetterWriter:
 
 
 class _Report:
-    """Says what was given up, at once and then with pauses."""
+    """Logs dead letters: the first immediately, and later ones at a limited rate."""
 
     def __init__(self) -> None:
         self._unsaid: dict[tuple[str, str], int] = {}
         self._said_s: dict[tuple[str, str], float] = {}
 
     def add(self, pipeline: str, stage: str, letters: Sequence[DeadLetter]) -> None:
-        """Count letters of a stage, and say so unless that was done a moment ago."""
+        """Count a stage's dead letters, and log them unless the stage was just logged."""
         place = (pipeline, stage)
         count = self._unsaid.pop(place, 0) + len(letters)
         now_s = time.monotonic()
@@ -99,17 +98,17 @@ class _Report:
             return
         self._said_s[place] = now_s
         reason = letters[-1].reason if letters else "no reason is known"
-        _warn(place, count, f"the latest because: {reason}" if count > 1 else reason)
+        _warn(place, count, f"latest reason: {reason}" if count > 1 else reason)
 
     def finish(self) -> None:
-        """Say what was not said yet."""
+        """Log the counts that have not been logged yet."""
         for place, count in self._unsaid.items():
             _warn(place, count, "see the dead letters for the reasons")
         self._unsaid.clear()
 
 
 def _warn(place: tuple[str, str], count: int, why: str) -> None:
-    noun = "record is a dead letter" if count == 1 else "records are dead letters"
+    noun = "record was dead-lettered" if count == 1 else "records were dead-lettered"
     logger.warning("%d %s at stage %s of %s: %s", count, noun, place[1], place[0], why)
 
 
@@ -122,7 +121,7 @@ def _kind_of(tombstone: Oversize | None, failure: Failure | None) -> str:
 def letters_of(
     effect: StoreDeadLetter, now_ms: int, incarnation: int | None = None
 ) -> list[DeadLetter]:
-    """One letter per record of the effect's frame; one without a record for a tombstone."""
+    """Return one dead letter per record of the frame, or one for a tombstone."""
     frame = replace(effect.frame, origins=tuple(map(unwrapped, effect.frame.origins)))
     records = closed_pb2.ClosedRequest.FromString(frame.body).records
     lineage = frame.lineage()

@@ -1,4 +1,4 @@
-"""Finding the services beside this sidecar: a port scan, then questions by gRPC reflection."""
+"""Discovers local services with a port scan and gRPC reflection."""
 
 from conveyor_sidecar.discovery.local_processes import LocalProcesses
 from conveyor_sidecar.discovery.port_scan import PortScanner

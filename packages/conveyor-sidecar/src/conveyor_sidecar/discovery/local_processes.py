@@ -1,18 +1,18 @@
-"""What runs beside this sidecar, kept current: scan, compare, tell.
+"""Keeps the list of local service processes up to date and reports changes.
 
-The scanner says what is there; here it is remembered what was there, so that a change is told once,
-together with the processes that went or came.
+The scanner reports the current processes. This module compares them with the previous scan and
+reports each change once.
 
-A closed port is not always the end of a process. Most gRPC servers that are told to stop close it
-first and then finish their calls: grpcio's `stop(grace)`, Go's `GracefulStop`, Java's `shutdown`.
-So a process whose port is closed stays for as long as it is in use, within a bound. Its services
-are down meanwhile, since their connection says so: nothing new goes to them. Were they withdrawn at
-once, the routers would give their stages to others, and everything in hand would be done again.
+A closed port does not always mean that a process has exited. Most gRPC servers close it first and
+then finish their calls: grpcio's `stop(grace)`, Go's `GracefulStop`, Java's `shutdown`. Such a
+process stays listed while it is in use, up to a time limit. Its services are down in the meantime
+and get no new work. Withdrawing them immediately would make the routers reassign their stages, and
+the work in progress would be repeated.
 
-A process that works without letting its event loop go on answers no scan either. It stays for as
-long as it answers calls.
+A process that blocks its event loop does not respond to scans either. It stays listed as long as it
+responds to calls.
 
-Who has gone often comes back in a moment: after a restart it is looked for more often.
+A process that exits is often restarted right away, so scans run more often for a while afterwards.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ from conveyor_sidecar.discovery.reflection import FoundProcess
 logger = logging.getLogger(__name__)
 
 _RESTART_S = 30.0
-"""So long a process that has gone is expected back."""
+"""How long scans stay frequent after a process has exited."""
 _EXPECTING_S = 1.0
-"""Between rounds meanwhile, if they are not closer anyway."""
+"""The maximum scan interval during that time."""
 _LOOK_S = 0.1
-"""Between looks at whether a process that ends is still in use."""
+"""The interval for polling whether a stopping process is still in use."""
 
 Processes = tuple[FoundProcess, ...]
 
 
 class LocalProcesses:
-    """The processes of ours beside this sidecar."""
+    """The local processes that offer Conveyor services."""
 
     def __init__(
         self,
@@ -50,18 +50,18 @@ class LocalProcesses:
         answers: Callable[[FoundProcess], int],
         ending_max_s: float,
     ) -> None:
-        """Prepare; nothing is scanned yet.
+        """Set up discovery without scanning yet.
 
         Args:
-            scanner: Looks at the ports.
-            interval_s: Pause between rounds.
-            changed: Called after the first round and after each one that found something else,
-                with the processes that went or came.
-            after_round: Awaited after each round.
-            in_use: Whether a process has calls, or what came of them has not ended.
-            answers: How many calls a process has answered.
-            ending_max_s: How long a process that the scan does not find stays if it is in use, and
-                answers none of its calls.
+            scanner: Scans the ports.
+            interval_s: The interval between scans.
+            changed: Called with the processes that appeared or disappeared, after the first scan
+                and after each scan that found a change.
+            after_round: Awaited after each scan.
+            in_use: Returns whether a process has calls in flight or unacknowledged outputs.
+            answers: Returns how many calls a process has responded to.
+            ending_max_s: How long a process that is in use stays listed while it responds to
+                neither scans nor calls.
         """
         self._scanner = scanner
         self.interval_s = interval_s
@@ -75,7 +75,7 @@ class LocalProcesses:
         self.processes: Processes = ()
 
     async def watch(self) -> None:
-        """Scan at once and then each interval, until cancelled."""
+        """Scan immediately and then at each interval, until cancelled."""
         try:
             await self._watch()
         finally:
@@ -96,7 +96,7 @@ class LocalProcesses:
             await self._pause()
 
     def _still_ending(self, found: Processes) -> Processes:
-        """The processes whose port is closed and that are in use."""
+        """Return the processes that the scan missed but that are still in use."""
         now = asyncio.get_running_loop().time()
         present = {one.endpoint for one in found}
         known, self._ending = self._ending, {}
@@ -110,18 +110,18 @@ class LocalProcesses:
             if now - since < self.ending_max_s:
                 self._ending[one] = since, answers
                 if one not in known:
-                    logger.info("the process at %s ends what it has begun", one.endpoint)
+                    logger.info("the process at %s is finishing its calls", one.endpoint)
             else:
                 logger.warning(
-                    "the process at %s is given up: for %.0f s its port has been closed or has not "
-                    "answered, and it has not ended what it had begun, which is delivered again",
+                    "withdrawing the process at %s: its port has been closed or unresponsive for "
+                    "%.0f s; its unfinished records will be redelivered",
                     one.endpoint,
                     now - since,
                 )
         return tuple(self._ending)
 
     async def _pause(self) -> None:
-        """Wait for the next round, which comes early when an ending process has nothing left."""
+        """Wait for the next scan, which starts early once a stopping process is idle."""
         expecting = asyncio.get_running_loop().time() < self._expecting_until
         left_s = min(self.interval_s, _EXPECTING_S) if expecting else self.interval_s
         while left_s > 0 and all(self._in_use(one) for one in self._ending):

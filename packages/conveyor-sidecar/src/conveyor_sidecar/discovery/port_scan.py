@@ -1,24 +1,24 @@
-"""Which services live beside this sidecar: a scan of local ports and sockets, every few seconds.
+"""Scans local ports and Unix sockets for services every few seconds.
 
-Services come, go and come back without telling anybody; the scan is the only source of that news.
-Each round opens one TCP connection per port, all at once, and asks those that accept what they are.
-The answer of a round is the whole truth as this sidecar sees it, never a difference.
+Services start, stop and restart without notice, so the scan is the only way to learn of them. Each
+round connects to the ports concurrently and asks those that accept to identify themselves. It
+returns the complete current state, never a difference.
 
-Rules kept here:
+Rules:
 
-* A refused connection means gone, at once.
-* A slow process stays. A round waits ``probe_deadline_ms`` for its probes, but does not cancel
-  them: a late response counts in the next round. So a slow process is discovered, too.
-* A process that has not responded for ``unresponsive_after_ms`` is frozen, and is withdrawn. That
-  also takes ``_MISSES_MAX`` rounds, so that a pause of the sidecar itself withdraws nothing.
-* A process that fails ``_MISSES_MAX`` probes in a row with an error is withdrawn.
-* A sidecar that cannot open a connection, because it has too many files open, learns nothing: all
-  stays as it was.
-* Every unix socket of one directory, if that is set, is looked at like a port, unless its name
-  cannot be printed.
-* Own ports (data plane, metrics) are skipped.
-* A port that is not ours costs a few milliseconds per round; why it is ignored is said once, and
-  again when the reason changes.
+- A refused connection means that the process is gone, immediately.
+- A slow process stays. A round waits `probe_deadline_ms` for its probes but does not cancel them,
+  and a late response counts in the next round. So a slow process is discovered, too.
+- A process that has not responded for `unresponsive_after_ms` is withdrawn as frozen. That also
+  takes `_MISSES_MAX` rounds, so that a pause of the sidecar itself withdraws nothing.
+- A process that fails `_MISSES_MAX` probes in a row with an error is withdrawn.
+- If the sidecar cannot open a connection, for example because it has too many open files, the
+  previous state is kept.
+- If a socket directory is configured, each Unix socket in it with a printable name is scanned like
+  a port.
+- The sidecar's own ports are skipped.
+- A port of an unrelated program costs a few milliseconds per round. The reason for ignoring it is
+  logged once, and again when it changes.
 """
 
 from __future__ import annotations
@@ -48,14 +48,14 @@ Identify = Callable[[str, int], Awaitable[FoundProcess]]
 
 @dataclass(slots=True)
 class _Port:
-    """What is remembered of one port between rounds."""
+    """The state of one port between rounds."""
 
     found: FoundProcess | None = None
     misses: int = 0
     ignored_for: str = ""
     probe: asyncio.Task[None] | None = None
     silent_since: float | None = None
-    """When the first probe began that has had no response."""
+    """When the oldest probe without a response started."""
     silent_rounds: int = 0
 
     def responded(self) -> None:
@@ -63,7 +63,7 @@ class _Port:
 
 
 class PortScanner:
-    """Scans ``start_port..end_port`` (both included) on loopback."""
+    """Scans the ports from `start_port` to `end_port`, inclusive, on loopback."""
 
     def __init__(
         self,
@@ -96,7 +96,7 @@ class PortScanner:
         self._trouble = ""
 
     async def scan(self) -> tuple[FoundProcess, ...]:
-        """One round over all ports; returns every process of ours that is there, by port."""
+        """Scan once and return the processes with Conveyor services, ordered by port."""
         if self._sockets is not None:
             await self._list_sockets(self._sockets)
         async with asyncio.TaskGroup() as group:
@@ -117,11 +117,11 @@ class PortScanner:
         return max(self.probe_deadline_ms, self.unresponsive_after_ms)
 
     async def _list_sockets(self, directory: Path) -> None:
-        """Look at the sockets that there are now; one that is gone is forgotten after its probe."""
+        """Refresh the list of sockets. A removed socket is dropped after one more probe."""
         try:
             present = await asyncio.to_thread(_sockets_in, directory)
         except OSError as error:
-            self._warn(f"no sockets can be found: {error}")
+            self._warn(f"cannot list the socket directory: {error}")
             present = []
         known = {name for name, state in self._ports.items() if state.found is not None}
         sockets = [f"unix:{path}" for path in present[:_SOCKETS_MAX]]
@@ -140,7 +140,7 @@ class PortScanner:
                 state.silent_since = self._clock()
             if state.probe is None or state.probe.done():
                 if state.probe is not None and not state.probe.cancelled():
-                    state.probe.result()  # a bug in a late probe must not go unnoticed
+                    state.probe.result()  # Surface a bug in a late probe.
                 state.probe = asyncio.create_task(self._probe(port, state), name=f"probe {port}")
                 self._probes.add(state.probe)
                 state.probe.add_done_callback(self._probes.discard)
@@ -168,14 +168,14 @@ class PortScanner:
                 return
             found = await self._identify(host, self._timeout_ms)
         except (ProbeBusyError, TimeoutError):
-            return  # the port is still silent; `_check` decides how long it may be
+            return  # `_check` decides how long the port may stay silent.
         except ProbeError as error:
             level = logging.WARNING if isinstance(error, ProbeRejectedError) else logging.INFO
             self._missed(port, state, str(error), level)
             return
         except OSError as error:
-            self._warn(f"services cannot be looked for at the moment: {error}")
-            state.responded()  # the shortage is the sidecar's own
+            self._warn(f"cannot scan for services at the moment: {error}")
+            state.responded()  # The sidecar itself is out of resources.
             return
         if state.found is None:
             logger.info("found %s at %s", _names(found), found.endpoint)
@@ -183,10 +183,10 @@ class PortScanner:
         state.responded()
 
     async def _open_host(self, port: int | str) -> str | None:
-        """The endpoint at which somebody accepts; None when every one refuses.
+        """Return the endpoint that accepts a connection, or None if all refuse.
 
         Raises:
-            OSError: It is not known, for want of time or of something of our own.
+            OSError: The attempt timed out, or the sidecar is out of resources.
         """
         for endpoint in [port] if isinstance(port, str) else [f"{host}:{port}" for host in _HOSTS]:
             try:
@@ -201,14 +201,14 @@ class PortScanner:
         return None
 
     def _warn(self, text: str) -> None:
-        """Say it once, until there is something else to say."""
+        """Log a warning unless it is the same as the previous one."""
         if text != self._trouble:
             logger.warning("%s", text)
         self._trouble = text
 
     def _gone(self, port: int | str, state: _Port) -> None:
         if state.found is not None:
-            logger.info("nothing listens on port %s any more", port)
+            logger.info("port %s is now closed", port)
         state.found, state.misses, state.ignored_for = None, 0, ""
         state.responded()
 
@@ -228,7 +228,7 @@ class PortScanner:
 
 
 def _sockets_in(directory: Path) -> list[Path]:
-    """The sockets of a directory by name; it may be on a disk that is slow."""
+    """Return a directory's sockets, sorted by name. This may block on a slow disk."""
     paths = [path for path in directory.iterdir() if str(path).isprintable()]
     return sorted(path for path in paths if path.is_socket())
 
@@ -244,5 +244,5 @@ def _names(found: FoundProcess) -> str:
     if found.services:
         return ", ".join(f"{service.kind} {service.name}" for service in found.services)
     if found.described:
-        return "a process that offers nothing to call"
+        return "a process that offers no services"
     return "a service without ServiceInfo (" + ", ".join(found.listed) + ")"

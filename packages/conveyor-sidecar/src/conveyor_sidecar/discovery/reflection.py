@@ -1,17 +1,16 @@
-"""What listens on a port: asked by gRPC reflection, then by ``ServiceInfo.Describe``.
+"""Identifies the process on a port, using gRPC reflection and `ServiceInfo.Describe`.
 
-Reflection only recognises a process; it is not the authority on what the process offers, because
-reflection servers exist that list services which nobody implements. ``Describe`` is. A process
-without ``ServiceInfo`` is still reported with what reflection showed, because a manifest's
-``match`` may bind it. What lists none of the four kinds is not ours and is ignored.
+Reflection only recognizes a process. `Describe` is authoritative for what it offers, because some
+reflection servers list services that are not implemented. A process without `ServiceInfo` is still
+reported with the reflection results, because a manifest's `match` may bind it. A process that lists
+none of the four service kinds is ignored.
 
-Two versions of the reflection protocol are about, with equal messages under different names:
-``v1`` is asked first, ``v1alpha`` where that is unknown. "list_services" is the only question: no
-descriptor is ever loaded from a stranger. Everything is bounded: one deadline for the whole
-probe, and small limits on the answers.
+The reflection protocol has two versions with identical messages: `v1` is tried first, then
+`v1alpha`. Only `list_services` is requested, so no descriptor is loaded from an untrusted process.
+The whole probe has one deadline, and responses have small size limits.
 
-Reflection is asked without the local token. That is shown to a process only after it has listed a
-service of ours, so that other programs on a scanned port never see it.
+Reflection is called without the local token. A process receives the token only after it has listed
+a Conveyor service, so other programs on a scanned port never see it.
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ _BUSY = (grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 @dataclass(frozen=True, slots=True)
 class DescribedService:
-    """One service of a process, as its ``Describe`` answers, in plain values."""
+    """One service of a process, as reported by `Describe`."""
 
     name: str
     kind: str
@@ -82,11 +81,10 @@ class DescribedService:
 
 @dataclass(frozen=True, slots=True)
 class FoundProcess:
-    """A process of ours on a port.
+    """A local process that offers Conveyor services.
 
-    ``services`` is what ``Describe`` said; it is empty where there is no ``ServiceInfo``, and then
-    ``listed`` is all that is known. ``boot`` tells a process from the next one at its address,
-    where it says it.
+    `services` comes from `Describe`. Without `ServiceInfo` it is empty and only `listed` is known.
+    `boot`, if the process reports it, distinguishes it from its successor at the same address.
     """
 
     endpoint: str
@@ -105,16 +103,16 @@ class FoundProcess:
 async def identify(
     endpoint: str, deadline_ms: int, ingress: str = "", token: str = ""
 ) -> FoundProcess:
-    """Ask the process behind the endpoint what it is, and tell it where this sidecar takes pushes.
+    """Identify the process at an endpoint, and tell it this sidecar's push address.
 
     Args:
-        endpoint: Where it listens.
-        deadline_ms: For all questions.
-        ingress: Where this sidecar takes pushes.
-        token: Shown to a process of ours.
+        endpoint: The address to probe.
+        deadline_ms: The deadline for the whole probe.
+        ingress: The address at which this sidecar accepts pushes.
+        token: The local token, sent only to a Conveyor service.
 
     Raises:
-        ProbeError: it is not ours, or did not answer properly in time; the text says which.
+        ProbeError: The process is not a Conveyor service, or its response was late or invalid.
     """
     # gRPC also uses the minimum backoff as its handshake timeout. It must not expire first, or a
     # slow process would look like a broken one.
@@ -124,7 +122,7 @@ async def identify(
             async with open_channel(endpoint, options) as channel:
                 return await _identify(channel, endpoint, ingress, token)
     except TimeoutError as error:
-        raise ProbeBusyError(f"{endpoint} did not answer within {deadline_ms} ms") from error
+        raise ProbeBusyError(f"{endpoint} did not respond within {deadline_ms} ms") from error
 
 
 async def _identify(
@@ -137,7 +135,7 @@ async def _identify(
     found = FoundProcess(endpoint=endpoint, listed=listed)
     if answer is None:
         if not found.kinds:
-            raise ProbeError(f"{endpoint} offers nothing of ours")
+            raise ProbeError(f"{endpoint} offers no Conveyor service")
         return found
     return FoundProcess(
         endpoint=endpoint,
@@ -151,8 +149,8 @@ async def _identify(
 
 async def _list_services(channel: grpc.aio.Channel, endpoint: str) -> tuple[str, ...]:
     for method in _REFLECTION_METHODS:
-        # The stream's one request leaves together with the call: written later, it could meet a
-        # call that the server has ended already, and its status would be lost.
+        # Send the only request together with the call. A later write could hit a call that the
+        # server has already ended, and its status would be lost.
         call = channel.unary_stream(
             method,
             request_serializer=reflection_pb2.ServerReflectionRequest.SerializeToString,
@@ -165,14 +163,14 @@ async def _list_services(channel: grpc.aio.Channel, endpoint: str) -> tuple[str,
                 continue
             if error.code() is grpc.StatusCode.UNAUTHENTICATED:
                 raise ProbeRejectedError(
-                    f"{endpoint} wants a token for reflection; if it is a service for Conveyor, "
-                    "let it answer reflection without one"
+                    f"{endpoint} requires a token for reflection; if it is a Conveyor service, "
+                    "allow reflection without a token"
                 ) from None
-            raise _failure(f"{endpoint} answers no reflection", error) from error
+            raise _failure(f"reflection failed at {endpoint}", error) from error
         finally:
             call.cancel()
         if not isinstance(answer, reflection_pb2.ServerReflectionResponse):
-            raise ProbeError(f"{endpoint} ended the reflection stream without an answer")
+            raise ProbeError(f"{endpoint} ended the reflection stream without a response")
         names = {item.name for item in answer.list_services_response.service}
         return tuple(sorted(names)[:1024])
     raise ProbeError(f"{endpoint} serves gRPC without reflection")
@@ -181,7 +179,7 @@ async def _list_services(channel: grpc.aio.Channel, endpoint: str) -> tuple[str,
 async def _describe(
     channel: grpc.aio.Channel, endpoint: str, ingress: str, token: str
 ) -> info_pb2.DescribeResponse | None:
-    """The answer of Describe; None where it is listed but not implemented."""
+    """Call `Describe`. Return None if it is listed but not implemented."""
     call: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(DESCRIBE_METHOD)
     try:
         request = info_pb2.DescribeRequest(ingress=ingress, accepts_no_partitions=True)
@@ -191,14 +189,14 @@ async def _describe(
         if error.code() is grpc.StatusCode.UNIMPLEMENTED:
             return None
         if error.code() is grpc.StatusCode.UNAUTHENTICATED:
-            fault = "refuses this sidecar's token" if token else "wants a token"
+            fault = "rejects this sidecar's token" if token else "requires a token"
             raise ProbeRejectedError(f"the service at {endpoint} {fault}; {ADVICE}") from None
         raise _failure(f"{endpoint} failed to describe itself", error) from error
     except DecodeError as error:
-        raise ProbeError(f"{endpoint} describes itself with garbage") from error
+        raise ProbeError(f"{endpoint} sent an invalid Describe response") from error
     if len(answer.services) > _SERVICES_MAX:
         raise ProbeError(
-            f"{endpoint} describes {len(answer.services)} services; at most {_SERVICES_MAX}"
+            f"{endpoint} describes {len(answer.services)} services; the maximum is {_SERVICES_MAX}"
         )
     return answer
 
@@ -217,7 +215,9 @@ def _service(endpoint: str, item: info_pb2.ServiceDescription) -> DescribedServi
     if any(len(key) > 63 or len(value) > 256 for key, value in item.labels.items()):
         raise ProbeError(f"{endpoint} describes {item.name!r} with a label that is too long")
     if any(not 0 < len(name) <= _PARTITION_CHARACTERS_MAX for name in item.partitions):
-        raise ProbeError(f"{endpoint} describes {item.name!r} with an impossible partition name")
+        raise ProbeError(
+            f"{endpoint} describes {item.name!r} with an empty or overlong partition name"
+        )
     reads = kind == "source" and not item.push
     no_partitions = reads and item.no_partitions and not item.partitions
     return DescribedService(

@@ -1,1 +1,1 @@
-"""Streams of gRPC messages over HTTP/2 in the clear, without the gRPC library."""
+"""A minimal client for gRPC streams over plaintext HTTP/2, without the gRPC library."""

@@ -1,8 +1,8 @@
-"""Calls over one HTTP/2 connection, used as those of `grpc.aio` are.
+"""gRPC calls over one HTTP/2 connection, with the interface of `grpc.aio`.
 
-The socket is read and written without a transport: what comes goes into the place where it belongs,
-and messages are sent from where they are, in pieces. Everything belongs to the event loop that made
-the connection.
+The socket is used without an asyncio transport, so that data is received directly into its final
+buffer and sent from its existing buffers. Use a connection only from the event loop that created
+it.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ from conveyor_sidecar.http2.connection import Buffer, Connection, Event, Message
 from conveyor_sidecar.http2.stream_status import StreamStatus
 
 GREETING_S = 2.0
-"""A server has so long to accept and to greet."""
+"""The timeout for connecting and receiving the server's preface."""
 ANSWER_S = 10.0
-"""A server that is asked for a sign of life has so long to give one."""
+"""The timeout for the response to a keepalive ping."""
 _PIECES_MAX = 512
-"""Of one system call; the kernel takes 1,024."""
+"""The buffers per system call; the kernel's limit is 1,024."""
 _IN_A_ROW_MAX = 64
-"""So many messages are read before others have their turn."""
+"""How many messages are read before yielding to the event loop."""
 
 _CODES = {code.value[0]: code for code in grpc.StatusCode}
 
 
 class NotUsableError(Exception):
-    """This client cannot speak with the server; `grpc.aio` may."""
+    """This client does not support the server; `grpc.aio` may."""
 
 
 class Http2Client:
-    """One connection; `connect` makes it. It closes itself when the server wants it to.
+    """One connection, created by `connect`. It closes after GOAWAY once it has no calls.
 
     Attributes:
-        on_goaway: Called once if the server wants that while calls are under way.
+        on_goaway: Called once if the server sends GOAWAY while calls are in flight.
     """
 
     def __init__(
@@ -72,13 +72,12 @@ class Http2Client:
 
         Args:
             endpoint: `unix:PATH`, or a loopback address and a port.
-            message_bytes_max: The longest message that is accepted.
-            keepalive_s: A server that has said nothing for so long is asked whether it is there;
-                None: it never is.
+            message_bytes_max: The maximum size of a received message.
+            keepalive_s: How long the server may be silent before it is pinged; None disables pings.
 
         Raises:
-            NotUsableError: It is elsewhere, or greets as no HTTP/2 server does.
-            OSError: Nobody accepts, or not in time.
+            NotUsableError: The server is on another host, or its preface is not valid HTTP/2.
+            OSError: The connection was refused or timed out.
         """
         family, address, authority = _place(endpoint)
         connected = socket.socket(family, socket.SOCK_STREAM)
@@ -102,26 +101,26 @@ class Http2Client:
 
     @property
     def takes_call(self) -> bool:
-        """Whether another call can be made here now."""
+        """Whether another call can start on this connection now."""
         return not self.closed and self._connection.takes_stream
 
     @property
     def calls(self) -> int:
-        """How many calls are under way."""
+        """The number of calls in flight."""
         return len(self._calls)
 
     @property
     def leaving(self) -> bool:
-        """Whether the server wants further calls to go over another connection."""
+        """Whether new calls must use another connection."""
         return self.closed or self._connection.leaving
 
     @property
     def odd(self) -> bool:
-        """Whether the server has done something that this client does not know."""
+        """Whether the server has used a feature that this client does not support."""
         return self._connection.odd
 
     def call(self, path: str, metadata: Sequence[tuple[str, str]] = ()) -> Http2Call:
-        """Begin a call of a method that takes and gives streams."""
+        """Start a bidirectional streaming call."""
         number = self._connection.open(path, metadata)
         call = self._calls[number] = Http2Call(self, self._connection, number)
         self.flush()
@@ -135,7 +134,7 @@ class Http2Client:
             self._close_if_unused()
 
     def close(self) -> None:
-        """Close the connection; its calls end as cancelled."""
+        """Close the connection, cancelling its calls."""
         if self.closed:
             return
         self.closed = True
@@ -163,7 +162,7 @@ class Http2Client:
         self.flush()
 
     def flush(self) -> None:
-        """Send what the connection has to say, as far as the server takes it."""
+        """Send the pending output, as far as the socket accepts it."""
         if self._connection.has_output and not (self._blocked or self._mute or self.closed):
             self._send()
 
@@ -185,7 +184,7 @@ class Http2Client:
                 self._blocked = True
                 self._loop.add_writer(self._socket, self._writable)
             return
-        except OSError:  # whoever reads hears why, behind the server's last words
+        except OSError:  # The reader reports the error after the server's remaining data.
             self._mute = True
         if self._blocked:
             self._blocked = False
@@ -204,7 +203,7 @@ class Http2Client:
             self._timer = self._loop.call_later(wait_s, self._look)
 
     def _look(self) -> None:
-        """See whether the server lives: one that hangs keeps its connections."""
+        """Run the keepalive check, since a hung server keeps its connections open."""
         if self._heard:
             self._heard = self._asked = False
             self._look_later(self._keepalive_s)
@@ -247,7 +246,7 @@ class Http2Client:
         for place, event in enumerate(events):
             call = self._calls.get(event.stream)
             if call is None:
-                continue  # what came before has ended it
+                continue  # An earlier event ended the call.
             if isinstance(event, MessageReceived):
                 call.received(event.data, at_once=place < _IN_A_ROW_MAX)
             else:
@@ -261,7 +260,7 @@ class Http2Client:
 
 
 class Http2Call:
-    """One call; what `grpc.aio.StreamStreamCall` offers of the same names, with whole messages."""
+    """One call, with the methods of `grpc.aio.StreamStreamCall` on serialized messages."""
 
     def __init__(self, client: Http2Client, connection: Connection, number: int) -> None:
         self._client = client
@@ -277,12 +276,13 @@ class Http2Call:
         self._writing: list[asyncio.Future[None]] = []
 
     async def write(self, message: bytes) -> None:
-        """Send a message; returns once the server lets all of it come.
+        """Send a message, and return once flow control has admitted all of it.
 
         Raises:
             grpc.aio.AioRpcError: The call has failed.
-            asyncio.InvalidStateError: It has ended well, or `done_writing` was called.
-            asyncio.CancelledError: It was cancelled, or this was: then the call is, too.
+            asyncio.InvalidStateError: The call has completed, or `done_writing` was called.
+            asyncio.CancelledError: The call was cancelled, or this write was, which cancels the
+                call.
         """
         self._check_writable()
         self.send(message)
@@ -292,37 +292,37 @@ class Http2Call:
     def writable(self) -> bool:
         """Whether a message can still be sent.
 
-        Whoever has a message in the turn in which it arrives may ask before this call hears of its
-        end, which came right behind.
+        This also asks the connection, because a message callback can run before the call is
+        notified of an end of stream that arrived in the same read.
         """
         over = self._finished or self._cancelled or self._ending is not None
         return not over and self._connection.is_open(self._number)
 
     @property
     def drained(self) -> bool:
-        """Whether the server has let everything come that was sent."""
+        """Whether flow control has admitted everything that was sent."""
         return self._connection.is_sent(self._number)
 
     def send(self, *message: bytes) -> None:
         """Send a message, given in parts, on a `writable` call.
 
-        What the server does not let come waits here.
+        Data that flow control does not admit yet is queued.
         """
         self._client.send(self._number, *message)
 
     async def done_writing(self) -> None:
-        """Say that no message follows."""
+        """Half-close the call."""
         if self.writable:
             self._finished = True
             self._connection.finish(self._number)
             self._client.flush()
 
     async def read(self) -> object:
-        """Return the next message, or `grpc.aio.EOF` if the call has ended well.
+        """Return the next message, or `grpc.aio.EOF` if the call completed successfully.
 
         Raises:
             grpc.aio.AioRpcError: The call has failed.
-            asyncio.CancelledError: It was cancelled.
+            asyncio.CancelledError: The call was cancelled.
         """
         if self._in_a_row >= _IN_A_ROW_MAX:
             self._in_a_row = 0
@@ -343,12 +343,12 @@ class Http2Call:
         return message
 
     async def read_all(self, take: Callable[[bytes], None]) -> None:
-        """Have `take` called with every message as it arrives, until the call has ended well.
+        """Call `take` with each message as it arrives, until the call completes.
 
         Raises:
-            Exception: What `take` has raised; nothing more is read then.
+            Exception: An exception from `take`, which stops the reading.
             grpc.aio.AioRpcError: The call has failed.
-            asyncio.CancelledError: It was cancelled.
+            asyncio.CancelledError: The call was cancelled.
         """
         self._take = take
         try:
@@ -358,7 +358,7 @@ class Http2Call:
             self._take = None
 
     def cancel(self) -> bool:
-        """End the call at once; False if it was over."""
+        """Cancel the call. Return False if it had already ended."""
         if self._cancelled or self._ending is not None:
             return False
         self._cancelled = True
@@ -367,14 +367,14 @@ class Http2Call:
         self._wake()
         return True
 
-    # What the client tells it
+    # Callbacks from the client.
 
     def received(self, message: bytes, at_once: bool) -> None:
-        """The next message has come.
+        """Handle the next message.
 
         Args:
-            message: It.
-            at_once: `read_all` may have it in this turn of the loop, if it waits for it.
+            message: The serialized message.
+            at_once: Whether a waiting `read_all` may get it in this event loop iteration.
         """
         reading = self._reading
         if not at_once or self._take is None or reading is None or reading.done():
@@ -390,12 +390,12 @@ class Http2Call:
         self._connection.taken(self._number, len(message))
 
     def ended(self, ending: StreamStatus) -> None:
-        """Nothing more will come."""
+        """Handle the end of the stream."""
         self._ending = ending
         self._wake()
 
     def wake_writers(self) -> None:
-        """Let those go on whose messages are sent."""
+        """Wake the writers if all queued messages have been sent."""
         if self._writing and self._connection.is_sent(self._number):
             writing, self._writing = self._writing, []
             for one in writing:
@@ -410,7 +410,7 @@ class Http2Call:
         try:
             await sent
         except asyncio.CancelledError:
-            self.cancel()  # half a message cannot be taken back
+            self.cancel()  # A partly sent message cannot be withdrawn.
             raise
         if self._cancelled or self._ending:
             self._check_writable()
@@ -441,7 +441,7 @@ class Http2Call:
 
 
 def _place(endpoint: str) -> tuple[socket.AddressFamily, str | tuple[str, int], str]:
-    """Return where an endpoint is, and the name that its server is told."""
+    """Return an endpoint's address family, socket address and `:authority`."""
     if endpoint.startswith("unix:"):
         path = endpoint.removeprefix("unix:")
         return socket.AF_UNIX, path.removeprefix("//") if path[:3] == "///" else path, "localhost"
@@ -449,7 +449,7 @@ def _place(endpoint: str) -> tuple[socket.AddressFamily, str | tuple[str, int], 
     try:
         address = ipaddress.ip_address(host.strip("[]"))
     except ValueError:
-        raise NotUsableError(f"{endpoint} is a name") from None
+        raise NotUsableError(f"{endpoint} is a host name, not an IP address") from None
     if not address.is_loopback or not port.isdecimal():
         raise NotUsableError(f"{endpoint} is not on this host")
     family = socket.AF_INET if address.version == 4 else socket.AF_INET6

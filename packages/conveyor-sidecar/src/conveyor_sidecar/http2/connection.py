@@ -1,19 +1,20 @@
-"""The client's side of one HTTP/2 connection with gRPC streams on it: bytes in, events out.
+"""A sans-I/O state machine for the client side of an HTTP/2 connection with gRPC streams.
 
-A machine without a socket, a clock or a task: whoever drives it fills the buffer that `room` lends,
-tells `received` how much that was, and sends what `output` gives.
+It has no socket, clock or task. The driver fills the buffer returned by `room`, passes the byte
+count to `received`, and sends what `output` returns.
 
-It knows what a gRPC stream needs of HTTP/2 and refuses the rest: no server push, no compressed
-messages, no priorities. The server may send large frames, because each one costs a turn here; what
-this side sends keeps to the server's own bounds.
+Only the parts of HTTP/2 that gRPC streams need are implemented: there is no server push, message
+compression or prioritization. The server may send large frames, because each frame has a fixed cost
+here. Outgoing frames respect the server's limits.
 
-**Windows.** A stream's window opens again as its reader takes messages, so a slow reader stops its
-own stream. What belongs to a message that is not complete counts as taken, for there may be more of
-it than the window holds; its bound is that of a message. The connection's window opens again at
-once, so that a slow reader stops nobody else.
+**Flow control.** A stream's window reopens as its reader consumes messages, so a slow reader blocks
+only its own stream. The bytes of an incomplete message count as consumed, because a message may be
+larger than the window; the message size limit bounds them. The connection's window reopens
+immediately.
 
-**Bounds.** Messages, headers, what is read ahead for each stream, and answers that a server
-provokes without reading them. A server that goes beyond one has its connection ended.
+**Limits.** Messages, headers, the read-ahead per stream, and control frames that the server
+triggers without reading them are all bounded. An oversized message ends its stream, and exceeding
+another limit ends the connection.
 """
 
 from __future__ import annotations
@@ -30,29 +31,29 @@ from conveyor_sidecar.http2.frames import ErrorCode, Flag, Kind, Setting
 from conveyor_sidecar.http2.stream_status import StreamStatus
 
 FRAME_BYTES_MAX = 1024 * 1024
-"""The server may send frames of this size."""
+"""The maximum frame size that the server may send."""
 HEADER_BYTES_MAX = 1024 * 1024
-"""Of one block of headers; an error's reason travels in them."""
+"""The maximum size of a header block, which also carries error messages."""
 WINDOW_BYTES = 8 * 1024 * 1024
-"""What a server may send on a stream before anybody has read it."""
+"""How much unread data a server may send on one stream."""
 CONNECTION_WINDOW_BYTES = 64 * 1024 * 1024
 ANSWERS_MAX = 4_096
-"""Frames that may wait for a server to read them while it provokes more."""
+"""The maximum number of queued control frames, for a server that triggers but never reads them."""
 EMPTY_FRAMES_MAX = 4_096
-"""Frames in a row that bring nothing."""
+"""The maximum number of consecutive empty frames."""
 
 _BUFFER_BYTES = 256 * 1024
 _DIRECT_BYTES_MIN = 64 * 1024
-"""So much of a message has to come yet before it is received in place."""
+"""A message is received directly into its own buffer if at least this much is outstanding."""
 _OUTPUT_BYTES = 512 * 1024
 _PREFIX_BYTES = 5
 _FIRST_WINDOW = 65_535
 _TABLE_BYTES_MAX = 4_096
 
 _COPIED_BYTES_MAX = frames.FRAME_BYTES_MIN
-"""A message up to this size is copied behind its head rather than sent in pieces."""
+"""A message up to this size is joined to its frame header instead of being sent in pieces."""
 _KEPT_BYTES_MAX = 2 * 1024 * 1024
-"""The place of a message is used again for the next one, if it is not larger."""
+"""A message buffer up to this size is reused for the next message."""
 _NOTHING = memoryview(b"")
 _DATA, _WINDOW_UPDATE = int(Kind.DATA), int(Kind.WINDOW_UPDATE)
 
@@ -60,14 +61,14 @@ Buffer = bytes | memoryview
 
 
 class MessageReceived(NamedTuple):
-    """The next message of a stream; `Connection.taken` is told when somebody has read it."""
+    """A stream's next message. Call `Connection.taken` once it has been consumed."""
 
     stream: int
     data: bytes
 
 
 class StreamEnded(NamedTuple):
-    """The last event of a stream, however it came to its end."""
+    """The last event of a stream, whether it succeeded or failed."""
 
     stream: int
     ending: StreamStatus
@@ -77,7 +78,7 @@ Event = MessageReceived | StreamEnded
 
 
 class _ResponseState(IntEnum):
-    """How far the server's half of a stream is."""
+    """The state of the server's half of a stream."""
 
     DUE = auto()
     MESSAGES = auto()
@@ -85,7 +86,7 @@ class _ResponseState(IntEnum):
 
 
 class _Part(IntEnum):
-    """What can come on a stream."""
+    """The parts of a response."""
 
     INFORMATION = auto()
     HEADERS = auto()
@@ -102,11 +103,11 @@ _NEXT = {
     (_ResponseState.MESSAGES, _Part.LAST_DATA): _ResponseState.OVER,
     (_ResponseState.MESSAGES, _Part.LAST_HEADERS): _ResponseState.OVER,
 }
-"""What may follow what; anything else breaks the protocol."""
+"""The valid transitions; any other is a protocol error."""
 
 
 class _BrokenConnectionError(Exception):
-    """The server broke the protocol, or went beyond a bound."""
+    """The server violated the protocol or exceeded a limit."""
 
     def __init__(self, code: ErrorCode, text: str) -> None:
         super().__init__(text)
@@ -133,33 +134,33 @@ class _Stream:
     def __init__(self, number: int, send_window: int) -> None:
         self.id = number
         self.answer = _ResponseState.DUE
-        # What the server sends: the prefix of a message, then the place where the rest of it is
-        # gathered, its size (0: none is), and how much has come.
+        # Receiving: the current message's prefix, its buffer, its size (0 if no message is
+        # incomplete), and the bytes received so far.
         self.prefix = b""
         self.message = _NOTHING
         self.size = 0
         self.filled = 0
         self.window = WINDOW_BYTES
         self.unread = 0
-        # What it is sent: pieces of messages, and whether the last one is among them.
+        # Sending: the queued pieces of messages, and whether the last message is among them.
         self.queue: deque[memoryview] = deque()
         self.send_window = send_window
         self.closing = False
 
 
 class Connection:
-    """One connection, from its first byte to its last.
+    """The state of one connection.
 
     Args:
-        authority: The server's name, as it is told it.
-        message_bytes_max: The longest message that is accepted.
+        authority: The value of the `:authority` header.
+        message_bytes_max: The maximum size of a received message.
 
     Attributes:
-        greeted: The server has said what it takes, as HTTP/2 wants it to; before that it may be
-            anything.
-        leaving: The server takes no further streams.
-        failure: Why the connection cannot be used any more; empty while it can.
-        odd: The server does something that this client does not know.
+        greeted: Whether the server's initial SETTINGS frame has arrived. Until then it may not be
+            an HTTP/2 server.
+        leaving: Whether the server accepts no more streams.
+        failure: Why the connection is unusable, or an empty string.
+        odd: Whether the server has used a feature that this client does not support.
     """
 
     def __init__(self, authority: str, *, message_bytes_max: int) -> None:
@@ -175,7 +176,7 @@ class Connection:
         self._encoder = hpack.Encoder()
         self._decoder = hpack.Decoder(max_header_list_size=HEADER_BYTES_MAX)
         self._events: list[Event] = []
-        # Received: the buffer, then the frame that is coming.
+        # Receiving: the buffer, and the state of the current frame.
         self._buffer = memoryview(bytearray(_BUFFER_BYTES))
         self._filled = 0
         self._kind, self._flags, self._of, self._left = -1, 0, 0, 0
@@ -186,7 +187,7 @@ class Connection:
         self._block_of, self._block_flags = 0, 0
         self._empty = 0
         self._window = CONNECTION_WINDOW_BYTES
-        # To be sent.
+        # Sending.
         self._answers: list[bytes] = []
         self._sending: deque[_Stream] = deque()
         self._frame_bytes_max = frames.FRAME_BYTES_MIN
@@ -200,7 +201,7 @@ class Connection:
         more = CONNECTION_WINDOW_BYTES - _FIRST_WINDOW
         self._answers += [frames.PREFACE, frames.settings(mine), frames.window_update(0, more)]
 
-    # What the caller wants
+    # Requests from the caller.
 
     @property
     def takes_stream(self) -> bool:
@@ -214,7 +215,7 @@ class Connection:
         return len(self._streams)
 
     def open(self, path: str, metadata: Sequence[tuple[str, str]] = ()) -> int:
-        """Begin a call; return the number of its stream."""
+        """Start a call and return its stream ID."""
         number = self._next_id
         self._next_id += 2
         self._streams[number] = _Stream(number, self._first_send_window)
@@ -235,7 +236,7 @@ class Connection:
         return number
 
     def send(self, number: int, *message: bytes) -> None:
-        """Queue a message, given in parts, on an open stream; they must not be changed any more."""
+        """Queue a message, given in parts, on an open stream. Do not modify the parts."""
         stream = self._streams[number]
         if not stream.queue:
             self._sending.append(stream)
@@ -243,7 +244,7 @@ class Connection:
         stream.queue.extend([memoryview(part) for part in message if part])
 
     def finish(self, number: int) -> None:
-        """Say that no message follows those that were queued."""
+        """Half-close a stream after its queued messages."""
         stream = self._streams.get(number)
         if stream is not None and not stream.closing:
             stream.closing = True
@@ -251,13 +252,13 @@ class Connection:
                 self._sending.append(stream)
 
     def cancel(self, number: int) -> None:
-        """End a stream; there is no further event of it."""
+        """Reset a stream; it produces no further events."""
         stream = self._streams.get(number)
         if stream is not None:
             self._drop(stream, ErrorCode.CANCEL)
 
     def taken(self, number: int, size: int) -> bool:
-        """Somebody has read a message of this size; return whether the server is to be told."""
+        """Note that a message was consumed. Return whether a window update was queued."""
         stream = self._streams.get(number)
         if stream is None:
             return False
@@ -265,20 +266,20 @@ class Connection:
         return self._open_window(stream)
 
     def ping(self) -> None:
-        """Ask the server for a sign of life."""
+        """Queue a PING."""
         self._answers.append(frames.frame(Kind.PING, 0, 0, bytes(8)))
 
     def is_open(self, number: int) -> bool:
-        """Whether a stream goes on; what ended it may be among events not yet looked at."""
+        """Return whether a stream is open, even before its end event has been dispatched."""
         return number in self._streams
 
     def is_sent(self, number: int) -> bool:
-        """Whether `output` has given everything that was queued on a stream."""
+        """Return whether `output` has returned everything queued on a stream."""
         stream = self._streams.get(number)
         return stream is None or not stream.queue
 
     def frame_now(self, number: int, *message: bytes) -> bytes | None:
-        """Return the frame with a whole message, if nothing is before it and it may leave now."""
+        """Return a frame with the whole message if it can be sent right now, else None."""
         stream = self._streams[number]
         length = sum(map(len, message))
         size = _PREFIX_BYTES + length
@@ -297,11 +298,11 @@ class Connection:
 
     @property
     def has_output(self) -> bool:
-        """Whether `output` may have something to give."""
+        """Whether `output` may return data."""
         return bool(self._answers or self._sending)
 
     def output(self) -> list[Buffer]:
-        """Return what is to be sent next, in pieces; nothing if there is nothing now."""
+        """Return the next buffers to send, which may be none."""
         parts: list[Buffer] = list(self._answers)
         self._answers.clear()
         room, blocked = _OUTPUT_BYTES, 0
@@ -317,7 +318,7 @@ class Connection:
         return parts
 
     def _next_frame(self, stream: _Stream, parts: list[Buffer]) -> int:
-        """Add a frame with as much of a stream's messages as may be sent; return how much."""
+        """Append a DATA frame with as much as flow control allows, and return its size."""
         queue = stream.queue
         windows = min(self._send_window, stream.send_window)
         most = min(windows, self._frame_bytes_max, _OUTPUT_BYTES)
@@ -339,10 +340,10 @@ class Connection:
         stream.send_window -= size
         return size
 
-    # What comes
+    # Input from the server.
 
     def room(self) -> memoryview:
-        """Lend the place where the next bytes belong."""
+        """Return the buffer into which the next bytes must be received."""
         stream = self._plain
         if stream is not None and stream.size and not self._filled:
             missing = min(self._left, stream.size - stream.filled)
@@ -353,7 +354,7 @@ class Connection:
         return self._buffer[self._filled :]
 
     def received(self, count: int) -> list[Event]:
-        """Look at `count` bytes that stand in what `room` has lent."""
+        """Process `count` bytes that were received into the buffer from `room`."""
         events = self._events = []
         if self.failure:
             return events
@@ -371,7 +372,7 @@ class Connection:
         return events
 
     def lost(self, reason: str) -> list[Event]:
-        """The connection has ended."""
+        """Fail all streams because the connection has closed."""
         events = self._events = []
         if not self.failure:
             self._end(reason)
@@ -387,7 +388,7 @@ class Connection:
             )
 
     def _cut(self, end: int) -> None:
-        """Look at everything up to `end`; what is left of it is the start of a frame's head."""
+        """Parse the buffer up to `end`, keeping any incomplete frame header."""
         at = 0
         while at < end:
             if self._left:
@@ -414,13 +415,13 @@ class Connection:
             self._buffer[: self._filled] = bytes(self._buffer[at:end])
 
     def _whole_frame(self, at: int, end: int) -> int:
-        """Take the frame that begins at `at`, if it is one of those that nearly all are.
+        """Handle the frame at `at` on a fast path, if it is of one of the two common kinds.
 
-        These are a message in one piece and a wider window: each step less on their way counts for
-        a message that comes alone.
+        These are a DATA frame with exactly one message, and a WINDOW_UPDATE. Every step saved
+        reduces the latency of a single message.
 
         Returns:
-            Where the frame ends; 0 if it has to be looked at closely, and nothing was taken.
+            The offset of the frame's end, or 0 if it was not consumed and needs the general path.
         """
         upper, lower, kind, flags, number = frames.HEAD.unpack_from(self._buffer, at)
         start = at + frames.HEAD_BYTES
@@ -464,15 +465,19 @@ class Connection:
             self._complete()
 
     def _begin(self, length: int, kind: int, flags: int, number: int) -> None:
-        """A frame's head has come."""
+        """Validate a frame header and start receiving the frame."""
         if not self.greeted and (kind != Kind.SETTINGS or flags & Flag.ACK):
-            raise _BrokenConnectionError(ErrorCode.PROTOCOL_ERROR, "this is no HTTP/2 server")
+            raise _BrokenConnectionError(
+                ErrorCode.PROTOCOL_ERROR, "the peer is not an HTTP/2 server"
+            )
         if length > FRAME_BYTES_MAX:
-            raise _BrokenConnectionError(ErrorCode.FRAME_SIZE_ERROR, f"a frame of {length} bytes")
+            raise _BrokenConnectionError(
+                ErrorCode.FRAME_SIZE_ERROR, f"frame too large: {length} bytes"
+            )
         if (self._block is None) == (kind == Kind.CONTINUATION) or (
             self._block is not None and number != self._block_of
         ):
-            raise _BrokenConnectionError(ErrorCode.PROTOCOL_ERROR, "headers are interrupted")
+            raise _BrokenConnectionError(ErrorCode.PROTOCOL_ERROR, "invalid CONTINUATION sequence")
         self._empty = 0 if length else self._empty + 1
         if self._empty > EMPTY_FRAMES_MAX:
             raise _BrokenConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "too many empty frames")
@@ -484,7 +489,9 @@ class Connection:
         stream = self._stream_of(number)
         self._window -= length
         if self._window < 0:
-            raise _BrokenConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "more than the window")
+            raise _BrokenConnectionError(
+                ErrorCode.FLOW_CONTROL_ERROR, "the connection's window was exceeded"
+            )
         if self._window < CONNECTION_WINDOW_BYTES // 2:
             more = CONNECTION_WINDOW_BYTES - self._window
             self._answers.append(frames.window_update(0, more))
@@ -493,30 +500,36 @@ class Connection:
             self._advance(stream, _Part.DATA)
             stream.window -= length
             if stream.window < 0:
-                raise _BrokenConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "more than the window")
+                raise _BrokenConnectionError(
+                    ErrorCode.FLOW_CONTROL_ERROR, "the stream's window was exceeded"
+                )
         self._plain = None if self._flags & Flag.PADDED else stream
 
     def _complete(self) -> None:
-        """All of a frame has come."""
+        """Handle a completely received frame."""
         payload = bytes(self._payload)
         self._payload.clear()
         self._plain = None
         performs = self._PERFORM.get(self._kind)
-        if performs is not None:  # HTTP/2 has frames of unknown kinds ignored
+        if performs is not None:  # HTTP/2 requires unknown frame types to be ignored.
             performs(self, payload)
         if len(self._answers) > ANSWERS_MAX:
-            raise _BrokenConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "answers are not read")
+            raise _BrokenConnectionError(
+                ErrorCode.ENHANCE_YOUR_CALM, "the server does not read control frames"
+            )
 
     def _stream_of(self, number: int) -> _Stream | None:
-        """The stream that a frame is for; None if it has ended, which the server may not know."""
+        """Return a frame's stream, or None if it has already ended on this side."""
         if not number % 2 or number >= self._next_id:
-            raise _BrokenConnectionError(ErrorCode.PROTOCOL_ERROR, f"no stream {number} was opened")
+            raise _BrokenConnectionError(
+                ErrorCode.PROTOCOL_ERROR, f"stream {number} was never opened"
+            )
         return self._streams.get(number)
 
     def _advance(self, stream: _Stream, part: _Part) -> None:
         answer = _NEXT.get((stream.answer, part))
         if answer is None:
-            text = f"{part.name} while {stream.answer.name}"
+            text = f"unexpected {part.name} in state {stream.answer.name}"
             raise _BrokenConnectionError(ErrorCode.PROTOCOL_ERROR, text)
         stream.answer = answer
 
@@ -526,10 +539,10 @@ class Connection:
             return
         if self._flags & Flag.PADDED:
             if not payload or payload[0] >= len(payload):
-                raise _BrokenConnectionError(ErrorCode.PROTOCOL_ERROR, "more padding than frame")
+                raise _BrokenConnectionError(ErrorCode.PROTOCOL_ERROR, "padding exceeds the frame")
             self._read(stream, memoryview(payload)[1 : len(payload) - payload[0]])
         if self._of not in self._streams:
-            return  # its message was refused
+            return  # Its message was rejected.
         if self._flags & Flag.END_STREAM:
             self._advance(stream, _Part.LAST_DATA)
             self._over(stream, stream_status.of_http_status(b""))
@@ -537,7 +550,7 @@ class Connection:
             self._open_window(stream)
 
     def _read(self, stream: _Stream, data: memoryview) -> None:
-        """Take a piece of a stream's messages."""
+        """Consume a chunk of a stream's data."""
         at, end = 0, len(data)
         while at < end:
             if not stream.size:
@@ -549,7 +562,7 @@ class Connection:
                 if not self._accepts(stream, size):
                     return
                 at = start + size
-                if at <= end:  # all of it is here
+                if at <= end:  # The whole message is in this chunk.
                     stream.prefix = b""
                     self._message(stream, bytes(data[start:at]))
                     continue
@@ -564,10 +577,10 @@ class Connection:
             self._complete_message(stream)
 
     def _accepts(self, stream: _Stream, size: int) -> bool:
-        """Whether a message may come; if not, its stream ends here."""
+        """Return whether a message is acceptable; if it is not, end its stream."""
         if stream.prefix[0]:
             self.odd = True
-            text = "a message is compressed, which was not offered"
+            text = "the server sent a compressed message, which this client does not accept"
             self._refuse(stream, StreamStatus(stream_status.INTERNAL, text))
             return False
         if size > self._message_bytes_max:
@@ -585,7 +598,7 @@ class Connection:
             self._message(stream, data)
 
     def _message(self, stream: _Stream, data: bytes) -> None:
-        stream.unread += _PREFIX_BYTES + len(data)  # so that empty messages fill the window too
+        stream.unread += _PREFIX_BYTES + len(data)  # The prefix makes empty messages count too.
         self._events.append(MessageReceived(stream.id, data))
 
     def _open_window(self, stream: _Stream) -> bool:
@@ -603,7 +616,7 @@ class Connection:
         if self._flags & Flag.PRIORITY:
             at += 5
         if at > end:
-            raise _BrokenConnectionError(ErrorCode.PROTOCOL_ERROR, "more padding than frame")
+            raise _BrokenConnectionError(ErrorCode.PROTOCOL_ERROR, "padding exceeds the frame")
         self._block, self._block_of, self._block_flags = bytearray(), self._of, self._flags
         self._on_continuation(payload[at:end])
 
@@ -623,7 +636,7 @@ class Connection:
                 for name, value in self._decoder.decode(bytes(block), raw=True)
             ]
         except hpack.HPACKError as error:
-            text = f"the headers cannot be read: {error}"
+            text = f"cannot decode the headers: {error}"
             raise _BrokenConnectionError(ErrorCode.COMPRESSION_ERROR, text) from error
         if stream is not None:
             self._take_headers(stream, headers, last=bool(self._block_flags & Flag.END_STREAM))
@@ -648,7 +661,7 @@ class Connection:
                 self._refuse(stream, stream_status.of_http_status(status))
             elif named.get(b"grpc-encoding", b"identity") != b"identity":
                 self.odd = True
-                text = "the answer is compressed, which was not offered"
+                text = "the server sent a compressed response, which this client does not accept"
                 self._refuse(stream, StreamStatus(stream_status.INTERNAL, text))
 
     def _on_reset(self, payload: bytes) -> None:
@@ -670,13 +683,17 @@ class Connection:
                 self._streams_max = value
             elif name == Setting.INITIAL_WINDOW_SIZE:
                 if value > frames.WINDOW_MAX:
-                    raise _BrokenConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "a window too wide")
+                    raise _BrokenConnectionError(
+                        ErrorCode.FLOW_CONTROL_ERROR, "the initial window is too large"
+                    )
                 for stream in self._streams.values():
                     stream.send_window += value - self._first_send_window
                 self._first_send_window = value
             elif name == Setting.MAX_FRAME_SIZE:
                 if not frames.FRAME_BYTES_MIN <= value <= frames.FRAME_BYTES_MAX:
-                    raise _BrokenConnectionError(ErrorCode.PROTOCOL_ERROR, "an impossible size")
+                    raise _BrokenConnectionError(
+                        ErrorCode.PROTOCOL_ERROR, "invalid maximum frame size"
+                    )
                 self._frame_bytes_max = value
         self.greeted = True
         self._answers.append(frames.frame(Kind.SETTINGS, Flag.ACK, 0))
