@@ -699,7 +699,7 @@ class Connection:
         self._answers.append(frames.frame(Kind.SETTINGS, Flag.ACK, 0))
 
     def _on_push(self, payload: bytes) -> None:
-        raise _BrokenConnectionError(ErrorCode.PROTOCOL_ERROR, "a push, which was not allowed")
+        raise _BrokenConnectionError(ErrorCode.PROTOCOL_ERROR, "server push is disabled")
 
     def _on_ping(self, payload: bytes) -> None:
         self._numbers(payload, 8)
@@ -722,31 +722,31 @@ class Connection:
 
     def _on_window_update(self, payload: Buffer) -> None:
         if len(payload) != frames.U32.size:
-            raise _BrokenConnectionError(ErrorCode.FRAME_SIZE_ERROR, "a frame of the wrong length")
+            raise _BrokenConnectionError(ErrorCode.FRAME_SIZE_ERROR, "invalid frame length")
         more = frames.U32.unpack(payload)[0] & frames.WINDOW_MAX
         if not self._of:
             self._send_window += more
             if not more or self._send_window > frames.WINDOW_MAX:
-                raise _BrokenConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "an impossible window")
+                raise _BrokenConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "invalid window update")
             return
         stream = self._stream_of(self._of)
         if stream is not None:
             stream.send_window += more
             if not more or stream.send_window > frames.WINDOW_MAX:
-                text = "the server opened an impossible window"
+                text = "the server sent an invalid window update"
                 self._refuse(stream, StreamStatus(stream_status.INTERNAL, text))
 
     @staticmethod
     def _numbers(payload: bytes, length: int) -> tuple[int, ...]:
-        """Read the 32-bit numbers of a frame that has exactly this length."""
+        """Unpack the 32-bit integers of a frame that must have exactly this length."""
         if len(payload) != length:
-            raise _BrokenConnectionError(ErrorCode.FRAME_SIZE_ERROR, "a frame of the wrong length")
+            raise _BrokenConnectionError(ErrorCode.FRAME_SIZE_ERROR, "invalid frame length")
         return tuple(number for (number,) in frames.U32.iter_unpack(payload))
 
-    # How streams end
+    # Ending streams.
 
     def _over(self, stream: _Stream, ending: StreamStatus) -> None:
-        """The server has said its last; what it was still to be sent it does not want."""
+        """End a stream that the server has finished, discarding any unsent messages."""
         if stream.closing and not stream.queue and stream not in self._sending:
             self._forget(stream)
         else:

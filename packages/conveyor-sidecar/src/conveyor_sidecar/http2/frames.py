@@ -1,4 +1,4 @@
-"""The frames of HTTP/2 (RFC 9113): their numbers, and how they are written."""
+"""HTTP/2 frame constants and encoders (RFC 9113)."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ from collections.abc import Mapping
 from enum import IntEnum
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-"""What a client says first."""
+"""The client's connection preface."""
 HEAD_BYTES = 9
 WINDOW_MAX = 2**31 - 1
 FRAME_BYTES_MIN = 2**14
 FRAME_BYTES_MAX = 2**24 - 1
 
 HEAD = struct.Struct(">HBBBI")
-"""Length (the upper 16 bits, the lower 8), kind, flags, stream."""
+"""The frame header: length (upper 16 bits, lower 8 bits), type, flags and stream ID."""
 SETTING = struct.Struct(">HI")
 U32 = struct.Struct(">I")
 PREFIX = struct.Struct(">BI")
-"""Before each message of gRPC: whether it is compressed, and its length."""
+"""The prefix of each gRPC message: the compressed flag and the length."""
 
 
 class Kind(IntEnum):
-    """What a frame is."""
+    """Frame types."""
 
     DATA = 0
     HEADERS = 1
@@ -37,7 +37,7 @@ class Kind(IntEnum):
 
 
 class Flag:
-    """What is said of a frame: bits. ACK and END_STREAM are the same one, of different kinds."""
+    """Frame flags. `ACK` and `END_STREAM` share a bit but apply to different frame types."""
 
     END_STREAM = 0x1
     ACK = 0x1
@@ -47,7 +47,7 @@ class Flag:
 
 
 class Setting(IntEnum):
-    """What one side tells the other of itself."""
+    """The identifiers of settings."""
 
     HEADER_TABLE_SIZE = 1
     ENABLE_PUSH = 2
@@ -58,7 +58,7 @@ class Setting(IntEnum):
 
 
 class ErrorCode(IntEnum):
-    """Why a stream or a connection ended."""
+    """The error codes of RST_STREAM and GOAWAY."""
 
     NO_ERROR = 0
     PROTOCOL_ERROR = 1
@@ -77,12 +77,12 @@ class ErrorCode(IntEnum):
 
 
 def head(length: int, kind: int, flags: int, stream: int) -> bytes:
-    """Return the nine bytes before a payload of `length` bytes."""
+    """Return the nine-byte header for a payload of `length` bytes."""
     return HEAD.pack(length >> 8, length & 0xFF, kind, flags, stream)
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
-    """Return a whole frame."""
+    """Return a complete frame."""
     return head(len(payload), kind, flags, stream) + payload
 
 
@@ -92,10 +92,10 @@ def settings(values: Mapping[int, int]) -> bytes:
 
 
 def window_update(stream: int, more: int) -> bytes:
-    """Return the frame that lets the other side send `more` bytes; stream 0 is the connection."""
+    """Return a WINDOW_UPDATE frame for `more` bytes; stream 0 is the connection."""
     return frame(Kind.WINDOW_UPDATE, 0, stream, U32.pack(more))
 
 
 def reset(stream: int, code: int) -> bytes:
-    """Return the frame that ends a stream at once."""
+    """Return an RST_STREAM frame."""
     return frame(Kind.RST_STREAM, 0, stream, U32.pack(code))

@@ -1,8 +1,8 @@
-"""How a stream ended, in gRPC's words: from trailers, from an HTTP status, or from an error code.
+"""Derives a stream's gRPC status from trailers, an HTTP status or an HTTP/2 error code.
 
-The tables are those of gRPC's own documents (`PROTOCOL-HTTP2.md`, `http-grpc-status-mapping.md`).
-The texts are worded like those of the gRPC library where the sidecar tells by them who wrote a
-status (`routing/services/call_failures.py`).
+The mappings follow gRPC's `PROTOCOL-HTTP2.md` and `http-grpc-status-mapping.md`. Some texts match
+the gRPC library's wording, because `routing/services/call_failures.py` uses it to tell where a
+status came from.
 """
 
 from __future__ import annotations
@@ -48,12 +48,12 @@ _OF_ERROR_CODE: dict[int, int] = {
 
 @dataclass(frozen=True, slots=True)
 class StreamStatus:
-    """How a stream ended.
+    """The final status of a stream.
 
     Attributes:
-        code: The number of a gRPC status.
-        details: Its text.
-        trailers: What else the server said with it.
+        code: The numeric gRPC status code.
+        details: The status text.
+        trailers: The other trailing metadata.
     """
 
     code: int
@@ -62,7 +62,7 @@ class StreamStatus:
 
 
 def of_trailers(headers: Iterable[Header]) -> StreamStatus:
-    """Read the last headers of a stream."""
+    """Parse a stream's trailers."""
     code, text, http = None, b"", b""
     others: list[tuple[str, str | bytes]] = []
     for name, value in headers:
@@ -81,7 +81,7 @@ def of_trailers(headers: Iterable[Header]) -> StreamStatus:
 
 
 def of_http_status(status: bytes) -> StreamStatus:
-    """What an answer means that is not one of gRPC."""
+    """Return the status of a response that has no gRPC status."""
     if status in {b"", b"200"}:
         return StreamStatus(UNKNOWN, "the stream ended without a status")
     text = f"Received http2 header with status: {status.decode('ascii', 'replace')}"
@@ -89,13 +89,13 @@ def of_http_status(status: bytes) -> StreamStatus:
 
 
 def of_error_code(code: int) -> StreamStatus:
-    """What it means that the server has reset a stream."""
+    """Return the status of a stream that the server has reset."""
     text = f"Received RST_STREAM with error code {code}"
     return StreamStatus(_OF_ERROR_CODE.get(code, UNKNOWN), text)
 
 
 def _metadata(name: bytes, value: bytes) -> str | bytes:
-    """Binary metadata travels as base64, mostly without its padding."""
+    """Decode a metadata value. Binary values are base64, usually without padding."""
     if not name.endswith(b"-bin"):
         return value.decode("ascii", "replace")
     try:
