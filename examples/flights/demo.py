@@ -1,12 +1,12 @@
-"""The main job on real records, with processes killed on the way.
+"""Run the flights pipeline on a local cluster while killing its processes.
 
-Three routers, and a sidecar beside each of five services, all on loopback: `flights` →
-`drop-cancelled` → `enrich` (two instances) → `warehouse`. At a quarter of the records the leading
-router is killed with SIGKILL, at half one `enrich` instance with its sidecar; each is started again
-after three seconds. At the end every row is compared with the file that it came from.
+Starts three routers and five services with a sidecar each, all on loopback: `flights` →
+`drop-cancelled` → `enrich` (two instances) → `warehouse`. The leading router is killed with SIGKILL
+after a quarter of the records, and one `enrich` instance with its sidecar after half. Each is
+restarted three seconds later. Finally, every row is compared with the source file.
 
-Exit code 0: nothing lost, every value right, every kill inside the flow. 1: not so. 2: wrong usage.
-130: interrupted; no process is left behind in any case.
+The exit code is 0 if all rows are correct and every kill happened while records were flowing, 1
+otherwise, 2 for a usage error, and 130 after an interrupt. No process is left running.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ COUNTERS_SECONDS = 15.0
 
 @dataclass(frozen=True)
 class Kill:
-    """One SIGKILL."""
+    """A process that the demo killed."""
 
     process: str
     pid: int
@@ -59,7 +59,7 @@ class Kill:
 
 @dataclass
 class Report:
-    """What the demo found; printed as JSON with `--json`."""
+    """The demo's results, which `--json` prints."""
 
     records_read: int = 0
     filtered: int = 0
@@ -75,7 +75,7 @@ class Report:
 
 
 class Demo:
-    """One run: start, watch, kill, wait for the end, verify."""
+    """One run: start the cluster, inject faults, wait for completion and verify."""
 
     def __init__(self, archive: Path, directory: Path, *, months: int, faults: bool) -> None:
         self.archive = archive
@@ -88,10 +88,10 @@ class Demo:
         self.scene = Scene(expected=0)
         self.flow_started = 0.0
 
-    # Life -------------------------------------------------------------------------------------
+    # Lifecycle ------------------------------------------------------------------------------------
 
     async def run(self) -> Verdict:
-        """Run everything; return the verdict of the comparison."""
+        """Run the pipeline and return the result of the verification."""
         data = self.directory / "data"
         extract(self.archive, data)
         self.scene.expected = len(await asyncio.to_thread(expected_rows, self.archive, self.months))
@@ -110,7 +110,7 @@ class Demo:
                     await self.completed()
                     self.report.seconds = round(time.monotonic() - self.flow_started, 2)
                     await self.read_counters(admin)
-                    await asyncio.sleep(POLL_SECONDS)  # the last picture shows the last counters
+                    await asyncio.sleep(POLL_SECONDS)  # Let the view show the final counters.
                     watching.cancel()
         self.scene.event("comparing every row with the file")
         return await asyncio.to_thread(verify, self.archive, self.database, self.months)
@@ -124,7 +124,7 @@ class Demo:
             "FLIGHTS_DATA": str(data),
             "FLIGHTS_MONTHS": str(self.months),
             "WAREHOUSE_DATABASE": str(self.database),
-            "HEARTBEAT_INTERVAL_SECS": "1",  # they carry the counters that the view shows
+            "HEARTBEAT_INTERVAL_SECS": "1",  # Heartbeats carry the view's counters.
         }
         scripts = {
             "flights": "flights_source.py",
@@ -155,19 +155,19 @@ class Demo:
         )
 
     def apply(self) -> None:
-        """Apply the manifests exactly as a person would."""
+        """Apply the manifests with the `conveyor` command, as a user would."""
         manifests = sorted(str(path) for path in HERE.glob("*.yaml"))
         flags = [flag for path in manifests for flag in ("-f", path)]
         command = [program("conveyor"), "--endpoint", self.cluster.endpoints, "apply", *flags]
         done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
         if done.returncode != 0:
             raise RuntimeError(f"conveyor apply failed:\n{done.stdout}{done.stderr}")
-        self.scene.event("conveyor apply: the pipeline is declared")
+        self.scene.event("applied the manifests")
 
-    # Watching ---------------------------------------------------------------------------------
+    # Monitoring -----------------------------------------------------------------------------------
 
     async def watch(self, admin: RouterAdminClient) -> None:
-        """Keep the scene up to date until cancelled; stop the run when nothing moves."""
+        """Update the view until cancelled, and fail the run if the pipeline stalls."""
         moved, last = time.monotonic(), -1
         while True:
             self.scene.written = await self.count_written()
@@ -197,7 +197,7 @@ class Demo:
             await asyncio.sleep(POLL_SECONDS)
 
     async def count_written(self) -> int:
-        """Return how many records have been written, as the sink's table says."""
+        """Return the number of deliveries in the sink's database."""
         if not self.database.exists():
             return 0
         async with aiosqlite.connect(f"file:{self.database}?mode=ro", uri=True) as connection:
@@ -210,26 +210,27 @@ class Demo:
         return written or 0
 
     async def find_leader(self, admin: RouterAdminClient) -> LocalProcess:
-        """Return the process of the router that leads."""
+        """Return the process of the leading router."""
         status = await admin.cluster_status()
         if not status.leader_id:
-            raise ControlError("no router leads at the moment")
+            raise ControlError("the routers have no leader")
         return self.cluster.processes[f"router-{status.leader_id}"]
 
     async def completed(self) -> None:
-        """Wait for the pipeline's last phase."""
+        """Wait until the pipeline completes."""
         while self.scene.phase != "Completed":
             if self.scene.phase == "Failed":
                 raise RuntimeError(
-                    "the pipeline failed; conveyor describe pipeline flights says why"
+                    "the pipeline failed; run `conveyor describe pipeline flights` for the reason"
                 )
             await asyncio.sleep(POLL_SECONDS)
-        self.scene.event("the pipeline is completed")
+        self.scene.event("the pipeline has completed")
 
     async def read_counters(self, admin: RouterAdminClient) -> None:
-        """Take Conveyor's own counters of what was read and filtered.
+        """Copy Conveyor's counts of read and filtered records into the report.
 
-        Sidecars send them with their heartbeats, so the last ones may be a heartbeat away.
+        Sidecars report counters with their heartbeats, so the final values can lag by one
+        heartbeat.
         """
         deadline = time.monotonic() + COUNTERS_SECONDS
         while True:
@@ -245,10 +246,10 @@ class Demo:
                 return
             await asyncio.sleep(POLL_SECONDS)
 
-    # Faults -----------------------------------------------------------------------------------
+    # Fault injection ------------------------------------------------------------------------------
 
     async def inject(self, admin: RouterAdminClient) -> None:
-        """Kill the leader at a quarter, an `enrich` instance with its sidecar at half."""
+        """Kill the leader at 25% of the records, and an `enrich` instance at 50%."""
         async with asyncio.TaskGroup() as restarts:
             await self.reached(0.25)
             leader = await self.find_leader(admin)
@@ -263,7 +264,7 @@ class Demo:
             restarts.create_task(self.restart(victims))
 
     async def reached(self, share: float) -> None:
-        """Wait until a share of the records is written."""
+        """Wait until the given fraction of the records is written."""
         while await self.count_written() < share * self.scene.expected:
             await asyncio.sleep(PROBE_SECONDS)
 
@@ -275,14 +276,14 @@ class Demo:
         self.scene.event(f"SIGKILL {process.name} (process {pid}) after {written:,} records")
 
     async def restart(self, processes: list[LocalProcess]) -> None:
-        """Start killed processes again after a while."""
+        """Restart killed processes after a delay."""
         await asyncio.sleep(RESTART_AFTER_SECONDS)
         for process in processes:
             process.start()
-            self.scene.event(f"started {process.name} again (process {process.pid})")
+            self.scene.event(f"restarted {process.name} (process {process.pid})")
 
     async def measure_failover(self, dead: LocalProcess) -> None:
-        """Measure from the kill to the first commit of a new leader, probing every 20 ms."""
+        """Measure the time from the kill to the new leader's first commit."""
         killed = time.monotonic()
         index = int(dead.name.rpartition("-")[2]) - 1
         survivors = [
@@ -297,33 +298,36 @@ class Demo:
                         status = await admin.cluster_status(endpoint=address)
                         if status.role != "leader":
                             continue
-                        # Its first own entry stands at or below the last index seen at election.
+                        # The leader's first entry is at or below the last index seen when it was
+                        # elected.
                         first = elected.setdefault(address, status.last_log_index)
                         if status.commit_index >= first:
                             seconds = round(time.monotonic() - killed, 3)
                             self.report.leader_failover_seconds = seconds
-                            self.scene.event(f"router-{status.node_id} leads after {seconds} s")
+                            self.scene.event(
+                                f"router-{status.node_id} is the new leader after {seconds} s"
+                            )
                             return
                 await asyncio.sleep(PROBE_SECONDS)
 
 
 def problems_of(demo: Demo, verdict: Verdict) -> list[str]:
-    """Return why the run is not a success, one sentence each."""
+    """Return one message for each reason why the run failed."""
     problems = list(verdict.differences)
     if verdict.lost:
         problems.append(f"{verdict.lost} records were lost")
     if verdict.different:
         problems.append(f"{verdict.different} rows differ from the file")
     if verdict.duplicated:
-        problems.append(f"{verdict.duplicated} rows are there twice or should not be there")
+        problems.append(f"{verdict.duplicated} rows are duplicated or unexpected")
     for kill in demo.report.killed:
         if not 0 < kill.written_before < verdict.written:
-            problems.append(f"{kill.process} was killed outside the flow")
+            problems.append(f"{kill.process} was killed while no records were flowing")
     return problems
 
 
 def flat(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
-    """Return the single exceptions of a group."""
+    """Flatten an exception group."""
     found: list[BaseException] = []
     for error in group.exceptions:
         found.extend(flat(error) if isinstance(error, BaseExceptionGroup) else [error])
@@ -332,7 +336,7 @@ def flat(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
 
 @contextlib.asynccontextmanager
 async def interruptible() -> AsyncIterator[None]:
-    """Turn SIGINT and SIGTERM into a cancellation, so that everything is stopped in order."""
+    """Turn termination signals into a cancellation, for a graceful shutdown."""
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     assert task is not None
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -341,14 +345,14 @@ async def interruptible() -> AsyncIterator[None]:
 
 
 async def drive(demo: Demo, live: Live) -> Verdict:
-    """Run the demo under the live view."""
+    """Run the demo with the live view."""
     async with interruptible():
         with live:
             return await demo.run()
 
 
 def summary(console: Console, demo: Demo, verdict: Verdict) -> None:
-    """Print the result for a person."""
+    """Print a human-readable summary."""
     report = demo.report
     console.print(
         f"{report.written:,} records written in {report.seconds:g} s "
@@ -357,30 +361,30 @@ def summary(console: Console, demo: Demo, verdict: Verdict) -> None:
         f"{verdict.expected:,} rows compared with the file"
     )
     if report.leader_failover_seconds is not None:
-        console.print(f"the next leader committed after {report.leader_failover_seconds:g} s")
+        console.print(f"leader failover took {report.leader_failover_seconds:g} s")
     for kill in report.killed:
         console.print(
             f"killed {kill.process} (process {kill.pid}) at {kill.at_seconds:g} s, after "
             f"{kill.written_before:,} records"
         )
-    console.print(f"the table: {report.database}")
+    console.print(f"database: {report.database}")
 
 
 @click.command(help=__doc__.split("\n\n")[1] if __doc__ else None)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on the last line.")
-@click.option("--no-faults", is_flag=True, help="Kill nothing.")
+@click.option("--no-faults", is_flag=True, help="Do not kill any process.")
 @click.option(
-    "--months", type=click.IntRange(1, 12), default=12, show_default=True, help="How many to read."
+    "--months", type=click.IntRange(1, 12), default=12, show_default=True, help="Months to read."
 )
 @click.option(
     "--out",
     type=click.Path(file_okay=False, path_type=Path),
-    help="Keep database and logs here; an existing run there is replaced.",
+    help="Directory for the database and logs. An earlier run there is replaced.",
 )
 @click.option(
     "--archive",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help=f"{ARCHIVE_NAME}, if it is at hand; otherwise pip downloads it once.",
+    help=f"Path of {ARCHIVE_NAME}. By default, pip downloads it once.",
 )
 def main(
     as_json: bool, no_faults: bool, months: int, out: Path | None, archive: Path | None
@@ -397,12 +401,12 @@ def main(
     try:
         verdict = asyncio.run(drive(demo, live))
     except* (asyncio.CancelledError, KeyboardInterrupt):
-        console.print("interrupted; every process is stopped")
+        console.print("interrupted; all processes have stopped")
         sys.exit(130)
     except* (RuntimeError, ValueError, OSError, ControlError) as group:
         for error in flat(group):
             console.print(f"[red]{error}")
-        console.print(f"every process is stopped; the logs are in {demo.directory / 'logs'}")
+        console.print(f"all processes have stopped; the logs are in {demo.directory / 'logs'}")
         sys.exit(1)
     report = demo.report
     report.written, report.lost = verdict.written, verdict.lost

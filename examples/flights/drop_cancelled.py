@@ -1,4 +1,4 @@
-"""A transform that drops the flights which never left: those without a departure time."""
+"""A transform that filters out cancelled flights, which have no departure time."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ Flight = dict[str, Any]
 
 @transform(name="drop-cancelled", version="1")
 def drop_cancelled(flights: list[Flight]) -> list[Flight | None]:
-    """Return the flights that left; None stands for each of the others."""
+    """Return the batch with None in place of each cancelled flight."""
     return [flight if flight["dep_time"] is not None else None for flight in flights]
 
 

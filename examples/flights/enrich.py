@@ -1,8 +1,7 @@
-"""A transform that adds the names of airline and airports, and how much of its delay a flight made
-good.
+"""A transform that adds airline and airport names, and the delay recovered in flight.
 
-`airlines.csv` and `airports.csv` are looked for in the directory that the manifest's `data` or the
-variable FLIGHTS_DATA names.
+It reads `airlines.csv` and `airports.csv` from the directory in the manifest's `data` setting or
+the environment variable FLIGHTS_DATA.
 """
 
 from __future__ import annotations
@@ -20,14 +19,14 @@ Flight = dict[str, Any]
 
 @cache
 def names(path: Path, code: str) -> dict[str, str]:
-    """Return the names in a file, by the codes in its column `code`."""
+    """Map the values of the column `code` to the names in a CSV file."""
     with path.open(newline="") as file:
         return {row[code]: row["name"] for row in csv.DictReader(file)}
 
 
 @transform(name="enrich", version="1")
 def enrich(flights: list[Flight], ctx: Context) -> list[Flight]:
-    """Return the flights with four more fields; a code that the files do not know has no name."""
+    """Add four fields to each flight. An unknown code gets None as its name."""
     data = Path(ctx.config.get("data") or os.environ["FLIGHTS_DATA"])
     airlines = names(data / "airlines.csv", "carrier")
     airports = names(data / "airports.csv", "faa")

@@ -1,10 +1,9 @@
-"""A source of flights: one partition per month, resumable at any row, bounded.
+"""A bounded source of flights, with one partition per month.
 
-`flights.csv` is looked for in the directory that the manifest's `data` or the variable FLIGHTS_DATA
-names; FLIGHTS_MONTHS (default 12) says how many months there are. A record's offset is its row
-within its month, the same at every replay, so that whoever reads the month again after a crash
-gives each flight the same identity. The manifest's `event_time` may name the column that says when
-a flight happened.
+It reads `flights.csv` from the directory in the manifest's `data` setting or the environment
+variable FLIGHTS_DATA. FLIGHTS_MONTHS (default 12) limits the number of months. A record's offset is
+its row number within the month, so a flight keeps its record ID when it is replayed after a crash.
+The optional `event_time` setting names the column to use as the event time.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ def months() -> list[str]:
 
 @cache
 def lines_by_month(path: Path) -> Index:
-    """Return the columns, and for each month where its rows stand in the file: (start, end)."""
+    """Return the column names, and the byte ranges of each month's rows."""
     places: dict[str, list[tuple[int, int]]] = {}
     with path.open("rb") as file:
         columns = file.readline().decode().strip().split(",")
@@ -56,13 +55,13 @@ def lines_by_month(path: Path) -> Index:
 
 
 def indexed(path: Path) -> Index:
-    """Return the same; of the months that begin at one moment only one looks through the file."""
+    """Return the index, building it only once if several partitions start together."""
     with indexing:
         return lines_by_month(path)
 
 
 def parsed(columns: list[str], kinds: list[type[str] | type[int]], values: list[str]) -> Flight:
-    """Return one flight: NA is None, text stays text, everything else is an integer."""
+    """Parse one row: NA becomes None, and all but the text columns become integers."""
     return {
         column: None if value == "NA" else kind(value)
         for column, kind, value in zip(columns, kinds, values, strict=True)
@@ -70,7 +69,7 @@ def parsed(columns: list[str], kinds: list[type[str] | type[int]], values: list[
 
 
 def timed(flight: Flight, column: str) -> Record[Flight]:
-    """Return a flight with the time in one of its columns as its event time."""
+    """Return the flight as a record whose event time is taken from `column`."""
     return Record(flight, event_time=datetime.fromisoformat(str(flight[column])))
 
 
@@ -78,7 +77,7 @@ def timed(flight: Flight, column: str) -> Record[Flight]:
 async def flights(
     partition: str, resume: int | None, ctx: Context
 ) -> AsyncIterator[tuple[Flight | Record[Flight], int]]:
-    """Yield the flights of one month from row `resume` on."""
+    """Yield the flights of one month, starting at row `resume`."""
     path = Path(ctx.config.get("data") or os.environ["FLIGHTS_DATA"]) / "flights.csv"
     columns, places = await asyncio.to_thread(indexed, path)
     kinds = [str if column in TEXT else int for column in columns]

@@ -1,9 +1,9 @@
-# Flights of 2013 from New York, without the cancelled ones, with names, into SQLite.
+# Read the 2013 flights from New York, drop cancelled ones, add names, and write them to SQLite.
 apiVersion: conveyor/v1
 kind: Pipeline
 metadata: {name: flights}
 spec:
-  delivery: effectively-once    # the source has stable offsets, the sink is idempotent
+  delivery: effectively-once    # The source has stable offsets and the sink is idempotent.
   stages:
     - {id: flights,        source: flights}
     - {id: drop-cancelled, transform: drop-cancelled}

@@ -1,7 +1,7 @@
-"""Compare what the pipeline wrote with the file it came from, row by row.
+"""Compare the pipeline's output with its source file, row by row.
 
-Nothing of the pipeline is used here: the archive is read again, by other code than the source's,
-and the expected rows are built with the standard library alone.
+The check shares no code with the pipeline. It reads the archive again and builds the expected rows
+with the standard library.
 """
 
 from __future__ import annotations
@@ -25,15 +25,16 @@ Key = tuple[str | int | None, ...]
 
 @dataclass
 class Verdict:
-    """What the comparison found.
+    """The result of the comparison.
 
     Attributes:
-        expected: Records that must have been written.
-        written: Rows in the table.
-        lost: Expected keys without a row.
-        duplicated: Rows beyond one for each expected key.
-        redelivered: Deliveries to the sink beyond the first of each key.
-        different: Rows with another value than the file's; the first few are described.
+        expected: The number of rows that the table should have.
+        written: The number of rows in the table.
+        lost: Expected keys that have no row.
+        duplicated: Rows in excess of one per expected key.
+        redelivered: Deliveries to the sink in excess of one per key.
+        different: Rows whose values differ from the file.
+        differences: Descriptions of the first few differing rows.
     """
 
     expected: int = 0
@@ -52,7 +53,7 @@ def member(archive: tarfile.TarFile, name: str) -> bytes:
             file = archive.extractfile(entry)
             if file:
                 return file.read()
-    raise FileNotFoundError(f"{archive.name!s} holds no data file {name}")
+    raise FileNotFoundError(f"{archive.name!s} does not contain the data file {name}")
 
 
 def rows(text: str) -> Iterator[dict[str, str]]:
@@ -61,7 +62,7 @@ def rows(text: str) -> Iterator[dict[str, str]]:
 
 
 def typed(line: dict[str, str]) -> Row:
-    """Return a flight with `NA` as None, text as text, and all else as integers."""
+    """Parse one row: NA becomes None, and all but the text columns become integers."""
     return {
         column: None if value == "NA" else value if column in TEXT else int(value)
         for column, value in line.items()
@@ -69,7 +70,7 @@ def typed(line: dict[str, str]) -> Row:
 
 
 def expected_rows(archive: Path, months: int) -> dict[Key, Row]:
-    """Return the rows that must stand in the table, by key."""
+    """Return the expected rows by key."""
     with tarfile.open(archive) as tar:
         zipped = zipfile.ZipFile(io.BytesIO(member(tar, "flights.csv.zip")))
         flights = zipped.read("flights.csv").decode()

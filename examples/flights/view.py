@@ -1,4 +1,4 @@
-"""The live picture of the demo: stages and their rates, the leader, the kills, the progress."""
+"""The demo's live view of progress, stage throughput, the leader and the kills."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ RATE_WINDOW_SECONDS = 3.0
 
 @dataclass
 class StageFigures:
-    """One stage as the routers report it."""
+    """The counters of one stage, as the routers report them."""
 
     stage: str
     instances: int = 0
@@ -31,7 +31,7 @@ class StageFigures:
 
 @dataclass
 class Scene:
-    """What the view shows; the demo writes it, the view reads it."""
+    """The data that the demo updates and the live view renders."""
 
     expected: int
     started: float = field(default_factory=time.monotonic)
@@ -43,11 +43,11 @@ class Scene:
     _history: deque[tuple[float, int]] = field(default_factory=lambda: deque(maxlen=200))
 
     def event(self, text: str) -> None:
-        """Note something worth showing, with the seconds since the start."""
+        """Add an event to the view, with the seconds since the start."""
         self.events.append(f"{time.monotonic() - self.started:6.1f} s  {text}")
 
     def rate(self) -> float:
-        """Return the records written per second over the last seconds."""
+        """Return the recent throughput in records per second."""
         now = time.monotonic()
         self._history.append((now, self.written))
         while len(self._history) > 1 and now - self._history[0][0] > RATE_WINDOW_SECONDS:
@@ -56,7 +56,7 @@ class Scene:
         return max(0.0, (self.written - before) / (now - since)) if now > since else 0.0
 
     def __rich__(self) -> Group:
-        """Return the picture of this moment."""
+        """Render the current state."""
         table = Table(expand=True, box=None, padding=(0, 1))
         for column in ("stage", "instances", "in", "out", "filtered", "dead", "open", "records/s"):
             table.add_column(column, justify="left" if column == "stage" else "right")

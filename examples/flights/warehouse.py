@@ -1,9 +1,9 @@
-"""A sink that keeps flights in SQLite, each of them once however often it is delivered.
+"""An idempotent sink that upserts flights into SQLite.
 
-The manifest's `database` or the variable WAREHOUSE_DATABASE names the file. A batch is one
-transaction: each flight is put into `flights` under its primary key, and a line with its lineage,
-the attempt and the sidecar goes into `deliveries`, which so tells what really arrived. The commit
-is on disk before the function returns; only then does Conveyor forget the records.
+The manifest's `database` setting or the environment variable WAREHOUSE_DATABASE names the file.
+Each batch is one transaction. It upserts the flights by primary key, and logs every delivery in
+`deliveries` so that the demo can count redeliveries. The commit is durable before the handler
+returns and the records are acknowledged.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ key_of = itemgetter(*KEY)
 
 @cache
 def opened(path: str) -> sqlite3.Connection:
-    """Return the connection to the database, with its tables."""
+    """Open the database once and create its tables."""
     connection = sqlite3.connect(
         path, timeout=BUSY_TIMEOUT_SECONDS, isolation_level=None, check_same_thread=False
     )
@@ -79,8 +79,8 @@ def warehouse(flights: list[dict[str, Any]], ctx: Context) -> None:
     """Write a batch in one transaction."""
     connection = opened(ctx.config.get("database") or os.environ["WAREHOUSE_DATABASE"])
     deliveries = [
-        ("{} {} {}".format(*key_of(flight)), lineage, ctx.attempt, ctx.sidecar)
-        for flight, lineage in zip(flights, ctx.lineages, strict=True)
+        ("{} {} {}".format(*key_of(flight)), record_id, ctx.attempt, ctx.sidecar)
+        for flight, record_id in zip(flights, ctx.record_ids, strict=True)
     ]
     connection.execute("BEGIN IMMEDIATE")
     try:

@@ -1,12 +1,12 @@
-"""The events of an online auction, as the Nexmark benchmark describes them, and a source of them.
+"""A source of online auction events, as specified by the Nexmark benchmark.
 
-Of 50 events one is a person who registers, three open an auction, and 46 are bids; 20 happen in a
-second. An event is made of its number alone, so reading may begin anywhere, and each offset always
-has the same one. The 50 arrive in another order than they happened: a bid may come before its
-auction.
+In each group of 50 events, one registers a person, three open auctions and 46 are bids. There are
+20 events per second of event time. Each event is generated from its number alone, so offsets are
+stable and reading can resume anywhere. Events arrive out of order within their group, so a bid can
+precede its auction.
 
-NEXMARK_EVENTS (default 10,000) says how many there are, NEXMARK_SEED (default 1) which ones, and
-NEXMARK_RATE (default 1,000) how many come in a second; with 0 they come as fast as they are taken.
+NEXMARK_EVENTS (default 10,000) sets the number of events, NEXMARK_SEED (default 1) the random seed,
+and NEXMARK_RATE (default 1,000) the events emitted per second, or 0 for no limit.
 """
 
 import asyncio
@@ -25,10 +25,10 @@ RATE = int(os.environ.get("NEXMARK_RATE", "1000"))
 START = datetime(2026, 1, 1, tzinfo=UTC)
 PER_SECOND = 20
 GROUP, PERSONS, AUCTIONS = 50, 1, 3
-"""Of so many events so many are persons and auctions; the others are bids."""
+"""The size of a group, and its numbers of persons and auctions. The rest are bids."""
 FIRST_ID = 1_000
 ACTIVE = 100
-"""So many of the newest persons and auctions take part."""
+"""The number of recent persons and auctions that events refer to."""
 
 NAMES = "Ada", "Ben", "Cleo", "Dan", "Eve", "Finn", "Gil", "Hana", "Ivo", "Jon"
 CITIES = {"Phoenix": "AZ", "Oakland": "CA", "Boise": "ID", "Portland": "OR", "Kent": "WA"}
@@ -36,9 +36,9 @@ ADJECTIVES = "old", "new", "red", "blue", "small", "large", "broken"
 ITEMS = "teapot", "lamp", "clock", "bicycle", "radio", "chair"
 
 
-@lru_cache(maxsize=10_000)  # several pipelines read at the same time
+@lru_cache(maxsize=10_000)  # Several pipelines read the same events at once.
 def event(number: int) -> Record[dict]:
-    """Return what happened as the `number`th, with its kind as the record's type."""
+    """Return the event with this number. The record's type is the kind of event."""
     random = Random(SEED << 40 | number)
     group, place = divmod(number, GROUP)
     time = START + timedelta(seconds=number / PER_SECOND)
@@ -65,7 +65,7 @@ def event(number: int) -> Record[dict]:
         }
     else:
         kind = "bid"
-        hot = newest_auction - newest_auction % 10  # half of the bids want the same thing
+        hot = newest_auction - newest_auction % 10  # Half of the bids go to one auction.
         value |= {
             "auction": random.choice([max(FIRST_ID, hot), one_of(newest_auction)]),
             "bidder": one_of(newest_person),
@@ -75,12 +75,12 @@ def event(number: int) -> Record[dict]:
 
 
 def milliseconds(time: datetime) -> int:
-    """Return a time as the benchmark writes it: milliseconds since 1970."""
+    """Return a time in the benchmark's format: milliseconds since 1970."""
     return round(time.timestamp() * 1000)
 
 
 def arriving(offset: int) -> int:
-    """Return the number of the event that comes at an offset."""
+    """Return the number of the event that arrives at an offset."""
     group, place = divmod(offset, GROUP)
     return group * GROUP + (place + 11) * 37 % GROUP
 
@@ -92,7 +92,7 @@ def everything() -> list[Record[dict]]:
 
 @source(bounded=True, stable_offsets=True)
 async def nexmark(resume: int | None) -> AsyncIterator[tuple[Record[dict], int]]:
-    """Yield the events from an offset on."""
+    """Yield the events, starting at offset `resume`."""
     for offset in range(resume or 0, COUNT):
         if RATE and offset % GROUP == 0:
             await asyncio.sleep(GROUP / RATE)

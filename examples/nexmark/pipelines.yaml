@@ -1,4 +1,4 @@
-# A pipeline for each query. All read the same events, and write into the same table.
+# One pipeline per query. All read the same events and write to the same table.
 apiVersion: conveyor/v1
 kind: Pipeline
 metadata: {name: word-count}
@@ -33,7 +33,7 @@ spec:
     - {id: nexmark, source: nexmark}
     - {id: average-price, transform: average-price}
     - {id: results, sink: results}
-  edges:                        # with an order, the last row of a category has its latest average
+  edges:                        # Ordering makes each category's last row its latest average.
     - {from: nexmark, to: average-price, order: partition}
     - {from: average-price, to: results, order: partition}
 ---

@@ -1,6 +1,6 @@
-"""Queries over the events of an auction: a word count, and those of the Nexmark benchmark.
+"""A word count and the Nexmark queries, as transforms over auction events.
 
-What they remember stands in the SQLite file that NEXMARK_STATE names (default `state.sqlite`).
+Their state is stored in the SQLite file that NEXMARK_STATE names (default `state.sqlite`).
 """
 
 import os
@@ -9,15 +9,15 @@ from datetime import UTC, datetime
 from itertools import groupby
 
 from conveyor_sdk import Record, run, transform
-from conveyor_sdk.databases import SqliteDatabase
+from conveyor_sdk.destinations import SqliteDatabase
 from conveyor_sdk.state import State, sliding, tumbling
 
-remembered = SqliteDatabase(os.environ.get("NEXMARK_STATE", "state.sqlite"))
+database = SqliteDatabase(os.environ.get("NEXMARK_STATE", "state.sqlite"))
 
 
-@transform(database=remembered)
+@transform(database=database)
 def word_count(event: Record[dict], state: State) -> Iterator[dict]:
-    """How often has each word been in the name of an item?"""
+    """Count how often each word has appeared in an item's name."""
     counts = state.values(of=int)
     for word in event.value.get("item_name", "").split():
         counts[word] = counts.get(word, 0) + 1
@@ -26,13 +26,13 @@ def word_count(event: Record[dict], state: State) -> Iterator[dict]:
 
 @transform
 def pass_through(event: dict) -> dict:
-    """Query 0: all events as they are."""
+    """Query 0: pass all events through unchanged."""
     return event
 
 
 @transform
 def currency_conversion(event: Record[dict]) -> dict | None:
-    """Query 1: what are the bids in euros?"""
+    """Query 1: convert bids to euros."""
     if event.type != "bid":
         return None
     return {**event.value, "price": event.value["price"] * 0.908}
@@ -40,17 +40,17 @@ def currency_conversion(event: Record[dict]) -> dict | None:
 
 @transform
 def selection(event: Record[dict]) -> dict | None:
-    """Query 2: what is bid for some of the auctions?"""
+    """Query 2: select the bids for some of the auctions."""
     if event.type != "bid" or event.value["auction"] % 21:
         return None
     return {"auction": event.value["auction"], "price": event.value["price"]}
 
 
-@transform(database=remembered)
+@transform(database=database)
 def local_items(event: Record[dict], state: State) -> Iterator[dict]:
-    """Query 3: who in Oregon, Idaho and California sells something of category 10?
+    """Query 3: find sellers in Oregon, Idaho and California with items in category 10.
 
-    Sellers are among the newest persons, so ten minutes are enough to remember them.
+    Sellers are always recently registered persons, so a ten-minute join is enough.
     """
     if event.type == "person" and event.value["state"] in {"OR", "ID", "CA"}:
         seller = event.value["id"]
@@ -63,14 +63,14 @@ def local_items(event: Record[dict], state: State) -> Iterator[dict]:
         yield {**person, "auction": pair.right["id"]}
 
 
-@transform(database=remembered)
+@transform(database=database)
 def average_price(event: Record[dict], state: State) -> dict | None:
-    """Query 4: at what price do auctions end, on average of each category?
+    """Query 4: compute the average closing price of each category.
 
-    The highest bid counts until there is a higher one, which corrects the average.
+    An auction's highest bid so far counts as its price. A higher bid emits a corrected average.
     """
-    auctions = state.values("auctions", of=dict, kept="1h")
-    early = state.lists("early bids", of=dict, kept="1h")
+    auctions = state.values("auctions", of=dict, ttl="1h")
+    early = state.lists("early bids", of=dict, ttl="1h")
     if event.type == "auction":
         number, bids = event.value["id"], list(early[event.value["id"]])
         del early[number]
@@ -89,16 +89,16 @@ def average_price(event: Record[dict], state: State) -> dict | None:
     auctions[number] = {**auction, "price": price}
     categories = state.values("categories", of=tuple[int, int])
     sold, total = categories.get(auction["category"], (0, 0))
-    if not auction["price"]:  # its first bid
+    if not auction["price"]:  # This is the auction's first bid.
         sold += 1
     total += price - auction["price"]
     categories[auction["category"]] = sold, total
     return {"category": auction["category"], "average": total / sold}
 
 
-@transform(database=remembered)
+@transform(database=database)
 def hot_items(event: Record[dict], state: State) -> Iterator[Record[dict]]:
-    """Query 5: which auctions had the most bids in the last 10 seconds, asked every 2 seconds?"""
+    """Query 5: every 2 seconds, find the auctions with the most bids in the last 10."""
     if event.type == "bid":
         counts = state.windows(sliding("10s", every="2s"), of=int)
         for count in counts.of(event.value["auction"], event.event_time):
@@ -108,7 +108,7 @@ def hot_items(event: Record[dict], state: State) -> Iterator[Record[dict]]:
 
 @hot_items.at_end
 def hottest_items(state: State) -> Iterator[Record[dict]]:
-    """Of each 10 seconds that are over."""
+    """Emit the auctions with the most bids in each closed window."""
     counts = state.windows(sliding("10s", every="2s"), of=int)
     for time, group in groupby(counts.closed(together=True), key=lambda count: count.event_time):
         ended = list(group)
@@ -119,9 +119,9 @@ def hottest_items(state: State) -> Iterator[Record[dict]]:
                 yield Record(hottest, key=str(count.key), event_time=time)
 
 
-@transform(database=remembered)
+@transform(database=database)
 def highest_bid(event: Record[dict], state: State) -> Iterator[dict]:
-    """Query 7: what was the highest bid of each 10 seconds?"""
+    """Query 7: find the highest bid in each 10-second window."""
     if event.type == "bid":
         bid = event.value
         for period in state.windows(tumbling("10s"), of=list[int]).of("all", event.event_time):
@@ -131,23 +131,23 @@ def highest_bid(event: Record[dict], state: State) -> Iterator[dict]:
 
 @highest_bid.at_end
 def highest_bids(state: State) -> Iterator[dict]:
-    """Of each 10 seconds that are over."""
+    """Emit the highest bid of each closed window."""
     for period in state.windows(tumbling("10s"), of=list[int]).closed():
         price, auction, bidder = period.value
         yield {"until": period.end, "price": price, "auction": auction, "bidder": bidder}
 
 
-@transform(database=remembered)
+@transform(database=database)
 def new_sellers(event: Record[dict], state: State) -> Iterator[dict]:
-    """Query 8: who has registered and opened an auction in the same 10 seconds?
+    """Query 8: find persons who registered and opened an auction in the same 10 seconds.
 
-    The period is a part of the join's key. Who opens several auctions in it is named once.
+    The period is part of the join key. A person who opens several auctions is emitted only once.
     """
     if event.type == "bid":
         return
     person = event.value["id" if event.type == "person" else "seller"]
     until = datetime.fromtimestamp((event.value["date_time"] // 10_000 + 1) * 10, UTC)
-    named = state.values("named", of=bool, kept="20s")
+    named = state.values("named", of=bool, ttl="20s")
     for pair in state.join("person", "auction", within="10s").add(event, key=(person, until)):
         if person not in named:
             named[person] = True

@@ -1,8 +1,8 @@
-"""The same queries over a list of all events, in plain Python, and a comparison with the answers.
+"""Compute the queries in plain Python and compare them with the pipelines' results.
 
-    python verify.py       # in this folder, after `conveyor dev`
+    python verify.py       # in this directory, after `conveyor dev`
 
-No answer should be missing, wrong or there twice.
+No result should be missing, wrong or duplicated.
 """
 
 import json
@@ -20,7 +20,7 @@ Events = list[Record[dict]]
 
 
 def word_count(happened: Events) -> Iterator[dict]:
-    """Each word has had every count up to its last one."""
+    """Yield every count of each word, from one up to its total."""
     names = [event.value["item_name"] for event in of("auction", happened)]
     for word, count in Counter(" ".join(names).split()).items():
         yield from ({"word": word, "count": number} for number in range(1, count + 1))
@@ -55,7 +55,7 @@ def local_items(happened: Events) -> Iterator[dict]:
 
 
 def average_price(happened: Events) -> Iterator[dict]:
-    """Query 4, at the end: the averages before are corrected by now."""
+    """Query 4, with only the final average of each category."""
     auctions = {auction.value["id"]: auction.value for auction in of("auction", happened)}
     prices: dict[int, int] = {}
     for bid in of("bid", happened):
@@ -102,7 +102,7 @@ def of(kind: str, happened: Events) -> Events:
 
 
 def periods(happened: Events, every: int) -> Iterator[tuple[str, Events]]:
-    """Yield the end of each 10 seconds, one every so many seconds, with what happened in them."""
+    """Yield the end and the events of 10-second windows that slide by `every` seconds."""
     until, last = events.START, max(event.event_time for event in happened)
     while until <= last + timedelta(seconds=10):
         until += timedelta(seconds=every)
@@ -112,8 +112,8 @@ def periods(happened: Events, every: int) -> Iterator[tuple[str, Events]]:
 
 
 def compare(query: str, answers: Iterable[dict], happened: Events) -> tuple[list, list]:
-    """Return the answers that are missing, and those that are wrong or there twice."""
-    if query == "average_price":  # the last one of each category counts
+    """Return the missing results, and the wrong or duplicated ones."""
+    if query == "average_price":  # Only the last result of each category counts.
         answers = {answer["category"]: answer for answer in answers}.values()
     found = Counter(json.dumps(answer, sort_keys=True) for answer in answers)
     wanted = Counter(json.dumps(one, sort_keys=True) for one in globals()[query](happened))
@@ -122,14 +122,14 @@ def compare(query: str, answers: Iterable[dict], happened: Events) -> tuple[list
 
 
 def main() -> None:
-    """Compare the table of answers."""
+    """Compare the results table with the expected results."""
     with sqlite3.connect(os.environ.get("NEXMARK_RESULTS", "results.sqlite")) as table:
         rows = table.execute("SELECT query, answer FROM results ORDER BY rowid").fetchall()
     happened = events.everything()
     for query in sorted({query for query, _ in rows}):
         answers = [json.loads(answer) for name, answer in rows if name == query]
         missing, wrong = compare(query.replace("-", "_"), answers, happened)
-        print(f"{query}: {len(answers)} answers, {len(wrong)} wrong, {len(missing)} missing")
+        print(f"{query}: {len(answers)} results, {len(wrong)} wrong, {len(missing)} missing")
 
 
 if __name__ == "__main__":

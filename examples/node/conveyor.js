@@ -1,4 +1,4 @@
-// What every Conveyor service needs, whatever it does: protos, port, reflection, health, Describe, an end.
+// The gRPC server that every service needs: protos, a port, reflection, health, Describe and graceful shutdown.
 "use strict";
 
 const net = require("node:net");
@@ -19,9 +19,9 @@ const KINDS = {
  * Serve one service until SIGTERM.
  *
  * @param kind "Transform" or "Sink"
- * @param description as Describe says it: name, and what else the service promises
+ * @param description the ServiceDescription that Describe returns: the name and the service's guarantees
  * @param handle takes a request, returns the response (or a promise of it)
- * @param stageState the methods of StageState, for a transform that remembers something; each as `handle`
+ * @param stageState the methods of StageState, for a stateful transform; each works like `handle`
  */
 async function serve(kind, description, handle, stageState) {
   const { file, unary, stream } = KINDS[kind];
@@ -30,21 +30,21 @@ async function serve(kind, description, handle, stageState) {
     { includeDirs: [PROTOS], keepCase: true, longs: String, defaults: true, arrays: true },
   );
   const { [kind]: called, ServiceInfo, StageState } = grpc.loadPackageDefinition(definition).conveyor.service.v1;
-  const answer = async (request) => ({ ...(await handle(request)), batch_id: request.batch_id });
+  const respond = async (request) => ({ ...(await handle(request)), batch_id: request.batch_id });
   const streams = new Set();
   const server = new grpc.Server({ "grpc.max_receive_message_length": MESSAGE_BYTES_MAX });
   server.addService(called.service, {
-    [unary]: (call, callback) => answer(call.request).then((response) => callback(null, response), callback),
-    // Answers may come in any order: batch_id says whose they are.
+    [unary]: (call, callback) => respond(call.request).then((response) => callback(null, response), callback),
+    // Responses may be sent in any order, because batch_id identifies their request.
     [stream]: (call) => {
       const open = new Set();
       const finish = () => Promise.allSettled(open).then(() => call.end());
       streams.add(finish);
       call.on("close", () => streams.delete(finish));
       call.on("data", (request) => {
-        const answering = answer(request).then((response) => call.write(response));
-        open.add(answering);
-        answering.catch((error) => call.destroy(error)).finally(() => open.delete(answering));
+        const responding = respond(request).then((response) => call.write(response));
+        open.add(responding);
+        responding.catch((error) => call.destroy(error)).finally(() => open.delete(responding));
       });
       call.on("end", finish);
     },
@@ -72,7 +72,7 @@ async function serve(kind, description, handle, stageState) {
   });
 }
 
-/** Listen on PORT, or on the first free one of the range in which sidecars look. */
+/** Listen on PORT, or on the first free port in the range that sidecars scan. */
 async function listen(server) {
   const { PORT, DISCOVERY_START_PORT = 50051, DISCOVERY_END_PORT = 50060 } = process.env;
   const last = Number(PORT || DISCOVERY_END_PORT);
@@ -86,7 +86,7 @@ async function listen(server) {
   throw new Error("no port is free; set PORT");
 }
 
-/** gRPC shares ports between processes; a plain socket does not. */
+/** Probe with a plain socket, because gRPC would share a port that another process uses. */
 function isFree(port) {
   return new Promise((resolve) => {
     const probe = net.createServer();

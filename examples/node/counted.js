@@ -1,13 +1,13 @@
-// A transform with a state: numbers the sales of each product, without a gap or a double, whoever is killed.
+// A stateful transform that numbers each product's sales, without gaps or duplicates after a crash.
 "use strict";
 
 const { serve } = require("./conveyor");
-const { Notes, valueOf } = require("./notes");
+const { Deduplicator, valueOf } = require("./dedup");
 const { stageState } = require("./stage_state");
 
-const notes = new Notes(process.env.COUNTS || "counts.sqlite");
-const checkpoints = stageState(notes);
-const next = notes.db
+const dedup = new Deduplicator(process.env.COUNTS || "counts.sqlite");
+const checkpoints = stageState(dedup);
+const next = dedup.db
   .prepare("INSERT INTO state VALUES (?, 'counts', ?, '1') ON CONFLICT DO UPDATE SET value = CAST(value + 1 AS TEXT) RETURNING value")
   .pluck();
 
@@ -17,5 +17,5 @@ function count(record, stage) {
   return [{ ...record, payload: Buffer.from(JSON.stringify({ ...sale, number })) }];
 }
 
-const description = { name: "counted", version: "0.1.0", transactional: true, database: notes.database };
-serve("Transform", description, (request) => notes.answer(request, count), checkpoints);
+const description = { name: "counted", version: "0.1.0", transactional: true, database: dedup.database };
+serve("Transform", description, (request) => dedup.process(request, count), checkpoints);

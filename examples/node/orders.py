@@ -1,4 +1,4 @@
-"""An application that is no service: it pushes each line of its input."""
+"""An application that pushes each line of its input to the local sidecar."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""A source that makes up sales, the same one for the same offset; each fourth is of nothing."""
+"""A deterministic source of synthetic sales. Every fourth has a quantity of zero."""
 
 import asyncio
 import itertools

@@ -1,4 +1,4 @@
-"""The command line of the key-value store: asks one node after the other until it is done."""
+"""A command-line client for the replicated key-value store."""
 
 import argparse
 import asyncio
@@ -12,8 +12,8 @@ ENDPOINTS = "127.0.0.1:8001,127.0.0.1:8002,127.0.0.1:8003"
 
 
 async def ask(options, method, path, query, body=None):
-    """Do it once: only what surely had no effect is tried again, at the next node."""
-    deadline, reason = time.monotonic() + options.timeout, "nobody was asked"
+    """Send a request, retrying on the next node only if it certainly had no effect."""
+    deadline, reason = time.monotonic() + options.timeout, "no node was contacted"
     timeout = aiohttp.ClientTimeout(None if path == "/watch" else options.timeout)
     query = {name: str(value) for name, value in query.items() if value is not None}
     async with aiohttp.ClientSession(timeout=timeout) as session:
@@ -29,13 +29,13 @@ async def ask(options, method, path, query, body=None):
                             print(line.decode(errors="replace"), end="", flush=True)
                         print()
                         return 0 if response.ok else 1
-                except aiohttp.ClientConnectorError as error:  # It was not even sent.
+                except aiohttp.ClientConnectorError as error:  # The request was never sent.
                     reason = str(error)
                 except (aiohttp.ClientError, TimeoutError) as error:
-                    print(f"kv.py: it may have happened: {error or 'no answer'}", file=sys.stderr)
+                    print(f"kv.py: outcome unknown: {error or 'no response'}", file=sys.stderr)
                     return 2
             await asyncio.sleep(0.1)
-    print(f"kv.py: not done within {options.timeout:g} s: {reason}", file=sys.stderr)
+    print(f"kv.py: timed out after {options.timeout:g} s: {reason}", file=sys.stderr)
     return 1
 
 
@@ -48,9 +48,11 @@ def main():
         commands.add_parser(name).add_argument("key")
     put = commands.choices["put"]
     put.add_argument("value")
-    put.add_argument("--expect", help="only if the key holds this")
-    put.add_argument("--absent", action="store_const", const="", help="only if there is none")
-    put.add_argument("--ttl-ms", type=int, help="let it expire after so long")
+    put.add_argument("--expect", help="write only if the key has this value")
+    put.add_argument(
+        "--absent", action="store_const", const="", help="write only if the key is new"
+    )
+    put.add_argument("--ttl-ms", type=int, help="expire the key after this many milliseconds")
     for name in ("list", "watch"):
         commands.add_parser(name).add_argument("prefix", nargs="?", default="")
     commands.add_parser("status")

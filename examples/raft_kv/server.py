@@ -1,4 +1,4 @@
-"""One node of a replicated key-value store that speaks HTTP; `README.md` shows how to run three."""
+"""One node of a replicated key-value store with an HTTP API. See `README.md`."""
 
 import argparse
 import asyncio
@@ -23,7 +23,7 @@ from conveyor_raft import (
 
 
 class Api:
-    """Reads on any node are linearizable; writes on a follower are sent on to the leader."""
+    """The HTTP API. Any node serves linearizable reads; followers redirect writes."""
 
     def __init__(self, node, machine):
         self.node, self.machine = node, machine
@@ -42,9 +42,7 @@ class Api:
         key = request.match_info["key"]
         consistency = "local" if "local" in request.query else "linearizable"
         value = await self.node.read(lambda state: state.get(key), consistency=consistency)
-        return (
-            answer(404, f"there is no key {key!r}") if value is None else web.Response(body=value)
-        )
+        return answer(404, f"key {key!r} not found") if value is None else web.Response(body=value)
 
     async def put(self, request):
         key, value, query = request.match_info["key"], await request.read(), request.query
@@ -55,12 +53,12 @@ class Api:
         expected = query["expect"].encode() if "expect" in query else None
         command = KeyValueCommand.compare_and_set(key, expected, value, ttl_ms=ttl_ms)
         found = (await self.node.propose(command)).previous
-        return answer(200) if found == expected else answer(409, f"the key holds {found!r}")
+        return answer(200) if found == expected else answer(409, f"the current value is {found!r}")
 
     async def delete(self, request):
         key = request.match_info["key"]
         result = await self.node.propose(KeyValueCommand.delete(key))
-        return answer(200) if result.changed else answer(404, f"there is no key {key!r}")
+        return answer(200) if result.changed else answer(404, f"key {key!r} not found")
 
     async def list(self, request):
         prefix, limit = request.query.get("prefix", ""), int(request.query.get("limit", 1000))
@@ -80,7 +78,7 @@ class Api:
         return web.json_response({"role": self.node.role.value, **status})
 
     async def expire(self):
-        """Move the log's time on when a key is due, for nobody else may write."""
+        """Propose an expiry when a key is due, since only writes advance the log's clock."""
         while True:
             await asyncio.sleep(0.2)
             due_ms = (await self.node.state()).next_expiry_ms
@@ -91,7 +89,7 @@ class Api:
 
 @web.middleware
 async def explain(request, handler):
-    """Say where to go (307), when to come back (503), or that nobody knows what happened (504)."""
+    """Map Raft errors to a redirect (307), a retry (503) or an unknown outcome (504)."""
     try:
         return await handler(request)
     except NotLeader as error:
@@ -124,7 +122,7 @@ async def serve(options):
         node_id=options.id,
         data_dir=options.data,
         client_address=options.http,
-        election_timeout_min_ms=500,  # all three share the processors of one host
+        election_timeout_min_ms=500,  # All three nodes share one host's cores.
         election_timeout_max_ms=1000,
         heartbeat_interval_ms=100,
     )
@@ -141,7 +139,7 @@ async def serve(options):
         done, rest = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         for one in rest:
             one.cancel()
-        await runner.cleanup()  # Nothing new comes in; then the node hands over and stops.
+        await runner.cleanup()  # Stop accepting requests before the node transfers leadership.
         for one in done:
             one.result()
 
@@ -152,10 +150,12 @@ def peer(pair):
 
 
 parser = argparse.ArgumentParser(description=__doc__)
-parser.add_argument("--id", type=int, required=True, help="this node, one of the peers")
-parser.add_argument("--http", default="127.0.0.1:8001", help="where clients reach this node")
-parser.add_argument("--data", required=True, help="this node's own directory")
-parser.add_argument("--peers", type=peer, nargs="+", required=True, help="ID=HOST:PORT of all")
+parser.add_argument("--id", type=int, required=True, help="this node's ID, as in --peers")
+parser.add_argument("--http", default="127.0.0.1:8001", help="the address to serve HTTP on")
+parser.add_argument("--data", required=True, help="this node's data directory")
+parser.add_argument(
+    "--peers", type=peer, nargs="+", required=True, help="ID=HOST:PORT of each node"
+)
 
 if __name__ == "__main__":
     try:

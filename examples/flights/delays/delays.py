@@ -1,7 +1,7 @@
-"""A sink that writes a row for each airport and hour, into PostgreSQL or SQLite (`store.py`).
+"""A sink that writes one row per airport and hour to PostgreSQL or SQLite.
 
-The table has no key, so an hour that came twice would stand there twice. With `database=` the rows
-are committed together with the note of which records they are, and none does.
+The table has no key, so a redelivered record would insert a second row. `destination=` prevents
+that by committing the rows together with their record IDs.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any
 import store
 
 from conveyor_sdk import run, sink
-from conveyor_sdk.databases import PostgresDatabase
+from conveyor_sdk.destinations import PostgresDatabase
 
 TABLE = """
 CREATE TABLE IF NOT EXISTS delays (
@@ -27,9 +27,9 @@ if isinstance(database, PostgresDatabase):
     INSERT = INSERT.replace("?", "%s")
 
 
-@sink(database=database)
+@sink(destination=database)
 def delays(hours: list[dict[str, Any]], db: Any) -> None:
-    """Write a batch."""
+    """Insert a batch of rows."""
     cursor = db.cursor()
     cursor.execute(TABLE)
     cursor.executemany(INSERT, [[hour[name] for name in COLUMNS] for hour in hours])

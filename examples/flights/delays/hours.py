@@ -1,7 +1,7 @@
-"""Two transforms with a state: delays are added up by airport and hour, and joined with weather.
+"""Two stateful transforms: sum delays by airport and hour, then join the weather.
 
-A flight belongs to the hour in which it was due. One that came after its hour has closed would be a
-dead letter; the manifest waits long enough for all of them.
+A flight belongs to the hour of its scheduled departure. A flight that arrived after its window had
+closed would become a dead letter, so the manifest allows enough disorder for the whole file.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ NO_REPORT = {"temp": None, "wind_speed": None, "visib": None}
 
 Row = dict[str, Any]
 
-remembered = store.database()
+database = store.database()
 
 
 class Delays(NamedTuple):
@@ -29,9 +29,9 @@ class Delays(NamedTuple):
     worst: int
 
 
-@transform(database=remembered)
+@transform(database=database)
 def per_hour(flight: Row, state: State) -> Iterator[Record[Row]]:
-    """Count a flight in the hour of its airport."""
+    """Add a flight to the window of its airport and hour."""
     hour, delay = state.window(tumbling("1h"), key=flight["origin"], of=Delays), flight["dep_delay"]
     flights, minutes, worst = hour.value or (0, 0, delay)
     hour.value = Delays(flights + 1, minutes + delay, max(worst, delay))
@@ -40,32 +40,35 @@ def per_hour(flight: Row, state: State) -> Iterator[Record[Row]]:
 
 @per_hour.at_end
 def closed_hours(state: State) -> Iterator[Record[Row]]:
-    """Give out the hours to which no flight can come any more."""
+    """Emit the hours that the watermark has passed."""
     for hour in state.windows(tumbling("1h"), of=Delays).closed():
         delays = hour.value._asdict()
         yield Record(delays, key=hour.key, type="delays", event_time=hour.start)
 
 
 def same_hour(state: State) -> Join:
-    """Return the join. An hour has the time of its start, and is given out when it has ended."""
+    """Return the join of hourly delays and weather reports.
+
+    An hour is dated by its start but emitted at its end, so it needs an hour of lateness.
+    """
     return state.join("delays", "weather", within="0s", outer="left", lateness="1h")
 
 
-@transform(database=remembered)
+@transform(database=database)
 def add_weather(record: Record[Row], state: State) -> Iterator[Row]:
-    """Give out an hour when its delays and its report are there, whichever comes first."""
+    """Emit an hour once both its delays and its weather report have arrived."""
     yield from map(row_of, same_hour(state).add(record))
     yield from without_weather(state)
 
 
 @add_weather.at_end
 def without_weather(state: State) -> Iterator[Row]:
-    """Give out the hours for which no report has come."""
+    """Emit the hours that have no weather report."""
     yield from map(row_of, same_hour(state).unmatched())
 
 
 def row_of(pair: Pair) -> Row:
-    """Return a row of the table."""
+    """Convert a joined pair to a table row."""
     hour = f"{pair.left_time:%Y-%m-%dT%H:%M:%SZ}"
     return {"origin": pair.key, "time_hour": hour, **pair.left, **(pair.right or NO_REPORT)}
 

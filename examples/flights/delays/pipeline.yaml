@@ -1,14 +1,14 @@
-# How late flights left each airport in each hour of 2013, and what the weather was like.
+# Departure delays by airport and hour in 2013, joined with the weather.
 apiVersion: conveyor/v1
 kind: Pipeline
 metadata: {name: delays}
 spec:
-  delivery: exactly-once    # windows add up, so a flight must not come twice
+  delivery: exactly-once    # The windows compute sums, so duplicates would skew them.
   stages:
     - id: flights
       source: flights
       config: {event_time: time_hour}
-      watermark: {maxOutOfOrderness: 24h}   # the file has day after day, in the order of departure
+      watermark: {maxOutOfOrderness: 24h}   # The file is sorted by day, then by actual departure.
     - {id: weather, source: weather}
     - {id: drop-cancelled, transform: drop-cancelled}
     - {id: per-hour, transform: per-hour}

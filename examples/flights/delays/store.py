@@ -19,18 +19,18 @@ from importlib.util import find_spec
 from pathlib import Path
 from urllib.parse import quote
 
-from conveyor_sdk.databases import Database, PostgresDatabase, SqliteDatabase
+from conveyor_sdk.destinations import Database, PostgresDatabase, SqliteDatabase
 
 
 def database() -> Database:
-    """Return the one that DELAYS_DATABASE names."""
+    """Return the database that DELAYS_DATABASE names."""
     where = os.environ["DELAYS_DATABASE"]
     is_server = where.startswith(("postgresql:", "postgres:"))
     return PostgresDatabase(where) if is_server else SqliteDatabase(where)
 
 
 def find_pg_ctl() -> str | None:
-    """Return the one on PATH, or else Debian's newest."""
+    """Return the `pg_ctl` on PATH, or else that of Debian's newest PostgreSQL."""
     debian = Path("/usr/lib/postgresql").glob("*/bin/pg_ctl")
     newest = max(debian, key=lambda path: float(path.parents[1].name), default=None)
     return shutil.which("pg_ctl") or (str(newest) if newest else None)
@@ -38,7 +38,7 @@ def find_pg_ctl() -> str | None:
 
 def control(pg_ctl: str, action: str, data: Path) -> str:
     """Start or stop a server that listens only on a Unix socket in `data`; return its URL."""
-    user = "nobody" if os.geteuid() == 0 else None  # PostgreSQL does not run as root
+    user = "nobody" if os.geteuid() == 0 else None  # PostgreSQL does not run as root.
 
     def run(*words: str, check: bool = True) -> int:
         command = [pg_ctl, "--silent", "--pgdata", str(data), *words]
@@ -59,7 +59,7 @@ def control(pg_ctl: str, action: str, data: Path) -> str:
 
 
 def main(arguments: list[str]) -> int:
-    """Run as a program; return the exit code."""
+    """Run the command line and return the exit code."""
     if len(arguments) != 2 or arguments[0] not in ("start", "stop"):
         print(__doc__, file=sys.stderr)
         return 2

@@ -1,6 +1,6 @@
-"""A source of hourly weather reports: one partition per airport, resumable at any row, bounded.
+"""A bounded source of hourly weather reports, with one partition per airport.
 
-`weather.csv` is looked for in the directory that the variable FLIGHTS_DATA names.
+It reads `weather.csv` from the directory in the environment variable FLIGHTS_DATA.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ Report = dict[str, float | None]
 
 
 def rows_of(airport: str) -> list[dict[str, str]]:
-    """Return the rows of one airport, which the file has in the order of time."""
+    """Return the rows of one airport. The file is in chronological order."""
     with (Path(os.environ["FLIGHTS_DATA"]) / "weather.csv").open(newline="") as file:
         return [row for row in csv.DictReader(file) if row["origin"] == airport]
 
 
 @source(partitions=["EWR", "JFK", "LGA"], bounded=True, stable_offsets=True)
 async def weather(partition: str, resume: int | None) -> AsyncIterator[tuple[Record[Report], int]]:
-    """Yield the reports of one airport from row `resume` on."""
+    """Yield the reports of one airport, starting at row `resume`."""
     rows = await asyncio.to_thread(rows_of, partition)
     for offset in range(resume or 0, len(rows)):
         row = rows[offset]
