@@ -226,6 +226,18 @@ def alone(script: Path, folder: Path) -> Iterator[grpc.Channel]:
             process.kill()
 
 
+def test_the_sample_of_the_page_transforms_a_record(tmp_path: Path, node_example: Path) -> None:
+    """The transform at the top of docs/other-languages.md runs as printed."""
+    page = (ROOT / "docs" / "other-languages.md").read_text()
+    script = node_example / "upper.js"
+    script.write_text(page.partition("```javascript\n")[2].partition("```")[0])
+    request = transform_pb2.TransformRequest(records=[record_pb2.Record(payload=b"tea")])
+    with alone(script, tmp_path) as channel:
+        response = TransformStub(channel).Process(request, timeout=30)
+    assert [record.payload for record in response.records] == [b"TEA"]
+    assert response.parents == [0]
+
+
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_node_keeps_each_rule_of_the_page(tmp_path: Path, with_sqlite: Path) -> None:

@@ -147,7 +147,7 @@ async def test_the_command_line_and_the_words_of_every_refusal(store: Store) -> 
     assert await store.cli("get", "colour") == (0, "green\n", "")
     assert (await store.cli("put", "colour", "blue", "--expect", "green"))[0] == 0
     code, out, _ = await store.cli("put", "colour", "red", "--expect", "green")
-    assert (code, out) == (1, '{"error": "the key holds b\'blue\'"}\n')
+    assert (code, out) == (1, '{"error": "the current value is b\'blue\'"}\n')
     url, for_ever = f"http://{store.http[0]}/watch?prefix=lease/", aiohttp.ClientTimeout(None)
     async with store.session.get(url, timeout=for_ever) as watch, asyncio.timeout(DEADLINE):
         assert (await store.cli("put", "lease/1", "me", "--absent", "--ttl-ms", "300"))[0] == 0
@@ -155,7 +155,7 @@ async def test_the_command_line_and_the_words_of_every_refusal(store: Store) -> 
             pass  # it was there, perhaps unseen, and went by itself
     assert await store.cli("list") == (0, '{"colour": "blue"}\n', "")
     code, out, _ = await store.cli("get", "shade")
-    assert (code, out) == (1, '{"error": "there is no key \'shade\'"}\n')
+    assert (code, out) == (1, '{"error": "key \'shade\' not found"}\n')
     assert (await store.cli("delete", "colour"))[0] == 0
     async with store.session.put(f"http://{store.http[0]}/keys/k?ttl_ms=soon", data=b"") as refused:
         assert refused.status == 400

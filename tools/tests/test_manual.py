@@ -85,7 +85,7 @@ def test_the_manual_shows_examples_of_all_kinds() -> None:
 
 def test_a_service_reads_its_config_as_shown() -> None:
     """The transform of the manual, with the texts beside it."""
-    part = MANIFESTS.read_text().partition("### Config")[2]
+    part = MANIFESTS.read_text().partition("## Configuration")[2]
     names: dict[str, Any] = {}
     exec(re.findall(r"```python\n(.*?)```", part, re.DOTALL)[0], names)
     texts = yaml.load(re.findall(r"`(\{id: .*\})`", part)[0], yaml.BaseLoader)["config"]

@@ -8,7 +8,7 @@ PAGE = Path(__file__).parents[3] / "docs" / "delta-lake.md"
 
 
 def test_the_sample_passes(tmp_path, monkeypatch):
-    (sample,) = re.findall(r"```python test_lake.py\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    (sample,) = re.findall(r'```python title="test_lake.py"\n(.*?)```', PAGE.read_text(), re.DOTALL)
     (tmp_path / "sample.py").write_text(sample)
     monkeypatch.chdir(tmp_path)
     runpy.run_path("sample.py")["test_a_price_is_never_rounded"]()

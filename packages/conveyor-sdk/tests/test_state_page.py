@@ -18,30 +18,39 @@ NOON = datetime(2020, 1, 1, 12, tzinfo=UTC)
 
 
 def at(minute: float, key: str, kind: str = "", **value: object) -> Record:
-    """Return a record of so many minutes after noon."""
+    """Return a record whose event time is `minute` minutes after noon."""
     return Record(value, key=key, type=kind, event_time=NOON + timedelta(minutes=minute))
 
 
 @pytest.fixture
 def samples(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, Any]]:
-    """What they declare, with empty states."""
+    """Yield the names that the samples define, with empty states."""
     monkeypatch.setenv("CONVEYOR_STATE", str(tmp_path))
     names: dict[str, Any] = {}
-    for sample in re.findall(r"```python (?:clicks|payments|shops).py\n(.*?)```", PAGE, re.DOTALL):
+    pattern = r'```python title="(?:clicks|late|payments|shops).py"\n(.*?)```'
+    for sample in re.findall(pattern, PAGE, re.DOTALL):
         exec(sample, names)
     yield names
-    for name in ("per_minute", "paid", "open_shops"):
+    for name in ("per_minute", "on_time", "paid", "open_shops"):
         names[name].database.close()
 
 
 def test_clicks_are_counted_by_minute(samples: dict[str, Any]) -> None:
-    """By an async handler without hints for its record."""
+    """The handler is async and has no type hint for its record."""
     clicks = source_of([at(0, "ada"), at(0.5, "ada"), at(0.7, "ben"), at(2, "ada"), at(3, "ada")])
     run = run_pipeline(clicks, samples["per_minute"], batch=1, duplicate=True)
     assert run.written == [
         {"user": "ada", "minute": NOON.isoformat(), "clicks": 2},
         {"user": "ben", "minute": NOON.isoformat(), "clicks": 1},
     ]
+
+
+def test_a_late_record_is_routed_to_its_own_stage(samples: dict[str, Any]) -> None:
+    """The handler catches `Late`, so the record does not become a dead letter."""
+    clicks = source_of([at(0, "ada"), at(2, "ada"), at(3, "ada"), at(0.5, "ada", late=True)])
+    run = run_pipeline(clicks, samples["on_time"], batch=1)
+    assert {"late": True} in run.written
+    assert not run.dead_letters
 
 
 @pytest.mark.parametrize("disorder", [0, "1d"], ids=["closed by records", "closed by the end"])
@@ -61,14 +70,14 @@ def test_an_aggregate_has_the_time_of_its_hour(
 
 
 def test_equal_prices_are_no_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They come back from the state as decimals."""
+    """Prices are read from the state as decimals."""
     monkeypatch.chdir(tmp_path)
     names: dict[str, Any] = {"__name__": __name__}
-    sample = re.findall(r"```python prices.py\n(.*?)```", PAGE, re.DOTALL)[0]
+    sample = re.findall(r'```python title="prices.py"\n(.*?)```', PAGE, re.DOTALL)[0]
     exec(compile(sample, "prices.py", "exec", dont_inherit=True), names)
     offers = [{"product": "tea", "price": price} for price in ("1.10", "1.1", "1.20")]
     run = run_pipeline(source_of(offers), names["price_changes"])
-    names["known"].close()
+    names["database"].close()
     assert [one["before"] for one in run.written] == [None, "1.1"]
 
 

@@ -1,4 +1,4 @@
-"""The table of docs/service-answers.md, line by line, with plain gRPC services.
+"""The table of docs/error-handling.md, line by line, with plain gRPC services.
 
 Each line has a handler here that answers so whenever record 7 is in a call. What becomes of this
 record, of the others and of the service is read from the table.
@@ -7,7 +7,6 @@ record, of the others and of the service is read from the table.
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
@@ -21,7 +20,7 @@ from conveyor_sdk import Busy, Reject, Retry, Server, sink, source
 from conveyor_sdk.wire import info_pb2, record_pb2, sink_pb2
 from conveyor_sidecar.dead_letters import DeadLetter, read_dead_letters
 
-PAGE = Path(__file__).parents[3] / "docs" / "service-answers.md"
+PAGE = Path(__file__).parents[3] / "docs" / "error-handling.md"
 COUNT, SPECIAL, REFUSALS = 10, 7, 6
 ATTEMPTS = 3
 
@@ -95,71 +94,75 @@ PASSED_ON = (
 )
 Case = Answer | record_pb2.Failure | str
 CASES: dict[tuple[str, str], list[Case]] = {
-    ("a `Failure` of kind `RETRY`", "the handler"): [failure(record_pb2.FAILURE_KIND_RETRY)],
-    ("a `Failure` of kind `REJECT`", "the handler"): [failure(record_pb2.FAILURE_KIND_REJECT)],
-    ("a `Failure` of kind `BUSY`", "the handler"): [failure(record_pb2.FAILURE_KIND_BUSY)],
-    ("`INTERNAL`, `UNKNOWN` or another status that is not named here", "the handler"): [
+    ("`Failure` of kind `RETRY`", "handler"): [failure(record_pb2.FAILURE_KIND_RETRY)],
+    ("`Failure` of kind `REJECT`", "handler"): [failure(record_pb2.FAILURE_KIND_REJECT)],
+    ("`Failure` of kind `BUSY`", "handler"): [failure(record_pb2.FAILURE_KIND_BUSY)],
+    ("`INTERNAL`, `UNKNOWN` or any status not listed here", "handler"): [
         status("INTERNAL", "a bug"),
         status("UNKNOWN", ""),
         status("ABORTED", "a conflict"),
         status("OUT_OF_RANGE", "no such page"),
     ],
-    ("`UNIMPLEMENTED`", "the handler"): [
+    ("`UNIMPLEMENTED`", "handler"): [
         status("UNIMPLEMENTED", "Method not found!"),  # of a call of its own
         status("UNIMPLEMENTED", "unknown method Save for service acme.Shop"),
         status("UNIMPLEMENTED", "nobody has written this case yet"),
     ],
-    ("`UNIMPLEMENTED`", "the server, which has no such method"): ["no method"],
-    ("`UNAUTHENTICATED`", "the handler"): [status("UNAUTHENTICATED", "the shop's key is old")],
-    ("`UNAUTHENTICATED`", "the server, which wants another token"): [],  # see test_local_token.py
-    ("`CANCELLED`", "the handler"): [status("CANCELLED", "CANCELLED")],
-    ("`DEADLINE_EXCEEDED` before the timeout of the stage", "the handler"): [
+    ("`UNIMPLEMENTED`, because the method is missing", "server"): ["no method"],
+    ("`UNAUTHENTICATED`", "handler"): [status("UNAUTHENTICATED", "the shop's key is old")],
+    # See test_local_token.py.
+    ("`UNAUTHENTICATED`, because the token is wrong", "server"): [],
+    ("`CANCELLED`", "handler"): [status("CANCELLED", "CANCELLED")],
+    ("`DEADLINE_EXCEEDED` before the stage's timeout", "handler"): [
         status("DEADLINE_EXCEEDED", "Deadline Exceeded")
     ],
-    ("`UNAVAILABLE` in words of its own", "the handler"): [
+    ("`UNAVAILABLE` with a custom message", "handler"): [
         status("UNAVAILABLE", "the database is away")
     ],
-    ("`UNAVAILABLE` that a call of its own ended with", "a gRPC library"): [
+    ("`UNAVAILABLE` propagated from an outgoing call", "gRPC library"): [
         status("UNAVAILABLE", PASSED_ON)
     ],
-    ("`RESOURCE_EXHAUSTED` in words of its own", "the handler"): [
+    ("`RESOURCE_EXHAUSTED` with a custom message", "handler"): [
         status("RESOURCE_EXHAUSTED", "quota of 100 writes a second")
     ],
-    ("`RESOURCE_EXHAUSTED` with `grpc-retry-pushback-ms` or `RetryInfo`", "the handler"): [
+    ("`RESOURCE_EXHAUSTED` with `grpc-retry-pushback-ms` or `RetryInfo`", "handler"): [
         status("RESOURCE_EXHAUSTED", "", (("grpc-retry-pushback-ms", "5"),)),
         status("RESOURCE_EXHAUSTED", "", (("grpc-status-details-bin", retry_info()),)),
     ],
-    ("`RESOURCE_EXHAUSTED`, because the status message is too long", "a gRPC library"): [
+    ("`RESOURCE_EXHAUSTED`, because the status message is too long", "gRPC library"): [
         status("INTERNAL", "ж" * 4_096)
     ],
-    ("`RESOURCE_EXHAUSTED`, because the request is too large", "a gRPC library"): ["large"],
-    ("`RESOURCE_EXHAUSTED`, because the answer is too large", "a gRPC library"): [large_answer],
-    ("nothing within the timeout of the stage", "nobody"): [silent],
-    ("nothing, because the process died", "nobody"): [],  # see test_mortal_services.py
-    ("bytes that are no answer", "the handler"): [garbage],
-    ("an answer about records that the call did not have", "the handler"): [stranger],
+    ("`RESOURCE_EXHAUSTED`, because the request is too large", "gRPC library"): ["large"],
+    ("`RESOURCE_EXHAUSTED`, because the response is too large", "gRPC library"): [large_answer],
+    ("None within the stage's timeout", "process"): [silent],
+    ("None, because the process died", "process"): [],  # see test_mortal_services.py
+    ("A malformed response", "handler"): [garbage],
+    ("A response about records that were not in the call", "handler"): [stranger],
 }
 
 
-def table() -> dict[tuple[str, str], tuple[str, str, str]]:
-    """What the page says of the record, the rest of its call and the service."""
-    return {(ends, by): (record, rest, service) for ends, by, record, rest, service in rows(5)}
+def table() -> dict[tuple[str, str], str]:
+    """Return the documented result of each response and its origin."""
+    return {(response, origin): result for response, origin, result in rows("Response")}
 
 
-def rows(width: int) -> list[list[str]]:
-    """The lines of the page's table that has so many columns, without its head."""
-    page = re.sub(r"## Slow, frozen.*?\n## ", "", PAGE.read_text(), flags=re.DOTALL)  # of probes
-    lines = [line for line in page.splitlines() if line.startswith("| ")]
-    cells = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
-    return [line for line in cells if len(line) == width][1:]
+def exceptions() -> dict[str, str]:
+    """Return the documented result of each exception."""
+    return {raised: result for raised, result, _ in rows("The handler raises")}
+
+
+def rows(first_column: str) -> list[list[str]]:
+    """Return the body of the page's table whose first column has this name."""
+    text = PAGE.read_text().partition(f"\n| {first_column} |")[2].partition("\n\n")[0]
+    return [[cell.strip() for cell in line[1:-1].split("|")] for line in text.splitlines()[2:]]
 
 
 RAISED: dict[str, list[Exception]] = {
     "`Retry`": [Retry("later")],
     "`Reject`": [Reject("never")],
     "`Busy`": [Busy("the shop is closed", after=0.001)],
-    "`NotImplementedError`, or any other exception": [NotImplementedError(), KeyError("price")],
-    "what a gRPC call of its own ended with, whatever its status": [
+    "Any other exception": [NotImplementedError(), KeyError("price")],
+    "An error from its own gRPC call, with any status": [
         grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), "Method not found!")
         for code in (
             grpc.StatusCode.UNIMPLEMENTED,
@@ -174,7 +177,7 @@ RAISED: dict[str, list[Exception]] = {
 def test_each_line_of_the_tables_is_tried() -> None:
     """And nothing that is not in them."""
     assert set(CASES) == set(table())
-    assert set(RAISED) == {raised for raised, _ in rows(2)}
+    assert set(RAISED) == set(exceptions())
 
 
 class Shop:
@@ -238,8 +241,8 @@ LISTED = ["conveyor.service.v1.ServiceInfo", "conveyor.service.v1.Sink"]
 async def test_a_record_s_answer_decides_about_the_record(
     router, sidecar, serve, tmp_path, line: tuple[str, str], case: Case
 ) -> None:
-    record, rest, service = table()[line]
-    shop = Shop(case, REFUSALS if record == "waits" else 1_000)
+    record = table()[line]
+    shop = Shop(case, REFUSALS if record == "wait" else 1_000)
     described = info_pb2.ServiceDescription(name="shop", kind=info_pb2.KIND_SINK)
     limits = [(f"grpc.max_{way}_message_length", LIMIT) for way in ("send", "receive")]
     port = await serve(LISTED, [described], shop.add, options=limits)
@@ -253,17 +256,16 @@ async def test_a_record_s_answer_decides_about_the_record(
         await sidecar("b", port)
         await router.until(lambda: len(router.sidecars) == 2)
         await router.apply(document)
-        if service == "withdrawn":
+        if record == "withdraw":
             await router.until(said)
-            assert (record, rest) == ("waits", "waits")
             assert "does not implement Sink" in said()
             assert not letters(tmp_path / "b" / "dead-letters" / "default~p")
             return
         await router.until(lambda: any(one.finished for one in router.positions.values()))
-    assert (rest, service, said()) == ("done", "in use", "")
+    assert not said()
     dead = letters(tmp_path / "b" / "dead-letters" / "default~p")
     others = [number for number in range(COUNT) if number != SPECIAL]
-    if record == "waits":
+    if record == "wait":
         assert (sorted(shop.written), dead, shop.left) == (list(range(COUNT)), [], 0)
         return
     assert sorted(shop.written) == others
@@ -286,8 +288,8 @@ async def test_what_a_handler_raises_decides_about_its_record(
     router, sidecar, tmp_path, line: str, error: Exception
 ) -> None:
     """The same with conveyor-sdk."""
-    record = dict(rows(2))[line]
-    left = REFUSALS if record == "waits" else 1_000
+    record = exceptions()[line]
+    left = REFUSALS if record == "wait" else 1_000
     written: list[int] = []
 
     @sink(name="shop")
@@ -306,7 +308,7 @@ async def test_what_a_handler_raises_decides_about_its_record(
         await router.until(lambda: any(one.finished for one in router.positions.values()))
     assert not any(one.reason for one in router.sidecars["b"].services)
     dead = letters(tmp_path / "b" / "dead-letters" / "default~p")
-    others = [number for number in range(COUNT) if number != SPECIAL or record == "waits"]
+    others = [number for number in range(COUNT) if number != SPECIAL or record == "wait"]
     assert sorted(written) == others
-    attempts = {"attempt": [ATTEMPTS], "dead letter": [1], "waits": []}
+    attempts = {"retry": [ATTEMPTS], "dead letter": [1], "wait": []}
     assert [letter.attempts for letter in dead] == attempts[record]

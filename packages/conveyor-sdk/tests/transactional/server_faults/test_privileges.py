@@ -70,7 +70,7 @@ def test_the_manuals_command_and_sink(direct, monkeypatch, tmp_path):
     )
     assert set(granted) == {(table, privilege) for table, privilege, _ in DOCUMENTED}
 
-    (sample,) = re.findall(r"```python orders.py\n(.*?)```", PAGE, re.DOTALL)
+    (sample,) = re.findall(r'```python title="orders.py"\n(.*?)```', PAGE, re.DOTALL)
     (tmp_path / "orders.py").write_text(sample)
     monkeypatch.setenv("SHOP_DATABASE", direct.address(role))
     orders = runpy.run_path(str(tmp_path / "orders.py"))

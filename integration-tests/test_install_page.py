@@ -1,4 +1,4 @@
-"""The samples and commands of docs/start.md and of the README do what the pages say."""
+"""The commands in docs/install.md install every package."""
 
 from __future__ import annotations
 
@@ -8,39 +8,17 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness.typed_pages import ROOT, free_base, section, type_in
+from harness.typed_pages import ROOT, section
 from packaging.requirements import Requirement
 
 PACKAGES = sorted(ROOT.glob("packages/*/pyproject.toml"))
 
 
-def test_the_first_pipeline(tmp_path: Path) -> None:
-    """On ports of its own: the page takes those that everything has without being told."""
-    text = section("docs/start.md", "A first pipeline")
-    for language, name in (("python", "first.py"), ("yaml", "first.yaml")):
-        (sample,) = re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)
-        (tmp_path / name).write_text(sample)
-    base = free_base(4)
-    router, raft, sidecar, service = (str(base + number) for number in (1, 2, 3, 4))
-    type_in(
-        text,
-        tmp_path,
-        {"50055": service},
-        CONVEYOR_LISTEN_ADDR=f"127.0.0.1:{router}",
-        CONVEYOR_RAFT_ADDR=f"127.0.0.1:{raft}",
-        CONVEYOR_ENDPOINT=f"127.0.0.1:{router}",
-        CLUSTER_ENDPOINT=f"127.0.0.1:{router}",
-        GRPC_PORT=sidecar,
-        DISCOVERY_START_PORT=service,
-        DISCOVERY_END_PORT=service,
-    )
-
-
 def requirements(folder: Path) -> list[Requirement]:
-    """Have the page's loop write its list, and read that."""
+    """Run the page's loop and parse the requirements that it writes."""
     (loop,) = re.findall(
         r"^REPOSITORY=.*?^done > conveyor.txt$",
-        section("docs/start.md", "Install"),
+        section("docs/install.md", "Install from a Git URL"),
         re.DOTALL | re.MULTILINE,
     )
     subprocess.run(["bash", "-euc", loop], cwd=folder, check=True)
@@ -48,7 +26,7 @@ def requirements(folder: Path) -> list[Requirement]:
 
 
 def test_the_list_to_install_has_every_package(tmp_path: Path) -> None:
-    """With the folder in the repository that holds it."""
+    """Each requirement points at its package's directory."""
     listed = requirements(tmp_path)
     found = {one.name: str(one.url).partition("#subdirectory=")[2] for one in listed}
     assert found == {path.parent.name: f"packages/{path.parent.name}" for path in PACKAGES}
@@ -58,7 +36,7 @@ def test_the_list_to_install_has_every_package(tmp_path: Path) -> None:
 @pytest.mark.timeout(1_200)
 @pytest.mark.parametrize("installer", ["pip", "uv pip"])
 def test_the_list_installs_everything(tmp_path: Path, installer: str) -> None:
-    """From a repository on this disk that stands for the one at the URL."""
+    """A local clone stands in for the repository at the URL."""
     repository = tmp_path / "repository"
     subprocess.run(["git", "clone", "--quiet", ROOT.as_uri(), str(repository)], check=True)
     requirements(tmp_path)
