@@ -41,7 +41,7 @@ from conveyor_sdk.destinations.deduplication.written_runs import (
 )
 
 _SLOT = 1 << 66
-"""Far enough apart that no query for one slot's neighbourhood reaches the next."""
+"""Slots are far enough apart that a query around one slot never reaches the next."""
 _WIDTH = 1 << 64
 _RUN_BYTES = 1024
 """For the size of the history, a run counts as much as this many bytes of retained outputs."""
@@ -49,19 +49,19 @@ _CURSOR, _SIZE, _PATHS, _COMPLETE, _RETAINED_PATHS = range(5)
 
 
 class Outputs(Protocol):
-    """The outputs that a stage keeps for its records."""
+    """The outputs that a stage has stored for its records."""
 
     def retain(self, area: Run, runs: Sequence[Run]) -> int | None:
-        """Delete those in a range of IDs, except those of `runs`.
+        """Delete the outputs in a range of IDs, except those of `runs`.
 
         Returns:
-            The bytes that are left; None if that was too much and all were deleted.
+            The bytes that remain, or None if there were too many and all were deleted.
         """
         ...
 
 
 class PartitionHistory:
-    """One origin's rows. Offsets and IDs are both numbers: an ID is `first_id` plus the offset."""
+    """The stored history of one origin. A record's ID is `first_id` plus its offset."""
 
     def __init__(self, origin: Origin, runs: RunEditor) -> None:
         self.origin = origin
@@ -140,9 +140,9 @@ class PartitionHistory:
         """Move the cursor to a mark. The runs in flight of all `paths` must be loaded.
 
         Args:
-            mark: Beyond the cursor.
-            outputs: Of the stage.
-            written_paths: Those that get new runs in flight in this transaction.
+            mark: A commit mark beyond the cursor.
+            outputs: The stage's stored outputs.
+            written_paths: The paths that get new runs in flight in this transaction.
         """
         cursor, end = self._counter(_CURSOR), mark.committed
         passed = Run(cursor.next, end)

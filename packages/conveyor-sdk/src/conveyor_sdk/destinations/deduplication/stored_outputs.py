@@ -1,8 +1,8 @@
-"""What a transform has made of records, packed: a row of a database has the answers to many.
+"""Packs the stored outputs of a transform, so that one database row holds many.
 
-A row for each record would cost more than all else that a call writes. Answers to records that lie
-side by side (`written_runs`) stand in one *pack*, in the order of their lineages. Where records are
-parted by their keys, packs of different calls overlap.
+A row per record would cost more than everything else that a call writes. The responses to records
+with nearby IDs (`written_runs.py`) are therefore stored in one *pack*, in ID order. When records
+are partitioned by key, the packs of different calls overlap.
 """
 
 from __future__ import annotations
@@ -17,17 +17,19 @@ from conveyor_sdk.destinations.deduplication.written_runs import REACH, Run, nei
 from conveyor_sdk.wire import closed_pb2
 
 PACK_BYTES = 32 * 1024
-"""Of the answers of one pack, beyond which it gets no more: what has ended is cut off from it."""
+"""The size at which a pack is closed. Packs are kept small because acknowledged outputs are removed
+by rewriting the pack.
+"""
 _COUNT = struct.Struct("<I")
 
 
 class Pack(NamedTuple):
-    """Some answers.
+    """The responses to several records.
 
     Attributes:
-        first: The lowest lineage.
-        last: The highest.
-        data: Both as `unpacked` reads them.
+        first: The lowest record ID.
+        last: The highest record ID.
+        data: The IDs and responses, in the format that `unpacked` reads.
     """
 
     first: int
@@ -36,7 +38,7 @@ class Pack(NamedTuple):
 
 
 def packed(answers: Mapping[int, bytes]) -> list[Pack]:
-    """Return answers, by the lineage of their record, as packs."""
+    """Group responses, given by record ID, into packs."""
     lineages = sorted(answers)
     bodies = list(map(answers.__getitem__, lineages))
     sizes = list(accumulate(map(len, bodies), initial=0))
@@ -59,7 +61,7 @@ def _pack(lineages: Sequence[int], bodies: Sequence[bytes]) -> Pack:
 
 
 def unpacked(first: int, data: bytes) -> dict[int, bytes]:
-    """Return the answers of a pack by lineage."""
+    """Return the responses in a pack, by record ID."""
     (count,) = _COUNT.unpack_from(data)
     numbers = struct.unpack_from(f"<{count}Q{count}I", data, _COUNT.size)
     at = _COUNT.size + struct.calcsize(f"<{count}Q{count}I")
@@ -71,8 +73,10 @@ def unpacked(first: int, data: bytes) -> dict[int, bytes]:
 
 
 def searches(lineages: Sequence[int]) -> list[tuple[int, int, int]]:
-    """Return where packs of some records may be: they begin from the first number to before the
-    second, and end at the third or behind it.
+    """Return the search bounds for the packs that may contain these records.
+
+    For each `(start, end, lowest)`, such a pack begins in `[start, end)` and ends at or after
+    `lowest`.
     """
     places = sorted(lineages)
     return [
@@ -82,7 +86,7 @@ def searches(lineages: Sequence[int]) -> list[tuple[int, int, int]]:
 
 
 def beyond(pack: Pack, ended: Run) -> list[Pack]:
-    """Return what is left of a pack when the answers in a range are not needed any more."""
+    """Repack the responses that lie outside the range `ended`."""
     known = unpacked(pack.first, pack.data)
     return packed(
         {lineage: answer for lineage, answer in known.items() if not _is_in(lineage, ended)}
@@ -90,7 +94,7 @@ def beyond(pack: Pack, ended: Run) -> list[Pack]:
 
 
 def merged_answer(answers: Sequence[bytes]) -> bytes:
-    """Return one response to a single record that has the outputs of several such responses."""
+    """Merge several single-record responses into one that has all their outputs."""
     whole = closed_pb2.ClosedTransformResponse()
     for answer in map(closed_pb2.ClosedTransformResponse.FromString, answers):
         whole.records.extend(answer.records)

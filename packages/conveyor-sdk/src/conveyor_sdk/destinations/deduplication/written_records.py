@@ -1,12 +1,12 @@
-"""Which records of a call have had their effect already, and recording those that have it now.
+"""Detects the duplicates in a call, and records the IDs of the newly written records.
 
-After a failure a record may be redelivered although its row is written. So each transaction also
-stores the IDs of its records, and the handler never sees a record whose ID is stored. The IDs are
-read before the handler runs and again under a lock before the commit, so this also holds for two
-processes that each believe they are the only one.
+After a failure, a record may be redelivered although its row is written. Each transaction therefore
+also stores the IDs of its records, and the handler never sees a record whose ID is stored. The IDs
+are read before the handler runs and again under a lock before the commit, so this also holds when
+two processes both believe that they own the stage.
 
-A transform also needs its outputs again when a record is redelivered. They are kept until the
-record is acknowledged and committed (`kept_answers`).
+A transform must also resend its outputs when a record is redelivered. They are stored until the
+record is acknowledged and committed (`stored_outputs.py`).
 """
 
 from __future__ import annotations
@@ -38,7 +38,9 @@ from conveyor_sdk.destinations.deduplication.written_runs import (
 from conveyor_sdk.errors import Busy
 
 ADOPTED_BYTES_MAX = 1024 * 1024
-"""Of abandoned outputs that one replayed record adopts; it always adopts those of one record."""
+"""The limit on abandoned outputs that one replayed record adopts. It always adopts at least one
+record's outputs.
+"""
 RETAINED_RECORDS_MAX = 250_000
 """A commit mark retains the outputs of at most this many records of one path."""
 _LOOKED_UP_AT_ONCE = 1_000
@@ -50,11 +52,12 @@ class WrittenRecords:
     """The deduplication of one call to a sink.
 
     Args:
-        transaction: The call's.
-        stage: With its pipeline.
+        transaction: The call's transaction.
+        stage: The stage's name, qualified by its pipeline.
         lineage: The 16-byte ID of each record of the call.
-        ended: 16 bytes for each mark of a sidecar that sends no commit marks; see `written_runs`.
-        progress: The commit marks, and where the records come from.
+        ended: 16 bytes for each `ended` mark, from a sidecar that sends no commit marks; see
+            `written_runs.py`.
+        progress: The commit marks and the origins of the records.
     """
 
     def __init__(
@@ -88,7 +91,7 @@ class WrittenRecords:
         self._read()
 
     def unwritten(self) -> Sequence[int]:
-        """Return the indexes of the records that have not had their effect."""
+        """Return the indexes of the records that have not taken effect yet."""
         return unwritten(self._done, self._ids)
 
     def repeated(self) -> dict[int, int]:
@@ -103,19 +106,20 @@ class WrittenRecords:
         return {place: first for place, first in enumerate(found) if first != place}
 
     def note(self, places: Sequence[int]) -> None:
-        """Record that the records at `places` are written; the last step of a transaction.
+        """Record that the records at `places` are written. This is a transaction's last step.
 
         Raises:
-            Busy: Another process has written some of them meanwhile; roll back.
+            Busy: Another process has written some of them in the meantime. The caller must roll
+                back.
         """
         self._record(self._lock(places), {})
 
     def retain(self, area: Run, runs: Sequence[Run]) -> int | None:
-        """See `partition_history.Outputs`; a sink has none."""
+        """Do nothing, because a sink stores no outputs; see `partition_history.Outputs`."""
         return 0
 
     def _read(self) -> None:
-        """Load what concerns the call, and work out which of its records are duplicates."""
+        """Load the relevant runs, and determine which of the call's records are duplicates."""
         runs = self._runs = RunEditor(self._transaction, self._stage)
         self._histories = {origin: PartitionHistory(origin, runs) for origin in self._origins}
         areas = spans(self._ids)
@@ -157,7 +161,7 @@ class WrittenRecords:
         return self._histories[origin], path, record_id - first
 
     def _lock(self, places: Sequence[int]) -> Sequence[int]:
-        """Keep other processes out until the commit; return the IDs at `places`, which ascend."""
+        """Lock out other processes until the commit. Return the IDs at the ascending `places`."""
         written = self._ids if len(places) == len(self._ids) else [self._ids[p] for p in places]
         partitions = map(terms_id, self._origins)
         self._transaction.settle_with_marks(self._stage, written, [*self._ended, *partitions])
@@ -310,7 +314,7 @@ class HandledRecords(WrittenRecords):
         return amended
 
     def _forget(self) -> None:
-        """Delete the outputs that `retain` has given up, in few statements."""
+        """Delete the outputs that `retain` has released, in as few statements as possible."""
         if self._forgotten:
             self._transaction.forget(self._stage, *union(self._forgotten))
             self._forgotten = []
@@ -371,12 +375,12 @@ class HandledRecords(WrittenRecords):
 
 
 def has_handled(transaction: Transaction, stage: str, lineages: Iterable[bytes]) -> bool:
-    """Whether a stage has handled any record that is not before one of these IDs.
+    """Return whether a stage has handled any record at or after one of these IDs.
 
     Args:
-        transaction: To read in.
-        stage: With its pipeline.
-        lineages: The IDs of the next records of source partitions, by each path to the stage.
+        transaction: The transaction to read in.
+        stage: The stage's name, qualified by its pipeline.
+        lineages: The ID of each source partition's next record, for each path to the stage.
     """
     for lineage in lineages:
         number = int.from_bytes(lineage, "big")

@@ -1,13 +1,14 @@
-"""Which records a stage has written, as runs of consecutive IDs.
+"""Represents the records that a stage has written as runs of consecutive IDs.
 
-A record's ID (its lineage) is a 128-bit number. The IDs of one source partition and path are in the
-order of their offsets and less than `REACH` apart, and all others are far away
-(`conveyor_sdk.carrier.lineage`). So records that are written together make few runs.
+A record's ID (`lineage` in the code) is a 128-bit number. The IDs of one source partition and path
+are in offset order and less than `REACH` apart, and all other IDs are far away
+(`conveyor_sdk.carrier.lineage`). Records that are written together therefore form few runs.
 
-Filtered records leave gaps. Commit marks remove them (`partition_history`). Older sidecars send
-`ended` marks instead: everything within `REACH` below one is acknowledged, and becomes one run.
+Filtered records leave gaps, which commit marks remove (`partition_history.py`). Older sidecars send
+`ended` marks instead: everything within `REACH` below such a mark is acknowledged, and becomes one
+run.
 
-This module is pure arithmetic. Functions take and return runs in order, unless they say otherwise.
+This module is pure arithmetic. Functions take and return sorted runs unless they say otherwise.
 """
 
 from __future__ import annotations
@@ -18,24 +19,24 @@ from operator import itemgetter
 from typing import NamedTuple
 
 REACH = 1 << 63
-"""Lineages of one partition and way are less than this apart, since offsets are."""
+"""The IDs of one partition and path are less than this far apart, because their offsets are."""
 _FREED_MIN = 8
 
 
 class Run(NamedTuple):
-    """Lineages from `first` on, the one before `next` being the last."""
+    """The half-open range of record IDs `[first, next)`."""
 
     first: int
     next: int
 
 
 class Changes(NamedTuple):
-    """What makes recorded runs those of now.
+    """The edits that bring the stored runs up to date.
 
     Attributes:
-        gone: The first lineage of runs that are part of others now.
-        longer: Recorded runs with another end.
-        new: The others.
+        gone: The first IDs of the runs to delete.
+        longer: Stored runs whose end has changed.
+        new: Runs to insert.
     """
 
     gone: list[int]
@@ -44,12 +45,12 @@ class Changes(NamedTuple):
 
     @property
     def frees_space(self) -> bool:
-        """Whether they are worth a commit of their own, in a call that has written no rows."""
+        """Whether the changes justify a commit in a call that has written no rows."""
         return len(self.gone) - len(self.new) >= _FREED_MIN
 
 
 def _as_one(lineages: Sequence[int]) -> Run | None:
-    """Return lineages as a run if they are one as they stand, as those of most calls are."""
+    """Return the IDs as one run if they are consecutive and ascending, as in most calls."""
     if not lineages or lineages[-1] - lineages[0] != len(lineages) - 1:
         return None
     run = Run(lineages[0], lineages[-1] + 1)
@@ -57,7 +58,7 @@ def _as_one(lineages: Sequence[int]) -> Run | None:
 
 
 def runs_of(lineages: Sequence[int]) -> list[Run]:
-    """Return lineages as runs, in order; each may occur more than once."""
+    """Convert IDs, which may repeat, to sorted runs."""
     if (whole := _as_one(lineages)) is not None:
         return [whole]
     runs: list[Run] = []
@@ -93,7 +94,7 @@ def neighbourhoods(lineages: Sequence[int]) -> Iterator[Run]:
 
 
 def shifted(run: Run, by: int) -> Run:
-    """Return a run moved up."""
+    """Return a run with `by` added to both bounds."""
     return Run(run.first + by, run.next + by)
 
 
@@ -135,11 +136,11 @@ def without(runs: Sequence[Run], areas: Sequence[Run]) -> list[Run]:
 
 
 def unwritten(recorded: Sequence[Run], lineages: Sequence[int]) -> Sequence[int]:
-    """Return the places of those lineages that are in no recorded run, each but once.
+    """Return the indexes of the IDs that are in no stored run, skipping repeated IDs.
 
     Args:
-        recorded: Runs in order.
-        lineages: Of the records of a call, in any order.
+        recorded: The stored runs, sorted.
+        lineages: The IDs of a call's records, in any order.
     """
     whole = _as_one(lineages)
     if whole is not None and all(
@@ -158,17 +159,17 @@ def unwritten(recorded: Sequence[Run], lineages: Sequence[int]) -> Sequence[int]
 
 
 def below(marks: Iterable[int]) -> list[Run]:
-    """Return all that has ended by these marks."""
+    """Return the ranges that these `ended` marks acknowledge."""
     return [Run(max(0, mark - REACH), mark) for mark in marks if mark]
 
 
 def merged(recorded: Sequence[Run], more: Iterable[Run], less: Sequence[Run] = ()) -> Changes:
-    """Return what removing some ranges and then recording more runs changes.
+    """Compute the changes that remove the ranges `less` and then add the runs `more`.
 
     Args:
-        recorded: All that touch those that are added or removed.
-        more: In any order.
-        less: In any order.
+        recorded: Every stored run that touches an added or removed range.
+        more: The runs to add, in any order.
+        less: The ranges to remove, in any order.
     """
     known = {run.first: run.next for run in recorded}
     changes = Changes([], [], [])
@@ -184,7 +185,7 @@ def merged(recorded: Sequence[Run], more: Iterable[Run], less: Sequence[Run] = (
 
 
 def changed(recorded: Sequence[Run], changes: Changes) -> list[Run]:
-    """Return recorded runs as they are after these changes, in order."""
+    """Apply changes to the stored runs and return the sorted result."""
     runs = dict(recorded)
     for first in changes.gone:
         del runs[first]
@@ -193,5 +194,5 @@ def changed(recorded: Sequence[Run], changes: Changes) -> list[Run]:
 
 
 def runs_within(recorded: Sequence[Run], area: Run) -> Sequence[Run]:
-    """Return those of recorded runs that begin in an area; all in order."""
+    """Return the runs that begin in `area`."""
     return recorded[bisect_left(recorded, area[:1]) : bisect_left(recorded, (area.next,))]

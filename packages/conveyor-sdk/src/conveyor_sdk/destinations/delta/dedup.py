@@ -21,15 +21,17 @@ if TYPE_CHECKING:
 
 FOLDER = "_conveyor"
 _RANDOM_BITS = 28
-"""Of a version: two processes that write the next one at the same moment have two objects."""
+"""The random bits of a version, so that concurrent writers of the next version use different
+objects.
+"""
 
 
 class Notes(NamedTuple):
-    """Which records of a stage are written, as of one version; 0: none."""
+    """One version of a stage's deduplication records. Version 0 is empty."""
 
     version: int
     runs: Sequence[Run]
-    """In order."""
+    """The runs of written record IDs, sorted."""
 
     def changed(self, changes: Changes) -> Notes:
         """Return the next version, with these changes."""
@@ -39,7 +41,7 @@ class Notes(NamedTuple):
 
 
 class NotesStore:
-    """The objects of one table. For one thread at a time."""
+    """Reads and writes the deduplication objects of one table. Not thread-safe."""
 
     def __init__(self, store: ObjectStore) -> None:
         import obstore.exceptions  # noqa: PLC0415 - comes with the extra `delta`
@@ -58,11 +60,11 @@ class NotesStore:
         return found["e_tag"], found["last_modified"], found["size"]
 
     def read(self, stage: str, version: int) -> Notes:
-        """Return a version that the table's log names.
+        """Read a version that the table's log names.
 
         Raises:
-            Busy: There is a newer one by now.
-            OSError: The store cannot be reached.
+            Busy: The version is missing, usually because a newer one has replaced it.
+            OSError: The store is unavailable.
         """
         if not version:
             return Notes(0, [])
@@ -79,14 +81,14 @@ class NotesStore:
         )
 
     def write(self, stage: str, notes: Notes) -> None:
-        """Write a version down, before its rows are committed."""
+        """Store a version. This must precede the commit of its rows."""
         runs = [(f"{run.first:x}", f"{run.next:x}") for run in notes.runs]
         self._objects.put(self._store, _path(stage, notes.version), json.dumps(runs).encode())
 
     def tidy(self, stage: str, version: int) -> None:
-        """Remove versions that nobody can commit any more, now that the log names this one.
+        """Remove the versions that can no longer be committed, now that the log names `version`.
 
-        What cannot be removed does no harm.
+        Failures are ignored, because leftover versions are harmless.
         """
         with suppress(*self.faults):
             found = self._objects.list(self._store, f"{FOLDER}/{stage}")
@@ -97,7 +99,7 @@ class NotesStore:
                     self.remove(stage, one)
 
     def remove(self, stage: str, version: int) -> None:
-        """Remove a version that means nothing; if that cannot be, it does no harm."""
+        """Remove an obsolete version, ignoring failures."""
         with suppress(*self.faults):
             self._objects.delete(self._store, _path(stage, version))
 

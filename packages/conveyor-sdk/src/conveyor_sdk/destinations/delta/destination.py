@@ -1,8 +1,8 @@
-"""A Delta Lake table as the destination of exactly-once sinks, in an object store or on a disk.
+"""A Delta Lake table as the destination of exactly-once sinks.
 
-The rows of a call are one commit. It also carries the stage's transaction version, which names the
-stage's deduplication records (`delta_notes`). Delta rejects the commit if that version has changed
-since the table was read, so of two processes that write for one stage at once, one retries.
+The rows of a call form one commit. The commit also carries the stage's transaction version, which
+names its deduplication records (`dedup.py`). Delta rejects the commit if that version has changed
+since the table was read, so when two processes write for one stage at once, one of them retries.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ if TYPE_CHECKING:
 _log = logging.getLogger("conveyor_sdk.databases.delta")
 
 WAIT_S = 30.0
-"""So long a transaction waits for another thread that writes."""
+"""How long a transaction waits for another thread's transaction."""
 COMPACT_AFTER = 100
-"""Commits of a process, each with an object or more. What a commit costs grows with their number,
-and so does what reading the table costs.
+"""The number of commits by this process between compactions. Each commit adds at least one file,
+and both commits and reads slow down as files accumulate.
 """
 COMPACT_BYTES = 16 * 1024 * 1024
-"""Objects of that size are left as they are; smaller ones are written anew each time."""
+"""The target file size. Smaller files are rewritten by each compaction."""
 
 _STORE_FAULT = re.compile(
     r"(?i)Generic (?!DeltaTable)\w+ error|object ?store|Error performing|\(os error"
@@ -46,14 +46,23 @@ _WARNINGS_MAX = 100
 
 
 class DeltaDestination(Database):
-    """A Delta Lake table. Sinks get `Rows`; the threads of a process take turns.
+    """A Delta Lake table, in an object store or on disk, that sinks write to exactly once.
+
+    ```python
+    @sink(destination=DeltaDestination("s3://bucket/sales"))
+    def save(sale: dict, db: Rows) -> None:
+        db.write(sale)
+    ```
+
+    The rows of each call are one commit. Calls within a process are serialized.
 
     Args:
-        location: A directory, or a URL such as `s3://bucket/sales`. If there is no table, the
-            first row creates it.
+        location: A directory, or a URL such as `s3://bucket/sales`. If there is no table, the first
+            row creates it.
         schema: The columns to create or to add. Other new columns get their types from the rows.
-        partition_by: The partition columns of a table that the sink creates.
-        options: deltalake's `storage_options`. S3 needs none: the AWS configuration applies.
+        partition_by: The partition columns, if the sink creates the table.
+        options: deltalake's `storage_options`. S3 needs none, because the AWS configuration
+            applies.
 
     Raises:
         DefinitionError: The extra `delta` is not installed, or an argument is invalid.
@@ -80,26 +89,28 @@ class DeltaDestination(Database):
             self.notes = NotesStore(self._storage.objects())
         except ImportError as error:
             raise DefinitionError(
-                "DeltaDestination needs the extra delta: pip install 'conveyor-sdk[delta]'"
+                "DeltaDestination needs deltalake; install the extra conveyor-sdk[delta]"
             ) from error
         except Exception as error:
             shown = re.sub(r"//[^/]*@|\?.*", "", str(location))
-            raise DefinitionError(f"{shown} is no place for a Delta table: {error}") from error
+            raise DefinitionError(
+                f"{shown} is not a valid location for a Delta table: {error}"
+            ) from error
         self._delta, self.arrow = deltalake, pyarrow
         self._location = self._storage.url
         self._table = delta_table.OpenTable(self._location, self.notes.fingerprint, schema)
         self._partition_by = list(partition_by)
         self._turn = threading.Lock()
         self._reported: set[str] = set()
-        """The untyped columns that the log has warned of."""
+        """The untyped columns that have already been logged."""
         self._commits = 0
-        """Since the last time that small objects were joined."""
+        """The number of commits since the last compaction."""
         self._known: dict[str, Notes] = {}
-        """By stage: the notes that this process has read or committed."""
+        """The deduplication records that this process last read or committed, by stage."""
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
-        """See `Database`."""
+        """Collect rows in memory, and commit them to the table when the block ends."""
         if not self._turn.acquire(timeout=WAIT_S):
             raise Busy(f"{self._location}: another call has been writing for {WAIT_S:g} s", after=1)
         try:
@@ -118,13 +129,13 @@ class DeltaDestination(Database):
             self._turn.release()
 
     def close(self) -> None:
-        """See `Database`; nothing stays open, and the table is read anew."""
+        """Drop the cached snapshot. The next transaction reads the table again."""
         with self._turn:
             self._table.snapshot = None
             self._known.clear()
 
     def written(self, stage: str) -> Notes:
-        """Return what holds for a stage, as of the table that was read."""
+        """Return a stage's deduplication records as of the current snapshot."""
         with self._faults(self._delta.exceptions.DeltaError):
             version = self._table.transaction_version(_identifier(stage))
             known = self._known.get(stage)
@@ -135,7 +146,7 @@ class DeltaDestination(Database):
             return known
 
     def add(self, rows: pa.Table, stage: str, notes: Notes) -> None:
-        """Commit rows together with the notes of their records."""
+        """Commit rows together with their deduplication records."""
         before = self._known.get(stage)
         self.notes.write(stage, notes)
         self._commit(rows, self._delta.Transaction(_identifier(stage), notes.version))
@@ -202,7 +213,7 @@ class DeltaDestination(Database):
 
 
 class DeltaTransaction(Transaction):
-    """See `Transaction`."""
+    """A transaction that buffers its rows for one Delta commit."""
 
     connection: Rows
 
@@ -215,7 +226,9 @@ class DeltaTransaction(Transaction):
         self.connection = Rows(database.arrow, columns, partition_by)
         self._database = database
         self._written: dict[str, Notes] = {}
-        """By stage, as of the beginning; to ask the table's log takes milliseconds."""
+        """The initial deduplication records by stage, cached because reading the log takes
+        milliseconds.
+        """
         self._changed: dict[str, Notes] = {}
         self._frees_space = False
 
@@ -235,7 +248,7 @@ class DeltaTransaction(Transaction):
         self._frees_space = changes.frees_space
 
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
-        """See `Transaction`; the commit fails if others have written."""
+        """Take no lock: the commit fails if another process has written."""
 
     def commit(self) -> None:
         """Add the rows. Records without rows need no deduplication record."""
@@ -253,5 +266,5 @@ class DeltaTransaction(Transaction):
 
 
 def _identifier(stage: str) -> str:
-    """Return by which name the table's log knows a stage."""
+    """Return the application ID that identifies a stage in the table's log."""
     return f"conveyor {stage}"

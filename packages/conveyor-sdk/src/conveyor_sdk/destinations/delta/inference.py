@@ -43,7 +43,7 @@ _HINTED = {
 
 
 def scalar_for(value: object, path: str) -> Scalar:
-    """Return the type of a new column for one of `delta_scalars.SCALARS`.
+    """Return the type of a new column for one of `scalars.SCALARS`.
 
     Raises:
         ValueError: No column can hold the value unchanged.

@@ -31,7 +31,7 @@ from conveyor_sdk.destinations.formats.parquet_rows import simpler
 from conveyor_sdk.values.json_forms import depicted, form_of, kind_name
 
 DEPTH_MAX = 24
-"""Of a new column. Readers cannot parse a schema that is nested much more deeply."""
+"""The maximum nesting of a new column. Readers cannot parse a much deeper schema."""
 
 _EMPTY = Struct({})
 _INVALID_IN_NAME = re.compile(r"[\x00\ud800-\udfff]")
@@ -51,10 +51,10 @@ def fit_row(columns: Struct, row: object) -> tuple[dict[str, Any], Struct]:
         fields = fields._asdict()
     if not isinstance(fields, Mapping):
         raise ValueError(
-            f"a row is a dictionary, a dataclass or a pydantic model, not {kind_name(row)}"
+            f"a row must be a dictionary, a dataclass or a pydantic model, not {kind_name(row)}"
         )
     if not fields:
-        raise ValueError("a row of a table needs a column")
+        raise ValueError("a row needs at least one column")
     return _struct(columns, fields, type(row), ())
 
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class Rows:
-    """The `db` of a sink with a `DeltaDestination`."""
+    """The `db` argument of a sink with a `DeltaDestination`."""
 
     def __init__(
         self, arrow: ModuleType, columns: Iterable[pa.Field], partition_by: Sequence[str] = ()
@@ -55,7 +55,7 @@ class Rows:
 
     @contextmanager
     def part(self) -> Iterator[None]:
-        """Enclose rows that are rolled back, with their new columns, if anything is raised."""
+        """Act as a savepoint: an exception rolls back the block's rows and new columns."""
         count, columns = len(self._rows), self._columns
         try:
             yield

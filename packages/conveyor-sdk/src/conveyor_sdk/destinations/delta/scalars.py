@@ -168,7 +168,7 @@ def _string(value: Any) -> str:
         try:
             value.encode()
         except UnicodeEncodeError:
-            raise ValueError("has half a surrogate pair") from None
+            raise ValueError("contains an unpaired surrogate") from None
     return value
 
 

@@ -1,14 +1,13 @@
-"""A folder of files that handlers write rows into, each exactly once.
+"""A directory of files to which handlers append rows exactly once.
 
-What for: a file has no transactions, so after a crash nobody knows which of its last rows will be
-written again. Here a small SQLite file beside them notes which records are written, as for the
-other databases, and the number of the latest transaction. Before rows are added to files, their
-lengths until then are noted with the number of this one (`BEGUN`). Whoever writes next and finds a
-number there that was never committed cuts the files back to these lengths. Numbers count only
-together with the id of the notes: those of notes that somebody has deleted say nothing.
+Files have no transactions, so a SQLite file in the same directory stores the deduplication records
+and the number of the latest committed transaction. Before rows are appended, the current file
+lengths and the transaction's number are written to `BEGUN`. If the next writer finds a number there
+that was never committed, it truncates the files to those lengths. `BEGUN` also holds the SQLite
+file's ID, so it is ignored if that file was deleted and recreated.
 
-Rules kept: rows leave the memory only at the end of a transaction, so a handler that fails has
-written nothing; each step is on the disk before the next; one process writes at a time.
+Invariants: rows are buffered until the transaction ends, so a failing handler writes nothing; each
+step is synced to disk before the next; only one process writes at a time.
 """
 
 from __future__ import annotations
@@ -50,37 +49,37 @@ _COMMIT = "UPDATE conveyor_files SET latest = latest + 1"
 
 @dataclass(slots=True)
 class _Addition:
-    """What a transaction adds to one file."""
+    """The lines that a transaction appends to one file."""
 
     length: int
-    """Of the file so far."""
+    """The file's length before the transaction."""
     columns: Sequence[str] = ()
-    """Of a CSV file, once they are known."""
+    """The columns of a CSV file, once they are known."""
     lines: list[bytes] = field(default_factory=list)
 
 
 class Files:
-    """What a handler gets: files of a folder, to add rows to."""
+    """The `db` argument of a sink with a `FileDestination`."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._additions: dict[str, _Addition] = {}
         self._before: dict[str, tuple[int, Sequence[str]]] = {}
-        """Lines and columns that files had when the part under way began to add to them."""
+        """Each file's line count and columns before the current `part` first wrote to it."""
 
     def write(self, row: Row | Any, name: str) -> None:
-        """Add a row to a file.
+        """Append a row to a file.
 
         Args:
             row: A dictionary, a dataclass or a pydantic model. If the name ends in `.csv` or
-                `.tsv`, its values go under the columns of the first row; otherwise it is a line of
-                JSON. Text and bytes are a line as they are.
-            name: Of the file, which is created with its directories if it does not exist. A final
-                `.gz` compresses it.
+                `.tsv`, the first row defines the columns; otherwise the row is a line of JSON. A
+                string or bytes is written as one line, unchanged.
+            name: The file's path within the directory. The file and its parent directories are
+                created if needed. A final `.gz` compresses it.
 
         Raises:
-            ValueError: The name leads out of the directory or promises a format that is not
-                supported, or the file lacks columns of the row.
+            ValueError: The name is outside the directory or implies an unsupported format, or the
+                row has a column that the file lacks.
         """
         name = str(PurePosixPath(name))
         addition = self._additions.get(name) or self._open(name)
@@ -94,12 +93,15 @@ class Files:
     def _open(self, name: str) -> _Addition:
         parts = PurePosixPath(name).parts
         if name.startswith("/") or any(part.startswith(".") for part in parts or "."):
-            raise ValueError(f"{name!r} is no name for a file in {self._folder}")
+            raise ValueError(
+                f"{name!r} is not a valid file name in {self._folder}; use a relative path in "
+                "which no part starts with a dot"
+            )
         row_format = format_of(name)
         if row_format.parquet:
             raise ValueError(
-                f"cannot write {name!r}: a FileDestination appends rows, which Parquet does not allow."
-                " Use an ObjectStoreDestination or a DeltaDestination"
+                f"cannot write {name!r}: a FileDestination appends rows, which Parquet does not "
+                "allow. Use an ObjectStoreDestination or a DeltaDestination"
             )
         addition = _Addition(0)
         with _found(self._folder / name) as file:
@@ -110,7 +112,7 @@ class Files:
 
     @contextmanager
     def part(self) -> Iterator[None]:
-        """Enclose rows that are forgotten if anything is raised."""
+        """Act as a savepoint: an exception discards the rows written in the block."""
         outer, self._before = self._before, {}
         try:
             yield
@@ -124,11 +126,11 @@ class Files:
             self._before = {**self._before, **outer}
 
     def save(self, notes: str, number: int) -> bool:
-        """Add all rows to their files, on the disk; return whether there were any.
+        """Append all rows to their files and sync them. Return whether there were any.
 
         Args:
-            notes: Their id.
-            number: Of the transaction.
+            notes: The ID of the deduplication database.
+            number: The transaction's number.
         """
         added = {name: one for name, one in self._additions.items() if one.lines}
         if not added:
@@ -148,13 +150,19 @@ class Files:
 
 
 class FileDestination(Database):
-    """A folder of files. Handlers get `Files`; one of them writes at a time.
+    """A directory of files to which sinks append rows exactly once.
 
-    Who reads them meanwhile can see half a line, and after a crash rows that are taken back. No
-    reader of an `ObjectStoreDestination` does.
+    ```python
+    @sink(destination=FileDestination("out"))
+    def save(order: dict, db: Files) -> None:
+        db.write(order, "orders.csv")
+    ```
+
+    One handler writes at a time. A concurrent reader can see a partial line, and after a crash it
+    can see rows that are later rolled back. `ObjectStoreDestination` has neither limitation.
 
     Args:
-        folder: It is made if it does not exist. Files that are there already are only added to.
+        folder: The directory, which is created if needed. Existing files are only appended to.
     """
 
     def __init__(self, folder: str | Path) -> None:
@@ -163,10 +171,11 @@ class FileDestination(Database):
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
-        """See `Database`."""
+        """Collect rows in memory, and append them to their files when the block ends."""
         with self._faults():
             self._folder.mkdir(parents=True, exist_ok=True)
-        with self._dedup.transaction() as notes:  # by itself: the id has to last before it is used
+        # A separate transaction, because the ID must be durable before it is used.
+        with self._dedup.transaction() as notes:
             assert isinstance(notes, SqlTransaction)
             notes.execute(_CREATE, ())
             notes.execute(_BEGIN, (uuid4().hex,))
@@ -182,12 +191,13 @@ class FileDestination(Database):
                     notes.execute(_COMMIT, ())
 
     def _cut_back(self, notes: str, latest: int) -> None:
-        """Take back the rows of a transaction that was begun and not committed."""
+        """Roll back the rows of a transaction that began but did not commit."""
         with _found(self._folder / BEGUN) as file:
             text = b"" if file is None else file.read()
         try:
             those, number, lengths = json.loads(text)
-        except ValueError:  # there is none, or the machine stopped before any row was written
+        # No transaction has begun, or the machine stopped before any row was written.
+        except ValueError:
             return
         if those == notes and number > latest:
             for name, length in lengths.items():
@@ -198,7 +208,7 @@ class FileDestination(Database):
 
     @contextmanager
     def _faults(self) -> Iterator[None]:
-        """Have records wait while the disk is full, or away."""
+        """Convert storage errors, such as a full disk, to `Busy`, so that the records wait."""
         try:
             yield
         except OSError as error:
@@ -207,22 +217,22 @@ class FileDestination(Database):
             raise self._dedup.fault(error) from error
 
     def named_by(self) -> Database:
-        """See `Database`."""
+        """Return the SQLite database that holds the deduplication records."""
         with self._faults():
             self._folder.mkdir(parents=True, exist_ok=True)
         return self._dedup
 
     def close(self) -> None:
-        """See `Database`."""
+        """Close the idle connections to the deduplication database."""
         self._dedup.close()
 
     def abandon(self) -> None:
-        """See `Database`."""
+        """Discard uncommitted data, as if the process had been killed."""
         self._dedup.abandon()
 
 
 class FileTransaction(SqlTransaction):
-    """See `Transaction`; what it notes stands in the SQLite file."""
+    """A transaction whose deduplication records and state are stored in the SQLite file."""
 
     connection: Files
     is_alone = True
@@ -263,7 +273,7 @@ class FileTransaction(SqlTransaction):
 
 
 def _columns_in(file: Any, name: str, row_format: RowFormat) -> Sequence[str]:
-    """Return the header of a CSV file that is not empty.
+    """Return the header of a non-empty CSV file.
 
     Raises:
         ValueError: The name ends in `.gz`, but the file is not compressed.
@@ -282,22 +292,22 @@ def _columns_in(file: Any, name: str, row_format: RowFormat) -> Sequence[str]:
 
 
 def _csv_lines(row: Mapping[str, str], addition: _Addition, delimiter: str) -> list[bytes]:
-    """Return the line of a row, behind that of the columns if there is none yet."""
+    """Return a row's CSV line, preceded by the header if the file has none yet."""
     lines = []
     if not addition.columns:
         addition.columns = tuple(row)
         lines.append(csv_line(addition.columns, delimiter))
     if strangers := row.keys() - set(addition.columns):
         raise ValueError(
-            f"the file has the columns {', '.join(addition.columns)}, and the row has"
-            f" {', '.join(sorted(strangers))}, too"
+            f"the file has the columns {', '.join(addition.columns)}, but the row also has "
+            f"{', '.join(sorted(strangers))}"
         )
     return [*lines, csv_line([row.get(column) for column in addition.columns], delimiter)]
 
 
 @contextmanager
 def _found(path: Path) -> Iterator[Any]:
-    """Open a file to read it; None if there is none."""
+    """Open a file for reading, or yield None if it does not exist."""
     try:
         file = path.open("rb")
     except FileNotFoundError:
@@ -308,7 +318,7 @@ def _found(path: Path) -> Iterator[Any]:
 
 
 def _gap(path: Path) -> bytes:
-    """Return what has to stand before the next line: many editors end no last line."""
+    """Return a newline if the file's last line lacks one, as many editors leave it."""
     with _found(path) as file:
         if file is None or not file.seek(0, os.SEEK_END):
             return b""

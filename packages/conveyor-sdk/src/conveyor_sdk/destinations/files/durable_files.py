@@ -1,4 +1,4 @@
-"""Writing files so that they outlast a power failure."""
+"""File writes that survive a power failure."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def write_through(path: Path, mode: str, data: bytes) -> None:
-    """Write data, and wait until the disk has it."""
+    """Write data and fsync the file."""
     with path.open(mode) as file:
         file.write(data)
         file.flush()
@@ -15,7 +15,7 @@ def write_through(path: Path, mode: str, data: bytes) -> None:
 
 
 def sync_folder(path: Path) -> None:
-    """Have the disk know the names of new files."""
+    """Fsync a directory, so that its new entries are durable."""
     handle = os.open(path, os.O_RDONLY)
     try:
         os.fsync(handle)

@@ -39,7 +39,7 @@ _SCALARS: dict[type, str] = {
 def require_pyarrow() -> None:
     """Raise `ValueError` if the extra is not installed."""
     if importlib.util.find_spec("pyarrow") is None:
-        raise ValueError("writing Parquet needs pyarrow: pip install 'conveyor-sdk[parquet]'")
+        raise ValueError("writing Parquet needs pyarrow; install the extra conveyor-sdk[parquet]")
 
 
 def typed(value: Any, path: str = "") -> tuple[Any, Any]:
@@ -53,7 +53,7 @@ def typed(value: Any, path: str = "") -> tuple[Any, Any]:
         return None, None
     if value is None or kind in _SCALARS:
         if kind is str:
-            value.encode()  # rejects half a surrogate pair
+            value.encode()  # Rejects unpaired surrogates.
         return value, _SCALARS.get(kind)
     if kind is int:
         if not -(2**63) <= value < 2**63:
@@ -125,10 +125,10 @@ def simpler(value: Any, path: str) -> object:
 
 
 def merged(known: Any, new: Any, path: str = "") -> Any:
-    """Return the type that holds the values of two types.
+    """Return the type that can hold the values of both types.
 
     Raises:
-        ValueError: No type does.
+        ValueError: The types are incompatible.
     """
     if known is None or new is None:
         return new if known is None else known

@@ -1,4 +1,4 @@
-"""The format that the name of a file or object promises."""
+"""Derives the row format from the name of a file or object."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def format_of(name: str) -> RowFormat:
     """Return the format for a name.
 
     Raises:
-        ValueError: The suffix promises a format that the SDK does not write.
+        ValueError: The suffix implies a format that the SDK does not write.
     """
     suffix = split_suffix(name)[1].lower()
     gzip = suffix.endswith(GZIP_SUFFIXES)

@@ -22,10 +22,10 @@ _GZIP_LEVEL = 6
 
 
 def fields_of(row: object) -> Mapping[Any, object] | None:
-    """Return the fields of a row; None if it is text or bytes.
+    """Return the fields of a row, or None if it is a string or bytes.
 
     Raises:
-        ValueError: It is neither.
+        ValueError: The value is not a valid row.
     """
     if isinstance(row, Mapping):
         return row
@@ -36,15 +36,17 @@ def fields_of(row: object) -> Mapping[Any, object] | None:
     except TypeError:
         fields = None
     if not isinstance(fields, Mapping):
-        raise ValueError(f"a row is a dictionary, a dataclass, text or bytes, not {kind_name(row)}")
+        raise ValueError(
+            f"a row must be a dictionary, a dataclass, a string or bytes, not {kind_name(row)}"
+        )
     return fields
 
 
 def line_of(row: Any, name: str, row_format: RowFormat) -> bytes:
-    """Return a dictionary as JSON, and text and bytes as they are; without a line terminator.
+    """Encode a row as one line without a terminator: fields as JSON, text unchanged.
 
     Raises:
-        ValueError: The row has no JSON form, or the name promises another format.
+        ValueError: The row has no JSON form, or the name implies another format.
     """
     if (fields := fields_of(row)) is not None:
         if row_format.text_only:

@@ -1,9 +1,9 @@
-"""What sinks have written to Kafka, in a compacted topic.
+"""The deduplication records of Kafka sinks, stored in a compacted topic.
 
-Each run of written records (`written_runs`) is a message: its key names the stage and the first
-lineage, its value is the end. Kafka keeps the newest message of each key, so the topic stays as
-small as a table would be. Only the process that has the stage's transactional id writes them, in
-the transactions of the messages that they are about.
+Each run of written records (`written_runs.py`) is a message. Its key is the stage and the first
+record ID, and its value is the run's end. Compaction keeps only the newest message per key, so the
+topic stays as small as a table would. Only the process that holds the stage's transactional ID
+writes these messages, in the same transaction as the messages that they describe.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 DEDUP_TOPIC = "conveyor-written"
 PARTITION = 0
-"""It has all notes, however many partitions the topic may get one day."""
+"""The partition that holds all deduplication records, even if the topic gains partitions."""
 WAIT_S = 30.0
 CREATE_S = 10.0
 REPLICAS = 3
@@ -40,15 +40,12 @@ _CHOICES = [
 
 
 class KafkaDedup:
-    """The notes of one stage.
+    """The deduplication records of one stage.
 
     Args:
-        client: To reach the cluster.
-        topic: With the notes of all stages; it is made if it does not exist.
-        stage: With its pipeline.
-
-    Attributes:
-        topic: As it was given.
+        client: The cluster's client.
+        topic: The deduplication topic, which all stages share. It is created if needed.
+        stage: The stage's name, qualified by its pipeline.
 
     Raises:
         Busy: The topic cannot be created, or is not compacted.
@@ -96,8 +93,8 @@ class KafkaDedup:
             )
         elif policy != "compact":
             raise Busy(
-                f"Kafka: {topic} has to have cleanup.policy=compact, or retention would delete"
-                " deduplication records",
+                f"Kafka: {topic} must have cleanup.policy=compact, or retention would delete "
+                "deduplication records",
                 after=10,
             )
         replicas = client.describe(topic).replicas
@@ -109,7 +106,7 @@ class KafkaDedup:
             )
 
     def read(self) -> Sequence[Run]:
-        """Return what is written, in order. Nobody else may write for the stage meanwhile."""
+        """Return the stage's sorted runs. No other process may write for the stage meanwhile."""
         runs: dict[int, int] = {}
         for message in self._stored():
             stage, _, first = (message.key() or b"").decode().rpartition(" ")
@@ -123,7 +120,7 @@ class KafkaDedup:
         return [Run(*run) for run in sorted(runs.items())]
 
     def messages(self, changes: Changes) -> Iterator[dict[str, Any]]:
-        """Yield what a producer has to send when runs change."""
+        """Yield the messages that store these changes, as arguments for `produce`."""
         ends: list[tuple[int, int | None]] = [(first, None) for first in changes.gone]
         ends += [*changes.longer, *changes.new]
         for first, end in ends:
@@ -135,12 +132,12 @@ class KafkaDedup:
             }
 
     def _stored(self) -> Iterator[Message]:
-        """Yield all committed messages of now.
+        """Yield all committed messages up to the current end of the topic.
 
-        Those behind another stage's open transaction can only be read when that has ended.
+        Messages after another stage's open transaction become readable only when it ends.
 
         Raises:
-            Busy: It lasts.
+            Busy: Reading made no progress for `WAIT_S`.
         """
         library, end = self._client.library, self._client.end(self.topic, PARTITION)
         deadline_s = time.monotonic() + WAIT_S
@@ -154,7 +151,7 @@ class KafkaDedup:
             following = 0
             while following < end:
                 if time.monotonic() > deadline_s:
-                    raise Busy(f"Kafka: {self.topic} cannot be read to its end", after=1)
+                    raise Busy(f"Kafka: timed out reading {self.topic} to its end", after=1)
                 messages = consumer.consume(10_000, 0.05)
                 if messages:
                     deadline_s = time.monotonic() + WAIT_S

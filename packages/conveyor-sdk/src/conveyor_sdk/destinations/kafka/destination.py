@@ -1,18 +1,15 @@
-"""Topics of a Kafka cluster that sinks write messages to.
+"""Kafka topics as the destination of exactly-once sinks.
 
-What for: a producer that is killed does not know which of its last messages are in their topic, and
-whoever writes them again doubles them. Here the messages of a call and the notes of its records are
-one transaction of Kafka's, so they are there together or not at all for every consumer that reads
-committed messages alone (`isolation.level=read_committed`).
+A call's messages and its deduplication records are written in one Kafka transaction, so consumers
+with `isolation.level=read_committed` see both or neither.
 
-How each message comes once: one process at a time writes for a stage. It has the stage's
-transactional id, which Kafka takes from whoever had it before, together with that one's open
-transaction. So what it then reads in the notes holds until somebody takes the id from it, and of
-two processes that both believe to be the only one, one is refused.
+One process at a time writes for a stage: the one that holds the stage's transactional ID. Taking
+the ID fences the previous holder and aborts its open transaction. The deduplication records that
+the new holder reads are therefore valid until it is fenced in turn.
 
-Rules kept: messages leave the memory at the end of a transaction, which so lasts milliseconds and
-never comes near Kafka's time limit. After one that did not end well nobody knows what the producer
-holds: it is given up, and the next one begins with what Kafka knows.
+Messages are buffered until the transaction ends, so a Kafka transaction lasts milliseconds and
+stays far from Kafka's timeout. After a failed transaction the producer's state is unknown, so it is
+discarded, and a new one reads the deduplication records again.
 """
 
 from __future__ import annotations
@@ -42,13 +39,13 @@ Report = tuple["KafkaError", str]
 """A `KafkaError`, and the topic of the message that it is about."""
 
 WAIT_S = 30.0
-"""So long a transaction waits for another thread that writes, and for Kafka at each step."""
+"""The timeout for waiting on another thread's transaction, and for each Kafka operation."""
 TURN_S = 0.5, 2.0
-"""A process whose id was taken leaves it alone for so long: two that write for one stage take
-turns, and neither keeps the other one from ending a transaction.
+"""The range of the random delay before a fenced process takes the transactional ID back. It lets
+two competing processes each complete transactions.
 """
 WRITERS_MAX = 16
-"""Stages for which a process keeps a producer."""
+"""The maximum number of stages for which a process keeps a producer."""
 _FENCED = ("_FENCED", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH")
 _OF_MESSAGE = (
     *("MSG_SIZE_TOO_LARGE", "INVALID_MSG", "INVALID_RECORD", "INVALID_TIMESTAMP"),
@@ -56,35 +53,35 @@ _OF_MESSAGE = (
     *("POLICY_VIOLATION", "TOPIC_EXCEPTION"),
     *("UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC", "_UNKNOWN_PARTITION"),
 )
-"""Errors that a message brings whenever it is sent, until somebody mends it or its topic."""
+"""Errors that recur on every retry until the message or its topic is fixed."""
 BEGIN_S = 10.0
 ABORT_S = 5.0
-"""Kafka has so long to take a transaction back; later it does so by itself."""
+"""The timeout for aborting a transaction. If it expires, Kafka aborts the transaction later."""
 
 
-class Refused(Exception):  # noqa: N818 - says what is the matter
-    """Kafka does not take a message."""
+class Refused(Exception):  # noqa: N818 - internal signal
+    """Kafka has permanently rejected a message."""
 
 
 class Messages:
-    """What a handler gets: topics to write messages to."""
+    """The `db` argument of a sink with a `KafkaDestination`."""
 
     def __init__(self, bytes_max: int) -> None:
         self.written: list[dict[str, Any]] = []
-        """As a producer takes them."""
+        """The buffered messages, as keyword arguments for the producer."""
         self._bytes_max = bytes_max
 
     def write(self, record: object, topic: str) -> None:
-        """Write a message.
+        """Write a message to a topic.
 
         Args:
-            record: Its value, as a record has it; or a `Record`, whose key, headers and event time
-                go with it. A `Record` is a tombstone if it has a key and the value `None`, or an
-                empty value and the header `conveyor-tombstone`.
-            topic: It has to be there, unless the cluster makes topics by itself.
+            record: The message's value, encoded like a record's payload, or a `Record`, which also
+                supplies the key, headers and event time. A `Record` is a tombstone if it has a key
+                and the value `None`, or an empty value and the header `conveyor-tombstone`.
+            topic: The topic name. It must exist, unless the cluster creates topics automatically.
 
         Raises:
-            CodecError: The value has no payload form, or is larger than Kafka would take.
+            CodecError: The value cannot be encoded, or exceeds `message.max.bytes`.
         """
         if not isinstance(record, Record):
             record = Record(record)
@@ -107,7 +104,7 @@ class Messages:
 
     @contextmanager
     def part(self) -> Iterator[None]:
-        """Enclose messages that are forgotten if anything is raised."""
+        """Act as a savepoint: an exception discards the messages written in the block."""
         count = len(self.written)
         try:
             yield
@@ -117,18 +114,29 @@ class Messages:
 
 
 class KafkaDestination(Database):
-    """The topics of a Kafka cluster. Sinks get `Messages`; the threads of a process take turns.
+    """A Kafka cluster that sinks write messages to exactly once.
+
+    ```python
+    @sink(destination=KafkaDestination("localhost:9092"))
+    def publish(order: dict, db: Messages) -> None:
+        db.write(order, "orders")
+    ```
+
+    The messages of each call are one Kafka transaction, so consumers must use
+    `isolation.level=read_committed`. Calls within a process are serialized.
 
     Args:
-        servers: Some of the cluster's brokers, as `host:port,host:port`.
-        notes: The topic that has the notes of all stages. It is made if it does not exist; where
-            that is not allowed, make it with `cleanup.policy=compact`.
-        config: Further settings of librdkafka, such as `security.protocol` and `sasl.username`.
-        timestamps: What a message's timestamp is. `auto`: the record's event time, unless that is
-            older than half of the topic's retention. Otherwise always `event-time` or `write-time`.
+        servers: Bootstrap servers, as `host:port,host:port`.
+        dedup_topic: The topic for the deduplication records of all stages. Defaults to
+            `conveyor-written`. It is created if needed; if the client may not create topics, create
+            it with `cleanup.policy=compact`.
+        config: Additional librdkafka properties, such as `security.protocol` and `sasl.username`.
+        timestamps: The source of message timestamps: `event-time`, `write-time` or `auto`. `auto`
+            uses the record's event time unless it is older than half of the topic's retention.
+        notes: The former name of `dedup_topic`.
 
     Raises:
-        DefinitionError: The extra `kafka` is not installed, or there is no such setting.
+        DefinitionError: The extra `kafka` is not installed, or an argument or property is invalid.
     """
 
     keeps_answers = False
@@ -151,11 +159,11 @@ class KafkaDestination(Database):
         self._turn = threading.Lock()
         self._writers: dict[str, Writer] = {}
         self._next_turns: dict[str, float] = {}
-        """When this process may write for a stage again that another one writes for, too."""
+        """By stage, the earliest time at which this process may write again after being fenced."""
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
-        """See `Database`."""
+        """Collect messages in memory, and commit them to Kafka when the block ends."""
         if not self._turn.acquire(timeout=WAIT_S):
             raise Busy(f"Kafka: another call has been writing for {WAIT_S:g} s", after=1)
         try:
@@ -166,17 +174,17 @@ class KafkaDestination(Database):
             self._turn.release()
 
     def close(self) -> None:
-        """See `Database`."""
+        """Discard the producers. The next transaction creates a new one."""
         with self._turn:
             self._writers.clear()
 
     def written(self, stage: str) -> Sequence[Run]:
-        """Return what is written for a stage, and keep others from writing for it."""
+        """Return a stage's runs of written records, fencing any other writer for it."""
         writer = self._writers.get(stage)
         if writer is None:
             wait_s = self._next_turns.get(stage, 0) - time.monotonic()
             if wait_s > 0:
-                raise Busy(f"Kafka: another process writes for {stage}, too", after=wait_s)
+                raise Busy(f"Kafka: another process is also writing for {stage}", after=wait_s)
             with self._faults(stage):
                 writer = Writer(self.client, self._dedup_topic, stage)
             while len(self._writers) >= WRITERS_MAX:
@@ -185,7 +193,7 @@ class KafkaDestination(Database):
         return writer.runs
 
     def add(self, messages: Sequence[Mapping[str, Any]], stage: str, changes: Changes) -> None:
-        """Commit messages together with the notes of their records."""
+        """Commit messages together with their deduplication records."""
         writer = self._writers.pop(stage)
         with self._faults(stage):
             writer.write(self._timestamps.applied(messages), changes)
@@ -193,7 +201,7 @@ class KafkaDestination(Database):
 
     @contextmanager
     def _faults(self, stage: str) -> Iterator[None]:
-        """Have records wait while Kafka is away, or another process writes for the stage."""
+        """Convert errors to `Busy` if Kafka is unavailable or this producer was fenced."""
         try:
             yield
         except Refused as refused:
@@ -204,13 +212,13 @@ class KafkaDestination(Database):
                 turn_s = random.uniform(*TURN_S)
                 self._next_turns[stage] = time.monotonic() + turn_s
                 raise Busy(
-                    f"Kafka: another process has begun to write for {stage}", after=turn_s
+                    f"Kafka: another process has started writing for {stage}", after=turn_s
                 ) from fault
             raise self.client.busy(error) from fault
 
 
 class KafkaTransaction(Transaction):
-    """See `Transaction`."""
+    """A transaction that buffers its messages for one Kafka transaction."""
 
     connection: Messages
 
@@ -232,7 +240,7 @@ class KafkaTransaction(Transaction):
         self._changed[stage] = changes
 
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
-        """See `Transaction`; the commit fails if others have written."""
+        """Take no lock: the commit fails if another process has fenced this one."""
 
     def commit(self) -> None:
         """Send everything. Records without messages need no deduplication record."""
@@ -242,17 +250,17 @@ class KafkaTransaction(Transaction):
 
 
 class Writer:
-    """The one producer of a stage, and what is written for it."""
+    """A stage's transactional producer, and its runs of written records."""
 
     def __init__(self, client: Client, notes: str, stage: str) -> None:
         self._client = client
         self._dedup = KafkaDedup(client, notes, stage)
         self._producer: Producer = client.library.Producer(
             {
-                # Where Java's producers put a key, and Kafka Streams looks for it.
+                # The partitioner of Java producers, which Kafka Streams expects.
                 "partitioner": "murmur2_random",
                 "transaction.timeout.ms": int(WAIT_S * 1000),
-                "topic.metadata.propagation.max.ms": 5_000,  # so long a new topic may be unknown
+                "topic.metadata.propagation.max.ms": 5_000,  # How long a new topic may be unknown.
                 **client.config,
                 "transactional.id": f"conveyor {stage}",
             },
@@ -262,11 +270,11 @@ class Writer:
         self.runs = self._dedup.read()
 
     def write(self, messages: Sequence[Mapping[str, Any]], changes: Changes) -> None:
-        """Write messages and notes in one transaction.
+        """Write messages and deduplication records in one transaction.
 
         Raises:
-            Refused: Kafka never takes one of them.
-            KafkaException: Nobody knows whether it was committed; use another writer.
+            Refused: Kafka permanently rejected one of the messages.
+            KafkaException: The outcome is unknown. Discard this writer.
         """
         refused: list[Report] = []
         library, producer = self._client.library, self._producer
@@ -282,20 +290,21 @@ class Writer:
                     try:
                         producer.produce(**message, on_delivery=delivered)
                         break
-                    except BufferError:  # as much is on its way as the producer keeps
+                    except BufferError:  # The producer's queue is full.
                         producer.poll(WAIT_S)
                     except library.KafkaException as error:
                         refused.append((error.args[0], message["topic"]))
                         raise
             end_s = time.monotonic() + WAIT_S
             while producer.flush(0.1) and not refused and time.monotonic() < end_s:
-                pass  # one that is refused keeps those behind it waiting for as long as they may
+                pass  # Stop at a rejection, because later messages would wait until their timeout.
             for reason, _ in self._causes(refused)[:1]:
                 raise library.KafkaException(reason)
-            self.commit()  # which also says why others were given up
+            self.commit()  # This also raises the cause of any other failed delivery.
         except BaseException as error:
-            producer.purge()  # else its end waits for them
-            with contextlib.suppress(library.KafkaException):  # others wait for what is open
+            producer.purge()  # Otherwise the abort would wait for queued messages.
+            # An open transaction blocks consumers.
+            with contextlib.suppress(library.KafkaException):
                 producer.abort_transaction(ABORT_S)
             if refused and isinstance(error, library.KafkaException):
                 refused.append((error.args[0], refused[0][1]))
@@ -319,5 +328,5 @@ class Writer:
         return sorted(causes, key=lambda one: one[0].code() in of_neighbours)
 
     def commit(self) -> None:
-        """Wait until everything has arrived, and commit it."""
+        """Wait until all messages are delivered, and commit the transaction."""
         self._producer.commit_transaction(WAIT_S)

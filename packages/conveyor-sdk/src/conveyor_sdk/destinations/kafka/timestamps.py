@@ -24,10 +24,10 @@ UNKNOWN_RETENTION_MS = 2 * 3_600_000
 
 
 class Timestamps:
-    """Applies a mode. With `auto`, a message is retained for at least half of `retention.ms`.
+    """Applies a timestamp mode. `auto` retains a message for at least half of `retention.ms`.
 
     Raises:
-        DefinitionError: There is no such mode.
+        DefinitionError: The mode is unknown.
     """
 
     def __init__(self, client: Client, mode: Mode) -> None:

@@ -22,17 +22,17 @@ if TYPE_CHECKING:
     from obstore import PutMode
 
 RETRIES = 2
-"""Of a request; after them the records wait, and the pipeline says why."""
+"""Retries per request. After that the records wait, and the pipeline's status shows the reason."""
 
 
 class ObjectBucket:
-    """See `ObjectStore`. Nothing is connected before the first call.
+    """An `ObjectStore` in an S3 bucket. It connects on first use.
 
     Args:
-        url: `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`; all but the bucket may be left out.
+        url: `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`. Only the bucket is required.
 
     Raises:
-        ValueError: Something is wrong with the URL, or the endpoint's credentials are missing.
+        ValueError: The URL is invalid, or the endpoint's credentials are missing.
     """
 
     def __init__(self, url: str) -> None:
@@ -54,7 +54,8 @@ class ObjectBucket:
 
     def write(self, key: str, data: bytes) -> None:
         """See `ObjectStore`."""
-        with _faults():  # in one request: the parts of an upload that is given up would stay
+        # Use one request, because an aborted multipart upload leaves its parts behind.
+        with _faults():
             obstore.put(self._store, key, data, use_multipart=False)
 
     def replace(self, key: str, data: bytes, version: str | None) -> bool:
@@ -64,7 +65,7 @@ class ObjectBucket:
         return self._put_if(key, data, version)
 
     def move(self, key: str, to: str) -> None:
-        """See `ObjectStore`; it is copied, and then removed."""
+        """Move an object by copying and then deleting it."""
         with suppress(FileNotFoundError), _faults():
             obstore.rename(self._store, key, to)
 
@@ -84,8 +85,8 @@ class ObjectBucket:
         for version, header in ((None, "If-None-Match"), (f'"{"0" * 32}"', "If-Match")):
             if self._put_if(key, b"probe", version):
                 raise OSError(
-                    f"this server ignores {header} in a put, so rows could be written twice;"
-                    " use one that has conditional writes"
+                    f"this server ignores {header} in a put, so rows could be written twice; use "
+                    "a server that supports conditional writes"
                 )
         self._knows_conditions = True
 
@@ -97,7 +98,8 @@ class ObjectBucket:
                 try:
                     put()
                 except exceptions.GenericError:
-                    # MinIO ends the connection after a refusal, and obstore repeats no such put.
+                    # MinIO closes the connection after a rejected request, and obstore does not
+                    # retry a conditional put.
                     put()
             except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
                 return False
@@ -106,12 +108,12 @@ class ObjectBucket:
 
 @contextmanager
 def _faults() -> Iterator[None]:
-    """Raise what fails as `OSError`, and as `FileNotFoundError` only if the bucket is there."""
+    """Convert errors to `OSError`. `FileNotFoundError` implies that the bucket exists."""
     try:
         yield
     except FileNotFoundError as error:
         if "NoSuchBucket" in str(error):
-            raise OSError("there is no such bucket; create it") from error
+            raise OSError("the bucket does not exist; create it") from error
         raise
     except exceptions.BaseError as error:
         raise OSError(f"{storage_error_text(error):.500}") from error

@@ -16,7 +16,7 @@ from conveyor_sdk.destinations.objects.manifest import OWN
 from conveyor_sdk.destinations.objects.store import ObjectStore
 
 Columns = dict[str, Any]
-"""In order; each with its Parquet type, or None."""
+"""The columns in order, each with its Parquet type or None."""
 
 DIRECTORY = f"{OWN}/columns"
 _CACHED_MAX = 10_000

@@ -1,19 +1,19 @@
-"""Plain objects in a folder or a bucket, of which no reader ever sees one that is taken back.
+"""Plain objects in a directory or bucket, where readers never see uncommitted data.
 
-What for: whoever reads files by their names knows of no transaction. So an object gets its name
-only when it is committed, and whole:
+Readers that list files know nothing of transactions, so an object gets its final name only once it
+is complete and committed:
 
-    1. the objects of a call are staged, where no reader looks
-    2. the manifest is replaced, if it is still the one that was read: it names them, and notes
-       their records. From here on they count
-    3. they are moved to their names
+1. The objects of a call are staged where readers do not look.
+2. The manifest is replaced, on condition that it has not changed since it was read. It lists the
+objects and holds their deduplication records. This is the commit point.
+3. The objects are moved to their final names.
 
-Each call first does step 3 for the manifest that it finds, in case its writer was killed. So no
-record is said to be written before its rows can be seen, and no manifest is replaced before.
+Each call first repeats step 3 for the current manifest, in case its writer was killed. So a record
+is never acknowledged, and a manifest never replaced, before its rows are visible.
 
-A process that was held up until another one had committed fails at step 2, and begins anew. What
-it has staged carries the number of the commit that it wanted. It is removed once that number is
-taken, and never because a put has failed: a put can fail and have its effect all the same.
+A process that was overtaken by another one's commit fails at step 2 and retries. Its staged objects
+carry the commit number that it attempted. They are removed once that number is taken, and never
+because a put failed, since a failed put may still have taken effect.
 """
 
 from __future__ import annotations
@@ -34,21 +34,30 @@ from conveyor_sdk.destinations.objects.store import ObjectStore
 from conveyor_sdk.errors import Busy, DefinitionError
 
 WAIT_S = 30.0
-"""So long a transaction waits for another thread that writes."""
+"""How long a transaction waits for another thread's transaction."""
 TIDY_EVERY = 100
-"""Commits after which orphans are looked for, though nothing has gone wrong in this process."""
+"""The number of commits between scans for orphaned objects, if nothing has failed."""
 
 
 class ObjectStoreDestination(Database):
-    """Objects of CSV, Parquet, JSON lines or text. Sinks get `Objects`; their calls take turns.
+    """A directory or S3 bucket to which sinks write CSV, Parquet, JSON Lines or text objects.
+
+    ```python
+    @sink(destination=ObjectStoreDestination("s3://bucket/exports"))
+    def save(sale: dict, db: Objects) -> None:
+        db.write(sale, "sales.parquet")
+    ```
+
+    Each record is written exactly once. Each call creates new objects, which become visible only
+    when they are complete and committed. Calls within a process are serialized.
 
     Args:
-        location: A folder, which is made if it does not exist; or `s3://BUCKET/PREFIX`, with
-            `?endpoint=URL` for another server than Amazon's and perhaps `region=NAME`. Credentials
-            are in the environment, as for every AWS tool.
+        location: A directory, which is created if needed, or `s3://BUCKET/PREFIX`. The URL accepts
+            the query parameters `endpoint=URL`, for an S3-compatible server, and `region=NAME`.
+            Credentials come from the standard AWS configuration.
 
     Raises:
-        DefinitionError: There is no such kind of location, or the extra `s3` is not installed.
+        DefinitionError: The location is invalid, or the extra `s3` is not installed.
     """
 
     keeps_answers = False
@@ -59,11 +68,11 @@ class ObjectStoreDestination(Database):
         self._location = str(location)
         self._turn = threading.Lock()
         self._own: str | None = None
-        """The tag of the last commit of this process, if all of it is done."""
+        """The tag of this process's last commit, if that commit was fully published."""
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
-        """See `Database`."""
+        """Collect rows in memory, and commit them as objects when the block ends."""
         if not self._turn.acquire(timeout=WAIT_S):
             raise Busy(f"{self._location}: another call has been writing for {WAIT_S:g} s", after=1)
         try:
@@ -75,7 +84,8 @@ class ObjectStoreDestination(Database):
             transaction = ObjectTransaction(manifest, Objects(self._stored_columns))
             yield transaction
             objects = transaction.connection.whole()
-            # Without rows no note is needed, since none can come twice; but the name is kept.
+            # Records without rows cannot cause duplicates, so they need no commit. A new database
+            # name does.
             if objects or NAME_STAGE in transaction.written or transaction.frees_space:
                 with self._faults():
                     self._store_columns(transaction.connection.columns())
@@ -84,12 +94,12 @@ class ObjectStoreDestination(Database):
             self._turn.release()
 
     def committed(self, folder: str = "") -> Iterator[tuple[str, bytes]]:
-        """Yield the name and the content of each object, in the order of their names.
+        """Yield the name and content of each committed object, sorted by name.
 
-        Any other tool finds the same: all that is outside of the folder `_conveyor`.
+        Other tools see the same objects: everything outside the directory `_conveyor`.
 
         Args:
-            folder: Only those below it.
+            folder: Yield only the objects below this directory.
 
         Raises:
             OSError: The store cannot be read.
@@ -99,11 +109,11 @@ class ObjectStoreDestination(Database):
                 yield key, found[0]
 
     def named_by(self) -> Database:
-        """See `Database`."""
+        """Return this destination, which stores its own deduplication records."""
         return self
 
     def close(self) -> None:
-        """See `Database`; nothing stays open."""
+        """Forget the last commit, so that the next transaction checks the store again."""
         self._own = None
 
     def _manifest(self) -> tuple[Manifest, str | None]:
@@ -115,8 +125,8 @@ class ObjectStoreDestination(Database):
             return Manifest.decode(found[0]), found[1]
         except ValueError as error:
             raise OSError(
-                f"{MANIFEST} cannot be read: {error}. Put it back, or remove it: then records"
-                " that were under way can be written twice"
+                f"{MANIFEST} cannot be read: {error}. Restore it, or remove it and accept that "
+                "records in flight may be written twice"
             ) from error
 
     def _stored_columns(self, name: str) -> Columns:
@@ -126,7 +136,7 @@ class ObjectStoreDestination(Database):
     def _store_columns(self, columns: Mapping[str, Columns]) -> None:
         for name, one in columns.items():
             if not self._columns.extend(name, one):
-                raise Busy(f"{self._location}: another process has written meanwhile", after=0.1)
+                raise Busy(f"{self._location}: another process has written concurrently", after=0.1)
 
     def _commit(
         self,
@@ -140,22 +150,22 @@ class ObjectStoreDestination(Database):
         for (staged, _), data in zip(manifest.moves(), objects.values(), strict=True):
             self._store.write(staged, data)
         if not self._store.replace(MANIFEST, manifest.encode(), version):
-            raise Busy(f"{self._location}: another process has written meanwhile", after=0.1)
+            raise Busy(f"{self._location}: another process has written concurrently", after=0.1)
         self._publish(manifest, tidy=not was_own or not manifest.number % TIDY_EVERY)
         self._own = manifest.tag
 
     def _publish(self, manifest: Manifest, *, tidy: bool) -> None:
-        """Give the objects of a commit their names; then perhaps remove those that get none."""
+        """Move a commit's objects to their final names. With `tidy`, also remove orphans."""
         for staged, name in manifest.moves():
             self._store.move(staged, name)
         if tidy:
-            with suppress(OSError):  # they do no harm until the next time
+            with suppress(OSError):  # Orphans are harmless until the next scan.
                 for key in filter(manifest.outdates, self._store.keys(OWN)):
                     self._store.remove(key)
 
     @contextmanager
     def _faults(self) -> Iterator[None]:
-        """Have records wait while the store is away."""
+        """Convert storage errors to `Busy`, so that the records wait."""
         try:
             yield
         except OSError as error:
@@ -163,11 +173,11 @@ class ObjectStoreDestination(Database):
 
 
 class ObjectTransaction(Transaction):
-    """See `Transaction`; its rows and its notes wait in memory.
+    """A transaction that buffers its rows and deduplication records in memory.
 
     Attributes:
-        written: By stage, the runs that it has changed.
-        frees_space: Whether those changes are worth a commit without objects.
+        written: The updated runs, by stage.
+        frees_space: Whether those updates justify a commit without objects.
     """
 
     connection: Objects
@@ -192,7 +202,7 @@ class ObjectTransaction(Transaction):
         self.frees_space |= changes.frees_space
 
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
-        """See `Transaction`; the commit fails if others have written."""
+        """Take no lock: the commit fails if another process has written."""
 
     def stored(self) -> Mapping[str, Sequence[Run]]:
         """Return the runs of all stages, as of the latest commit."""
@@ -207,14 +217,16 @@ def _store_at(location: str | Path) -> ObjectStore:
     if not is_url:
         return ObjectFolder(Path(location))
     if kind != "s3":
-        raise DefinitionError(f"objects are in a folder or at s3://BUCKET/PREFIX, not at {kind}://")
+        raise DefinitionError(
+            f"unsupported location {kind}://; use a directory or s3://BUCKET/PREFIX"
+        )
     try:
-        from conveyor_sdk.destinations.objects.bucket import ObjectBucket  # noqa: PLC0415 - an extra
+        from conveyor_sdk.destinations.objects.bucket import ObjectBucket  # noqa: PLC0415
 
         return ObjectBucket(str(location))
     except ImportError as error:
         raise DefinitionError(
-            "a bucket needs the extra s3: pip install 'conveyor-sdk[s3]'"
+            "a bucket needs obstore and botocore; install the extra conveyor-sdk[s3]"
         ) from error
     except ValueError as error:
         raise DefinitionError(f"ObjectStoreDestination: {error}") from error

@@ -1,6 +1,6 @@
-"""Objects as files of a folder, for all processes that share it.
+"""Objects as files in a directory that several processes may share.
 
-obstore has such a store, too, but that one neither waits for the disk nor replaces on a condition.
+obstore's local store is not used, because it supports neither fsync nor conditional writes.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from pathlib import Path
 from conveyor_sdk.destinations.files.durable_files import sync_folder, write_through
 
 LOCK_WAIT_S = 10.0
-"""So long a process waits for another one that replaces an object."""
+"""How long a process waits for another one that is replacing an object."""
 
 
 class ObjectFolder:
-    """See `ObjectStore`. The folder is made with the first object."""
+    """An `ObjectStore` in a directory, which is created with the first object."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder.absolute()
@@ -54,7 +54,7 @@ class ObjectFolder:
         return True
 
     def move(self, key: str, to: str) -> None:
-        """See `ObjectStore`. Whoever was killed may not have waited for the disk: this one does."""
+        """Rename a file. Always fsync, because a killed predecessor may not have."""
         source, target = self._folder / key, self._folder / to
         sync_folder(source.parent)
         try:
@@ -80,7 +80,7 @@ class ObjectFolder:
 
 
 def _make(folder: Path) -> None:
-    """Make a folder with those above it, on the disk."""
+    """Create a directory and its parents durably."""
     if not folder.is_dir():
         _make(folder.parent)
         folder.mkdir(exist_ok=True)
@@ -89,7 +89,7 @@ def _make(folder: Path) -> None:
 
 @contextmanager
 def _locked(path: Path) -> Iterator[None]:
-    """Keep other processes out; the lock ends with a process that dies."""
+    """Hold an exclusive file lock, which is released if the process dies."""
     until = time.monotonic() + LOCK_WAIT_S
     with path.open("ab") as file:
         while True:
@@ -99,7 +99,8 @@ def _locked(path: Path) -> Iterator[None]:
             except BlockingIOError:
                 if time.monotonic() > until:
                     raise TimeoutError(
-                        f"another process has held {path} for {LOCK_WAIT_S:g} s; end it if it hangs"
+                        f"another process has held {path} for {LOCK_WAIT_S:g} s; stop that "
+                        "process if it is stuck"
                     ) from None
                 time.sleep(0.005)
         yield

@@ -1,7 +1,8 @@
-"""The manifest of an `ObjectStoreDestination`: the objects of its latest commit, and all that is written.
+"""The manifest of an `ObjectStoreDestination`: its latest commit and deduplication records.
 
-It is one small JSON object, replaced by each commit. It does not grow with their number: it names
-no objects of earlier ones, and has a few runs for each source partition (`written_runs`).
+The manifest is one small JSON object that each commit replaces. It does not grow with the number of
+commits, because it lists only the latest commit's objects and a few runs for each source partition
+(`written_runs.py`).
 """
 
 from __future__ import annotations
@@ -16,20 +17,20 @@ from conveyor_sdk.destinations.deduplication.written_runs import Run
 from conveyor_sdk.destinations.formats.row_formats import split_suffix
 
 OWN = "_conveyor"
-"""The folder of the manifest, and of staged objects. Spark, Hive and Athena leave it out."""
+"""The directory of the manifest and staged objects. Spark, Hive and Athena ignore it."""
 MANIFEST = f"{OWN}/manifest"
 FORMAT = 1
 _STAGED = re.compile(rf"{OWN}/([0-9]+)-[0-9a-f]+-[0-9]+\.staged")
 
 
 class Manifest(NamedTuple):
-    """One commit.
+    """The description of one commit.
 
     Attributes:
-        number: From 1 on; 0: there is none yet.
-        tag: Random: two processes that try the same number have different objects.
-        names: Of its objects, as the handler has given them.
-        written: By stage, the records of this commit and of all before it; in order.
+        number: The commit number, starting at 1. 0 means that there is no commit yet.
+        tag: A random string, so that two attempts at the same number use different objects.
+        names: The object names, as the handler gave them.
+        written: By stage, the sorted runs of the records in this and all earlier commits.
     """
 
     number: int
@@ -38,12 +39,12 @@ class Manifest(NamedTuple):
     written: Mapping[str, Sequence[Run]]
 
     def following(self, names: Iterable[str], written: Mapping[str, Sequence[Run]]) -> Manifest:
-        """Return the next one, with other runs for some stages."""
+        """Return the next manifest, with updated runs for the stages in `written`."""
         tag = secrets.token_hex(8)
         return Manifest(self.number + 1, tag, list(names), {**self.written, **written})
 
     def moves(self) -> list[tuple[str, str]]:
-        """Return for each object where it is staged, and where readers find it."""
+        """Return the staged key and the final key of each object."""
         commit = f"{self.number:012}-{self.tag}"
         return [
             (f"{OWN}/{commit}-{place}.staged", f"{stem}-{commit}{suffix}")
@@ -51,12 +52,12 @@ class Manifest(NamedTuple):
         ]
 
     def outdates(self, key: str) -> bool:
-        """Whether an object was staged for a commit that can no longer come."""
+        """Return whether `key` was staged for a commit number that is already taken."""
         found = _STAGED.fullmatch(key)
         return found is not None and int(found[1]) <= self.number
 
     def encode(self) -> bytes:
-        """Return it as it is stored."""
+        """Serialize the manifest."""
         written = {
             stage: [(f"{run.first:x}", f"{run.next:x}") for run in runs]
             for stage, runs in self.written.items()
@@ -65,22 +66,22 @@ class Manifest(NamedTuple):
 
     @staticmethod
     def decode(data: bytes) -> Manifest:
-        """Return the one that was stored.
+        """Parse a stored manifest.
 
         Raises:
-            ValueError: It is none, or one of a later release.
+            ValueError: The data is not a manifest, or was written by a later release.
         """
         try:
             found = json.loads(data)
             if found["format"] != FORMAT:
-                raise ValueError(f"it has the format {found['format']}, of a later release")
+                raise ValueError(f"it has the format {found['format']}, from a later release")
             written = {
                 stage: [Run(int(first, 16), int(end, 16)) for first, end in runs]
                 for stage, runs in found["written"].items()
             }
             return Manifest(int(found["number"]), found["tag"], found["names"], written)
         except (KeyError, TypeError, AttributeError) as error:
-            raise ValueError(f"it is no manifest ({error!r})") from error
+            raise ValueError(f"it is not a manifest ({error!r})") from error
 
 
 NO_COMMIT = Manifest(0, "", (), {})

@@ -1,4 +1,4 @@
-"""The rows of one call, as they wait in memory to become objects."""
+"""Buffers the rows of one call and encodes them as objects."""
 
 from __future__ import annotations
 
@@ -21,38 +21,38 @@ from conveyor_sdk.destinations.objects.manifest import OWN
 
 NAME_BYTES_MAX = 700
 PART_BYTES_MAX = 200
-"""With what is added to them they fit into a key of S3, and into the name of a file."""
+"""These limits leave room for the commit suffix within an S3 key and a file name."""
 
 _Line = bytes | Mapping[str, Any]
 """A dictionary is a row of CSV or Parquet, whose columns are known only with the last row."""
 
 
 class Objects:
-    """What a handler gets: the objects of its call, to add rows to.
+    """The `db` argument of a sink with an `ObjectStoreDestination`.
 
     Args:
-        stored_columns: Returns the columns of the earlier objects of a name.
+        stored_columns: Returns the columns of the earlier objects with a given name.
     """
 
     def __init__(self, stored_columns: Callable[[str], Columns] = lambda _: {}) -> None:
         self._stored_columns = stored_columns
         self._lines: list[tuple[str, _Line, Columns]] = []
-        """Each with the columns that its name had before it."""
+        """Each line with its object's name and the columns before it, for rollback."""
         self._columns: dict[str, Columns] = {}
 
     def write(self, row: Row | Any, name: str) -> None:
-        """Add a row to the object of this call that has a name.
+        """Add a row to the object called `name` that this call creates.
 
         Args:
             row: A dictionary, a dataclass or a pydantic model. It is a row of a table if the name
-                ends in `.csv`, `.tsv` or `.parquet`, and a line of JSON otherwise. Text and bytes
-                are a line as they are.
-            name: May have directories, and `.gz` after a suffix other than `.parquet`. The object
-                gets the number of its commit and a random tag before the suffix:
-                `monday/sales.csv` is `monday/sales-000000000042-TAG.csv`.
+                ends in `.csv`, `.tsv` or `.parquet`, and a line of JSON otherwise. A string or
+                bytes is written as one line, unchanged.
+            name: The object's name. It may contain directories, and may end in `.gz` unless it is
+                Parquet. The commit number and a random tag are inserted before the suffix:
+                `monday/sales.csv` becomes `monday/sales-000000000042-TAG.csv`.
 
         Raises:
-            ValueError: No object can have that name, or the row does not fit its format.
+            ValueError: The name is invalid, or the row does not fit its format.
         """
         if name not in self._columns:
             _check(name)
@@ -80,7 +80,7 @@ class Objects:
 
     @contextmanager
     def part(self) -> Iterator[None]:
-        """Enclose rows that are forgotten if anything is raised."""
+        """Act as a savepoint: an exception discards the rows written in the block."""
         before = len(self._lines)
         try:
             yield
@@ -94,7 +94,7 @@ class Objects:
         return {name: parquet_rows.settled(one) for name, one in self._columns.items() if one}
 
     def whole(self) -> dict[str, bytes]:
-        """Return what the objects hold, by the names that the handler has given."""
+        """Return the content of each object, by the name that the handler gave it."""
         by_name: dict[str, list[_Line]] = {}
         for name, line, _ in self._lines:
             by_name.setdefault(name, []).append(line)
@@ -117,16 +117,16 @@ def _content(name: str, lines: list[Any], columns: Columns) -> bytes:
 
 
 def _check(name: str) -> None:
-    """Refuse what a store would refuse: that is found out only after the commit, too late."""
+    """Reject an invalid name now, because the store would reject it only after the commit."""
     parts = name.split("/")
     if not name.isprintable() or parts[0] == OWN or any(part[:1] in "." for part in parts):
         raise ValueError(
-            f"{name!r:.200} is no name for an object: use one like monday/sales.csv, outside of"
-            f" {OWN}, in which no part is empty or begins with a dot"
+            f"{name!r:.200} is not a valid object name; use a path like monday/sales.csv, outside "
+            f"{OWN}, in which no part is empty or starts with a dot"
         )
     longest = max(len(part.encode()) for part in parts)
     if len(name.encode()) > NAME_BYTES_MAX or longest > PART_BYTES_MAX:
         raise ValueError(
-            f"{name!r:.200} is too long a name for an object: it may have {NAME_BYTES_MAX} bytes,"
-            f" and {PART_BYTES_MAX} between two slashes"
+            f"the object name {name!r:.200} is too long; the maximum is {NAME_BYTES_MAX} bytes, "
+            f"and {PART_BYTES_MAX} between two slashes"
         )

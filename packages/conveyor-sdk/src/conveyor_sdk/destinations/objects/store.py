@@ -1,4 +1,4 @@
-"""What an `ObjectStoreDestination` needs of the place where its objects are."""
+"""The storage interface that `ObjectStoreDestination` uses."""
 
 from __future__ import annotations
 
@@ -6,30 +6,30 @@ from typing import Protocol
 
 
 class ObjectStore(Protocol):
-    """Objects by keys, which have `/` between folders.
+    """A store of objects by key, with `/` separating directories.
 
-    What has returned outlasts a power failure. Each method raises `OSError` where the store is away
-    or refuses; a change may have been made all the same.
+    A change is durable once its method returns. Every method raises `OSError` if the store is
+    unavailable or denies the request; the change may still have been made.
     """
 
     def read(self, key: str) -> tuple[bytes, str] | None:
-        """Return an object and its version; None if there is none."""
+        """Return an object's content and version, or None if it does not exist."""
 
     def write(self, key: str, data: bytes) -> None:
-        """Write a new object that nobody reads before this has returned."""
+        """Write a new object. It need not be atomic, because nothing reads the object meanwhile."""
 
     def replace(self, key: str, data: bytes, version: str | None) -> bool:
-        """Write an object in one step, if it has this version (None: if there is none).
+        """Write an object atomically if it has `version`, or is absent and `version` is None.
 
         Returns:
-            False if it has another one, which may be that of this very call.
+            False if the object has another version, which this same call may have written.
         """
 
     def move(self, key: str, to: str) -> None:
-        """Have an object appear whole under another key; do nothing if it is gone."""
+        """Make an object appear atomically under another key. Do nothing if it is gone."""
 
     def keys(self, folder: str) -> list[str]:
-        """Return the keys below a folder, in order; "" for all."""
+        """Return the sorted keys below a directory, or all keys if `folder` is empty."""
 
     def remove(self, key: str) -> None:
-        """Remove an object, if it is there."""
+        """Remove an object if it exists."""

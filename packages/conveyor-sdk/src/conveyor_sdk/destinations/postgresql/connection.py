@@ -36,7 +36,7 @@ CLIENT_DEFAULTS = {
     "keepalives_count": "4",
     "tcp_user_timeout": "30000",
 }
-"""Parameters of libpq, unless the connection string has them."""
+"""Default libpq parameters, which the connection string overrides."""
 SERVER_DEFAULTS = {
     "tcp_keepalives_idle": "10",
     "tcp_keepalives_interval": "5",
@@ -44,7 +44,7 @@ SERVER_DEFAULTS = {
     "tcp_user_timeout": "30000",
     "client_connection_check_interval": "5000",
 }
-"""Settings of a direct session, unless they are configured."""
+"""Default settings for a session without a pooler, applied unless they are configured."""
 
 _SET_DEFAULT = (
     "SELECT set_config(name, %s, false) FROM pg_settings WHERE name = %s AND source = 'default'"
@@ -94,10 +94,10 @@ def _checking(cursor: type[Any]) -> type[Any]:
 
 
 class PostgresConnection(psycopg.Connection[Any]):
-    """See the module.
+    """A psycopg connection whose transaction only Conveyor can commit or roll back.
 
     Attributes:
-        trouble: The first in the current `savepoint`, even if the handler has caught the error.
+        trouble: The first server failure in the current `savepoint`, even if the handler caught it.
         is_reusable: Whether another transaction may use the connection.
     """
 
@@ -232,15 +232,15 @@ class PostgresConnection(psycopg.Connection[Any]):
         ) from self._latest_error
 
     def commit(self) -> None:
-        """Reject it: the rows are committed together with their deduplication records."""
+        """Raise an error: Conveyor commits the rows together with their deduplication records."""
         raise _rejected("commit()")
 
     def rollback(self) -> None:
-        """Reject it: the transaction also has the rows of other records."""
+        """Raise an error: the transaction also holds the rows of other records."""
         raise _rejected("rollback()")
 
     def close(self) -> None:
-        """Reject it inside a transaction, as `rollback`."""
+        """Close the connection. Inside a transaction this raises an error, like `rollback`."""
         if self._in_transaction:
             raise _rejected("close()")
         super().close()

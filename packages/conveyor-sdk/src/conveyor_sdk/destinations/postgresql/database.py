@@ -1,4 +1,4 @@
-"""A PostgreSQL database that handlers write into."""
+"""PostgreSQL as a destination and state store: connections, transactions and locks."""
 
 from __future__ import annotations
 
@@ -58,30 +58,40 @@ _EXISTS = "SELECT 1 FROM pg_class WHERE relname = %s AND pg_table_is_visible(oid
 _TABLES = f"SELECT to_regclass('{STATE}'), to_regclass('{VERSIONS}'), to_regclass('{COMMITS}')"
 _LOCKS = "SELECT pg_advisory_xact_lock(one) FROM unnest(%s::bigint[]) AS one"
 STAGES_MAX = 16
-"""So many stages have their states remembered: those of pipelines that are gone are forgotten."""
+"""The maximum number of stages whose state is cached, so that deleted pipelines are evicted."""
 _NEIGHBOURS_SHIFT = 80
-"""Lineages without these last bits are equal for records of one partition and way, but for one pair
-of neighbours in 2^16 partitions; those may have to be written again."""
+"""Without these low bits, the IDs of one partition and path are equal and share a lock. About one
+partition in 2^16 straddles a boundary, and its records may have to be written again.
+"""
 
 
 class PostgresDatabase(Database):
-    """A PostgreSQL database. Handlers get a `psycopg.Connection`, as many at a time as they run.
+    """A PostgreSQL database for exactly-once sinks and for the state of transforms.
+
+    ```python
+    @sink(destination=PostgresDatabase("postgresql://app@localhost/shop"))
+    def save(order: dict, db) -> None:
+        db.execute("INSERT INTO orders VALUES (%s, %s)", (order["id"], order["total"]))
+    ```
+
+    The handler's `db` is a `psycopg.Connection` inside a transaction, which Conveyor commits. Each
+    concurrent call has its own connection.
 
     Args:
         conninfo: A libpq connection string, such as `postgresql://user:password@host/database`.
 
     Raises:
-        DefinitionError: psycopg is not installed.
+        DefinitionError: The extra `postgresql` is not installed.
     """
 
     def __init__(self, conninfo: str) -> None:
         try:
-            import psycopg  # noqa: PLC0415 - the only database that needs a library
+            import psycopg  # noqa: PLC0415 - an extra
 
             from conveyor_sdk.destinations.postgresql import connection as postgresql_connection  # noqa: PLC0415
         except ImportError as error:
             raise DefinitionError(
-                "PostgresDatabase needs psycopg: pip install 'conveyor-sdk[postgresql]'"
+                "PostgresDatabase needs psycopg; install the extra conveyor-sdk[postgresql]"
             ) from error
         self._psycopg = psycopg
         self._open = postgresql_connection.PostgresConnection.open
@@ -91,11 +101,11 @@ class PostgresDatabase(Database):
         self._lock = threading.Lock()
         self._idle: list[PostgresConnection] = []
         self._stages: dict[str, StageMemory] = {}
-        """Those used last are the last ones."""
+        """The cache of each stage, with the most recently used last."""
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
-        """See `Database`."""
+        """Run a transaction on a pooled connection, and commit it when the block ends."""
         try:
             connection = self._take()
             transaction = PostgresTransaction(self, connection)
@@ -116,13 +126,13 @@ class PostgresDatabase(Database):
             raise
 
     def allow_calls_of(self, timeout_s: float) -> None:
-        """See `Database`."""
+        """Raise the idle-in-transaction timeout to suit a stage with this call timeout."""
         if (idle_s := min(math.ceil(IDLE_TIMEOUTS * timeout_s), _IDLE_S_MAX)) > self._idle_s:
             with self._lock:
                 self._idle_s = max(self._idle_s, idle_s)
 
     def blocked(self, at_least_s: float) -> str | None:
-        """See `Database`."""
+        """Describe a statement that has waited longer than `at_least_s`, if there is one."""
         if (waited_s := self._waits.longest_s) <= at_least_s:
             return None
         return (
@@ -131,27 +141,28 @@ class PostgresDatabase(Database):
         )
 
     def memory_of(self, stage: str) -> StageMemory:
-        """Return what is remembered of a stage's states."""
+        """Return the cache of a stage's state."""
         with self._lock:
             found = self._stages.pop(stage, None) or StageMemory()
             self._stages[stage] = found
-            if len(self._stages) > STAGES_MAX:  # one that has it still keeps it until it ends
+            # A transaction that is using the evicted cache keeps it until it ends.
+            if len(self._stages) > STAGES_MAX:
                 del self._stages[next(iter(self._stages))]
             return found
 
     def named_by(self) -> Database:
-        """See `Database`."""
+        """Return this database, which stores its own deduplication records."""
         return self
 
     def close(self) -> None:
-        """See `Database`."""
+        """Close idle connections. The next transaction reconnects."""
         with self._lock:
             idle, self._idle = self._idle, []
         for connection in idle:
             connection.disconnect()
 
     def abandon(self) -> None:
-        """See `Database`."""
+        """Close idle connections and drop cached state, as if the process had been killed."""
         self.close()
         self._stages.clear()
 
@@ -182,7 +193,7 @@ class PostgresDatabase(Database):
 
 
 class PostgresTransaction(SqlTransaction):
-    """See `Transaction`; others may write at the same time, but not note the same records."""
+    """A PostgreSQL transaction. Others may run concurrently, but not commit the same records."""
 
     def __init__(self, database: PostgresDatabase, connection: PostgresConnection) -> None:
         self._database = database
@@ -194,13 +205,13 @@ class PostgresTransaction(SqlTransaction):
         self._may_dare = False
         self._watermark: int | None = None
         self.optimistic: OptimisticStates | None = None
-        """The states, if they were taken without the turn."""
+        """The states, if they were opened optimistically, without the stage lock."""
         self.fence = Fence()
-        """A call that has several transactions gives the same one to each."""
+        """The fence, which all transactions of one call share."""
 
     @property
     def connection(self) -> psycopg.Connection:
-        """What the handler is given. It may change states by it, so they are not remembered.
+        """The handler's `db`. SQL may change state through it, so using it disables the cache.
 
         Raises:
             Conflict: See `allow_optimism`.
@@ -210,18 +221,18 @@ class PostgresTransaction(SqlTransaction):
         return self._connection
 
     def allow_optimism(self, watermark: int | None) -> None:
-        """Let a state be taken without the turn where others use it, too (`optimistic_states`).
+        """Allow contended state to be used without the stage lock (`optimistic_states.py`).
 
-        Then the transaction may end with `Conflict`, and has to be made again.
+        The transaction may then end with `Conflict`, and the caller must retry it.
 
         Args:
-            watermark: Of the call, in microseconds of Unix time.
+            watermark: The call's watermark, in microseconds of Unix time.
         """
         self._may_dare, self._watermark = True, watermark
 
     @contextmanager
     def memory(self) -> Iterator[None]:
-        """Enclose the transaction: what it has left of states is remembered if it is committed."""
+        """Wrap the transaction, and cache its resulting state if it commits."""
         try:
             yield
             if self._memory is not None and self._left is not None:
@@ -235,13 +246,14 @@ class PostgresTransaction(SqlTransaction):
             self._memory.contention.conflicted()
             if states.left is not None:
                 self._memory.remembered, self._memory.version = states.left
-            raise Conflict(states.conflict.reason) from error  # whatever a handler has made of it
+            # The handler may have wrapped the conflict in another exception.
+            raise Conflict(states.conflict.reason) from error
         finally:
             if self._memory is not None:
                 self._memory.lock.release()
 
     def finish(self) -> None:
-        """Do what comes before the commit."""
+        """Write pending state changes before the commit."""
         self.settle_state()
         if self._states is not None and not self._is_shared:
             self._left = self._states.finish()
@@ -261,7 +273,7 @@ class PostgresTransaction(SqlTransaction):
                 cursor.executemany(statement.replace("?", "%s"), rows)
 
     def take_state(self, stage: str) -> None:
-        """See `SqlTransaction`; processes with one stage take turns, but see `allow_optimism`."""
+        """Take the stage lock, unless the state is used optimistically; see `allow_optimism`."""
         if self.optimistic is not None and self.optimistic.conflict is not None:
             raise self.optimistic.conflict
         if self._states is not None and self._states.stage == stage:
@@ -289,11 +301,11 @@ class PostgresTransaction(SqlTransaction):
     def fence_calls(self, stage: str) -> None:
         """See `SqlTransaction`."""
         self.take_state(stage)
-        if _has_table(self._connection, VERSIONS):  # else no call is optimistic
+        if _has_table(self._connection, VERSIONS):  # Without this table, no call is optimistic.
             versioned_states.count_rest(self._connection, stage)
 
     def _make_state_tables(self) -> tuple[bool, bool]:
-        """Make those that are missing; return whether versions and commits can be kept."""
+        """Create missing state tables. Return whether the versions and commits tables exist."""
         ((state, versions, commits),) = self._connection.execute(_TABLES).fetchall()
         if state is None:
             _require_table(self._connection, STATE)
@@ -328,7 +340,8 @@ class PostgresTransaction(SqlTransaction):
     def part(self) -> Iterator[None]:
         """See `Transaction`."""
         states = self._states
-        may_dare, self._may_dare = self._may_dare, False  # what it has read would not be checked
+        # Reads inside a savepoint would not be validated.
+        may_dare, self._may_dare = self._may_dare, False
         try:
             with (
                 nullcontext() if states is None else states.part(),
@@ -336,7 +349,7 @@ class PostgresTransaction(SqlTransaction):
             ):
                 yield
         except BaseException as error:
-            self._states = states  # one that was taken within has lost its lock
+            self._states = states  # State opened inside the savepoint has lost its lock.
             if not isinstance(error, Busy) and (trouble := self.trouble(error)):
                 raise trouble from None  # `error` may have it as its cause
             raise
@@ -351,7 +364,7 @@ class PostgresTransaction(SqlTransaction):
                     f"DELETE FROM {TABLE} WHERE stage = %s AND first = ANY(%s)",  # noqa: S608
                     (stage, [key(first) for first in changes.gone]),
                 )
-            # Where records are parted by their keys, nearly each is a run of its own.
+            # When records are partitioned by key, nearly every record is a separate run.
             if runs := [*changes.longer, *changes.new]:
                 cursor.execute(
                     f"INSERT INTO {TABLE} SELECT %s, * FROM unnest(%b::bytea[], %b::bytea[])"  # noqa: S608
@@ -361,7 +374,7 @@ class PostgresTransaction(SqlTransaction):
 
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
         """See `Transaction`."""
-        self.settle_state()  # all wait for the turn first, so that none waits in a circle
+        self.settle_state()  # Always take the stage lock first, to avoid deadlocks.
         places = {lineage >> _NEIGHBOURS_SHIFT for lineage in lineages}
         if places:
             locks = sorted(_lock_number(stage, place) for place in places)
@@ -400,7 +413,7 @@ def _require_table(connection: PostgresConnection, table: str) -> None:
 
 
 def _lock_number(stage: str, place: int) -> int:
-    """Return what an advisory lock is known by."""
+    """Return the key of an advisory lock."""
     digest = blake2b(f"{stage} {place}".encode(), digest_size=8).digest()
     number: int = struct.unpack("<q", digest)[0]
     return number
