@@ -1,13 +1,12 @@
-"""Runs the leader's duties while this node leads, and only then.
+"""Runs the leader's duties while this node is the leader.
 
-The one loop that connects Raft's leadership with everything a leader does: on winning, catch up
-with what earlier leaders agreed on, then start the duties; on losing (or with a new term), cancel
-them and forget what was heard. A duty that fails is logged and begins again with the others after
-a pause: a leader without its duties would look alive and do nothing.
+When the node wins an election, it applies everything that earlier leaders committed and starts the
+duties. When it loses leadership or the term changes, the duties are cancelled and the heartbeat
+state is discarded. If a duty fails, all duties restart after a pause, because a leader without them
+would look healthy but do nothing.
 
-A duty may fail in the very moment in which leadership ends, because both come from the same news. A
-task group then tells of the failure and not of the cancellation, so the term decides, too, whether
-the duties begin again.
+Losing leadership can make a duty fail at the same moment that it is cancelled. A task group then
+reports only the failure, so the loop also checks the term before it restarts the duties.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ _log = logging.getLogger(__name__)
 
 
 class Leadership:
-    """Follows one node's role; `run` is its task."""
+    """Starts and stops the duties as the node's role changes. Start it with `run`."""
 
     def __init__(self, plane: ControlPlane, duties: Sequence[Duty]) -> None:
         self._plane = plane
@@ -55,33 +54,35 @@ class Leadership:
                 await _end(leading)
 
     async def _lead(self, term: int) -> None:
-        """Do the leader's duties in `term` until cancelled."""
+        """Run the leader's duties in `term` until cancelled."""
         plane = self._plane
         try:
             while not plane.leading:
                 try:
                     await plane.begin_leading()
                 except RaftError as error:
-                    _log.info("not leading yet in term %d: %s", term, error)
+                    _log.info("not serving as leader yet in term %d: %s", term, error)
                     await asyncio.sleep(RESTART_PAUSE_S)
-            _log.info("leading in term %d", term)
+            _log.info("serving as leader in term %d", term)
             while self._term == term:
                 await self._do_duties()
                 await asyncio.sleep(RESTART_PAUSE_S)
         finally:
             plane.end_leading()
-            _log.info("no longer leading in term %d", term)
+            _log.info("no longer the leader of term %d", term)
 
     async def _do_duties(self) -> None:
-        """Run all duties until one of them ends."""
+        """Run all duties until one of them fails."""
         try:
             async with asyncio.TaskGroup() as group:
                 for duty in self._duties:
                     group.create_task(duty())
         except* (RaftError, ControlError) as errors:
-            _log.warning("a duty was interrupted: %s", errors.exceptions[0])
+            _log.warning("a leader task was interrupted: %s", errors.exceptions[0])
         except* Exception:
-            _log.exception("a duty failed; all duties begin again in %s s", RESTART_PAUSE_S)
+            _log.exception(
+                "a leader task failed; restarting all leader tasks in %s s", RESTART_PAUSE_S
+            )
 
 
 async def _end(task: asyncio.Task[None] | None) -> None:

@@ -1,4 +1,4 @@
-"""A number that only rises: how far something is, for those who wait for more."""
+"""A monotonically increasing value that tasks can wait on."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 
 
 class Level:
-    """A number that only rises, and a way to wait for its next rise."""
+    """An integer that only increases, such as a revision, with a way to wait for the increase."""
 
     def __init__(self) -> None:
         self._value = 0
@@ -15,27 +15,27 @@ class Level:
 
     @property
     def value(self) -> int:
-        """The newest value."""
+        """The current value."""
         return self._value
 
     @property
     def closed(self) -> bool:
-        """Whether it will never rise again."""
+        """Whether the value is final."""
         return self._closed
 
     def raise_to(self, value: int) -> None:
-        """Set a newer value and wake who waits."""
+        """Increase the value and wake the waiters. A lower value is ignored."""
         if value > self._value:
             self._value = value
             self._wake()
 
     def close(self) -> None:
-        """Wake everybody for the last time."""
+        """Mark the value as final and wake the waiters."""
         self._closed = True
         self._wake()
 
     async def wait_above(self, value: int, timeout_s: float) -> bool:
-        """Return True when it is above `value` or closed, False after `timeout_s`."""
+        """Return True once the value exceeds `value` or is final, or False on a timeout."""
         loop = asyncio.get_running_loop()
         ends_s = loop.time() + timeout_s
         while self._value <= value and not self._closed:

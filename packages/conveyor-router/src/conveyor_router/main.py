@@ -1,8 +1,7 @@
-"""The command `conveyor-router`: flags, settings, exit codes.
+"""The `conveyor-router` command: flags, settings and exit codes.
 
-Settings come from a file, the environment (`CONVEYOR_<SECTION>__<FIELD>`) and the flags, in
-rising order of weight. Every way in which a router cannot start has its own message, which says
-what is wrong and what to do, and an exit code that a supervisor can tell apart.
+Flags override the environment (`CONVEYOR_<SECTION>__<FIELD>`), which overrides the settings file.
+Each kind of startup failure has its own message and an exit code that a supervisor can act on.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from pathlib import Path
 
 import click
 
-# The C core of gRPC writes lines of its own between ours, unless it is told not to before it is
+# Silence gRPC's C core, which would mix its own lines into the log. This must happen before it is
 # loaded.
 os.environ["GRPC_VERBOSITY"] = os.environ.get("GRPC_VERBOSITY", "NONE")
 
@@ -41,13 +40,13 @@ VERSION = distribution_version("conveyor-router")
 
 _HELP = """Run one router of a Conveyor cluster.
 
-A cluster of one, for trying things out:
+Start a single-node cluster for development:
 
 \b
     conveyor-router --node-id 1
 
-A cluster of three; each node names the Raft addresses of the others (naming
-its own too does no harm), and waits until all of them are there:
+Start a three-node cluster. Each router lists the Raft addresses of the others
+(it may also list its own) and waits until all of them are running:
 
 \b
     conveyor-router -n 1 -l 127.0.0.1:50051 --raft-addr 127.0.0.1:50052 \\
@@ -57,13 +56,13 @@ its own too does no harm), and waits until all of them are there:
     conveyor-router -n 3 -l 127.0.0.1:50055 --raft-addr 127.0.0.1:50056 \\
         --peers 127.0.0.1:50052,127.0.0.1:50054 --data-dir ./data-3
 
-Each setting can stand in the file, in the environment (CONVEYOR_NODE_ID,
-CONVEYOR_CLUSTER__ELECTION_TIMEOUT_MS, ...) or here; what is given here counts most.
+Flags override environment variables (CONVEYOR_NODE_ID,
+CONVEYOR_CLUSTER__ELECTION_TIMEOUT_MS, ...), which override the settings file.
 
 \b
-Exit codes: 0 stopped as asked, 1 stopped by itself, 2 wrong settings,
-3 an address cannot be used, 4 the data directory cannot be used,
-5 the cluster cannot be formed or joined.
+Exit codes: 0 graceful shutdown, 1 runtime failure, 2 invalid settings,
+3 cannot listen on an address, 4 unusable data directory,
+5 cannot form or join the cluster.
 """
 
 
@@ -74,40 +73,49 @@ Exit codes: 0 stopped as asked, 1 stopped by itself, 2 wrong settings,
     type=click.Path(path_type=Path),
     help="Settings file. [default: config/router.yaml, if it exists]",
 )
-@click.option("--node-id", "-n", help="This router's number, unique in the cluster. [required]")
+@click.option(
+    "--node-id",
+    "-n",
+    help="This router's node ID, a number that is unique in the cluster. [required]",
+)
 @click.option(
     "--listen-addr",
     "-l",
-    help="Address to serve sidecars and clients on. [default: 127.0.0.1:50051]",
+    help="Address to listen on for sidecars and clients. [default: 127.0.0.1:50051]",
 )
 @click.option(
-    "--raft-addr", help="Address to talk to the other routers on. [default: 127.0.0.1:50052]"
+    "--raft-addr", help="Address to listen on for the other routers. [default: 127.0.0.1:50052]"
 )
 @click.option(
-    "--peers", help="Raft addresses of the other routers, with commas. [default: a cluster of one]"
+    "--peers",
+    help=("Comma-separated Raft addresses of the other routers. [default: a single-node cluster]"),
 )
 @click.option(
     "--join",
     metavar="TOKEN",
-    help="Join a secured cluster with this token (conveyor token create --router), or @FILE.",
+    help=(
+        "Join a secured cluster with a token from `conveyor token create --router`. Use @FILE to "
+        "read the token from a file."
+    ),
 )
-@click.option("--data-dir", help="Where this router's log and state live. [default: ./data]")
+@click.option("--data-dir", help="Directory for this router's log and state. [default: ./data]")
 @click.option(
-    "--advertise-addr", help="Address that clients are told. [default: the listen address]"
+    "--advertise-addr", help="Address to advertise to clients. [default: the listen address]"
 )
 @click.option(
-    "--advertise-raft-addr", help="Address that routers are told. [default: the Raft address]"
+    "--advertise-raft-addr",
+    help="Address to advertise to the other routers. [default: the Raft address]",
 )
 @click.version_option(VERSION, prog_name="conveyor-router")
 def main(config: Path | None, **flags: str | None) -> None:
-    """Start a router; see `_HELP`."""
-    forbid_core_dumps()  # of Raft's process neither
-    with forked_raft_process():  # before there is a thread, which the log has
+    """Start a router. See `_HELP`."""
+    forbid_core_dumps()  # The Raft process inherits this.
+    with forked_raft_process():  # Fork before logging starts its thread.
         _start(config, flags)
 
 
 def _start(config: Path | None, flags: Mapping[str, str | None]) -> None:
-    """Read the settings, and run the router until its end."""
+    """Load the settings and run the router until it stops."""
     take_standard_error()
     notices: list[str] = []
     try:
@@ -161,7 +169,7 @@ async def _run(live: LiveSettings[RouterSettings]) -> None:
 
 
 def _refuse(message: str, code: int) -> None:
-    """End the process with a message for people."""
+    """Print an error and exit with `code`."""
     click.echo(f"conveyor-router: {message}", err=True)
     sys.exit(code)
 

@@ -1,7 +1,7 @@
-"""The numbers of a router for Prometheus, and the pages that show them (`status_pages`).
+"""The router's Prometheus metrics and readiness.
 
-Only processes know Prometheus: the libraries count in plain integers, and a collector reads them
-when it is asked. A router is ready when it knows a leader, itself or another.
+The libraries do not depend on Prometheus. They keep plain counters, which a collector reads at
+scrape time. A router is ready when it is the leader or knows the leader.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from conveyor_router.control_plane import ControlPlane
 
 
 class RouterCollector(Collector):
-    """Reads a router's numbers at the moment of a scrape."""
+    """Collects a router's metrics at scrape time."""
 
     def __init__(self, plane: ControlPlane, calls: CallStatistics) -> None:
         self._plane = plane
@@ -36,31 +36,43 @@ class RouterCollector(Collector):
         plane, status = self._plane, self._plane.node.status()
         gauges: dict[str, tuple[str, float]] = {
             "conveyor_router_has_leader": ("Whether a leader is known", has_leader(plane)),
-            "conveyor_router_is_leader": ("Whether this router leads", plane.leading),
+            "conveyor_router_is_leader": ("Whether this router is the leader", plane.leading),
             "conveyor_router_disk_hindered": (
-                "Whether the disk cannot finish a write, because it is full or does not answer",
+                "Whether the disk cannot complete a write because it is full or unresponsive",
                 bool(status.disk_obstacle),
             ),
-            "conveyor_raft_term": ("Raft term", status.term),
+            "conveyor_raft_term": ("Current Raft term", status.term),
             "conveyor_raft_last_log_index": ("Index of the last log entry", status.last_index),
-            "conveyor_raft_commit_index": ("Index up to which is agreed", status.commit_index),
-            "conveyor_raft_applied_index": ("Index up to which is applied", status.applied_index),
-            "conveyor_raft_snapshot_index": ("Index of the snapshot", status.snapshot_index),
-            "conveyor_raft_members": ("Members of the cluster", len(status.members)),
-            "conveyor_router_revision": ("State revision", plane.feed.revision.value),
+            "conveyor_raft_commit_index": (
+                "Index of the last committed log entry",
+                status.commit_index,
+            ),
+            "conveyor_raft_applied_index": (
+                "Index of the last applied log entry",
+                status.applied_index,
+            ),
+            "conveyor_raft_snapshot_index": (
+                "Index of the last log entry in the latest snapshot",
+                status.snapshot_index,
+            ),
+            "conveyor_raft_members": ("Number of cluster members", len(status.members)),
+            "conveyor_router_revision": (
+                "Revision of the replicated state",
+                plane.feed.revision.value,
+            ),
             "conveyor_router_held_expiries": (
-                "Sidecar expiries held back by the guard",
+                "Sidecar expiries that the guard against mass expiry is delaying",
                 len(plane.liveness.held),
             ),
         }
         if plane.backup_s is not None:
             gauges["conveyor_router_backup_age_seconds"] = (
-                "Since when the state that is saved outside of the cluster is not the newest",
+                "Time since the state backup in the backup store was last known to be current",
                 time.monotonic() - plane.backup_s,
             )
         if plane.documents_s is not None:
             gauges["conveyor_router_documents_age_seconds"] = (
-                "Since when the documents that are saved outside of the cluster are not the newest",
+                "Time since the documents in the backup store were last known to be current",
                 time.monotonic() - plane.documents_s,
             )
         for name, (text, value) in gauges.items():
@@ -69,18 +81,18 @@ class RouterCollector(Collector):
             full, text = f"conveyor_raft_{name}", description_of(name)
             if is_level(name):
                 yield GaugeMetricFamily(full, text, value=float(number))
-                # Under this name it was served as a counter first.
-                yield GaugeMetricFamily(f"{full}_total", f"As {full}", value=float(number))
+                # Earlier releases exposed it as a counter under this name.
+                yield GaugeMetricFamily(f"{full}_total", f"Alias of {full}", value=float(number))
             else:
                 yield CounterMetricFamily(full, text, value=float(number))
         yield CounterMetricFamily(
             "conveyor_router_log_lines_dropped",
-            "Lines of the log that nobody read in time",
+            "Log lines dropped because standard error was not read in time",
             value=float(dropped_lines()),
         )
         yield CounterMetricFamily(
             "conveyor_router_refused_saves",
-            "Saves outside of the cluster that were refused, because a newer leader saves there",
+            "Writes to the backup store that were rejected because a newer leader writes there",
             value=float(plane.refused_saves),
         )
         yield from self._state_metrics()
@@ -94,7 +106,7 @@ class RouterCollector(Collector):
             ("services", "health"): Counter(one.health.value for one in state.services.values()),
         }
         for (what, label), counts in counted.items():
-            text = f"Recorded {what} by {label}"
+            text = f"Registered {what} by {label}"
             gauge = GaugeMetricFamily(f"conveyor_router_{what}", text, labels=[label])
             for value, count in sorted(counts.items()):
                 gauge.add_metric([value], count)
@@ -102,13 +114,15 @@ class RouterCollector(Collector):
 
     def _call_metrics(self) -> Iterator[Metric]:
         calls = CounterMetricFamily(
-            "conveyor_grpc_calls", "Calls answered, by method and code", labels=["method", "code"]
+            "conveyor_grpc_calls",
+            "Completed gRPC calls, by method and result code",
+            labels=["method", "code"],
         )
         for (method, code), count in sorted(self._calls.calls.items()):
             calls.add_metric([method, code], count)
         yield calls
         seconds = CounterMetricFamily(
-            "conveyor_grpc_call_seconds", "Time spent in unary calls", labels=["method"]
+            "conveyor_grpc_call_seconds", "Total time spent in unary gRPC calls", labels=["method"]
         )
         for method, spent in sorted(self._calls.seconds.items()):
             seconds.add_metric([method], spent)
@@ -116,13 +130,13 @@ class RouterCollector(Collector):
 
 
 def has_leader(plane: ControlPlane) -> bool:
-    """Tell whether this router can serve: it leads and has caught up, or knows who leads."""
+    """Return whether this router is a leader that has caught up, or knows the leader."""
     node = plane.node
     return plane.leading if node.is_leader else node.leader_id is not None
 
 
 def no_leader(plane: ControlPlane) -> str:
-    """Say what a router lacks that is not ready, and whom it waits for."""
+    """Describe why a router is not ready, and which members it is waiting for."""
     said = ["no leader is known", *plane.node.status().waiting_for]
     if "KUBERNETES_SERVICE_HOST" in os.environ:
         said.append("a StatefulSet must start all routers at once (podManagementPolicy: Parallel)")
@@ -132,10 +146,10 @@ def no_leader(plane: ControlPlane) -> str:
 async def serve_status_pages(
     listen_address: str, plane: ControlPlane, calls: CallStatistics
 ) -> tuple[StatusPages, str]:
-    """Start the pages of a router; return them and where they are.
+    """Start the metrics and probe server, and return it with its address.
 
     Raises:
-        ListenError: The address is taken, or not ours.
+        ListenError: The port is in use, or the address is not local.
     """
     registry = CollectorRegistry()
     registry.register(RouterCollector(plane, calls))

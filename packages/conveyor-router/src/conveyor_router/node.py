@@ -1,9 +1,9 @@
-"""One router: consensus, the gRPC services on top of it, and the leader's duties, put together
-and taken apart.
+"""Assembles, starts and stops one router: Raft, the gRPC services and the leader's duties.
 
-Order of starting: the ports first (a taken port is the most likely mistake, and nothing has
-happened yet), then the disk and Raft, then everything that follows Raft. Order of stopping:
-readiness and streams first, so that sidecars go to another router, then calls, then Raft.
+The router binds its ports first, because a port in use is the most likely mistake and nothing has
+been changed yet. It then opens the disk, starts Raft, and starts the tasks that follow Raft. On
+shutdown it first withdraws readiness and closes streams, so that sidecars move to another router,
+then finishes calls and stops Raft.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ _log = logging.getLogger(__name__)
 
 
 class RouterProcess:
-    """A router that runs until it is told to stop, or its node stops by itself."""
+    """A router that runs until it is asked to stop or its Raft node fails."""
 
     def __init__(
         self,
@@ -68,10 +68,10 @@ class RouterProcess:
         version: str,
         live: LiveSettings[RouterSettings] | None = None,
     ) -> None:
-        """Open nothing yet; `live` are the same settings, if they can change.
+        """Create a router without opening anything. `live` provides runtime settings changes.
 
         Raises:
-            ConfigError: `backup.url` names no store.
+            ConfigError: `backup.url` is not a valid store URL.
         """
         self._settings = settings
         self._live = live or LiveSettings(settings)
@@ -84,14 +84,14 @@ class RouterProcess:
         self._attachments: dict[str, str] = {}
 
     async def run(self, stopping: asyncio.Event) -> None:
-        """Start, serve until `stopping` is set, stop.
+        """Start the router, serve until `stopping` is set, and shut down.
 
         Raises:
-            ConfigError: there is no way to a certificate, and others can reach this router.
-            ListenError: a port is taken.
-            FormationError: the cluster cannot be formed or joined with what this node was told.
-            StorageError: the data directory cannot be used.
-            NodeStopped: the node stopped by itself.
+            ConfigError: The router needs a certificate and cannot obtain one.
+            ListenError: A port is in use.
+            FormationError: The cluster cannot be formed or joined with these settings.
+            StorageError: The data directory is unusable.
+            NodeStopped: The Raft node failed.
         """
         async with contextlib.AsyncExitStack() as stack:
             if is_secured(self._settings):
@@ -109,7 +109,7 @@ class RouterProcess:
                 shown_at = _reached_at(self._settings, dashboard.port)
                 public_url = self._settings.dashboard.public_url or ""
                 options = replace(options, dashboard_address=shown_at, dashboard_url=public_url)
-                _log.info("the dashboard is on %s", public_url or f"http://{shown_at}")
+                _log.info("serving the dashboard on %s", public_url or f"http://{shown_at}")
             plane = ControlPlane(node, committer, options)
             self._live.on_change(partial(_tell_settings, plane))
             add_services(self._server, plane)
@@ -123,7 +123,7 @@ class RouterProcess:
                     self._settings.metrics.listen_addr, plane, self._server.statistics
                 )
                 stack.push_async_callback(pages.stop)
-                _log.info("metrics and readiness on http://%s", where)
+                _log.info("serving metrics and readiness on http://%s", where)
             if self._settings.health.listen_addr is not None:
                 host, _, port = self._settings.health.listen_addr.rpartition(":")
                 probes = health_port(
@@ -132,14 +132,23 @@ class RouterProcess:
                     lambda: has_leader(plane) and not stopping.is_set(),
                     setting="health.listen_addr",
                 )
-                _log.info("probes on %s:%d", host, await stack.enter_async_context(probes))
+                _log.info(
+                    "serving gRPC health probes on %s:%d",
+                    host,
+                    await stack.enter_async_context(probes),
+                )
             await self._begin(node)
             stack.push_async_callback(_stop_node, node)
-            _log.info("router %d serves on %s, raft on %s", node.node_id, address, node.address)
+            _log.info(
+                "router %d is serving clients on %s and Raft on %s",
+                node.node_id,
+                address,
+                node.address,
+            )
             await self._follow(plane, committer, dashboard, stopping)
 
     def _secure(self, identity: OwnIdentity) -> None:
-        """Have everybody who calls prove who he is."""
+        """Replace the server with one that requires mutual TLS."""
         credentials = identity.credentials
         options = replace(_server_options(self._settings), credentials=credentials.server())
         limits = CallerLimits()
@@ -153,26 +162,26 @@ class RouterProcess:
         self._identity = identity
 
     async def _begin(self, node: RouterNode) -> None:
-        """Start Raft; a router that joins a cluster goes on looking for its place there."""
+        """Start Raft. A join continues in the background."""
         seeds = [] if self._identity is None else self._identity.seeds
         if not seeds:
             await node.start()
             return
-        _log.info("this router joins the cluster of %s", ", ".join(seeds))
+        _log.info("joining the cluster at %s", ", ".join(seeds))
         with contextlib.suppress(TimeoutError):
             await node.join(seeds, timeout=JOIN_WAIT_S)
 
     @property
     def _raft_tls(self) -> TlsConfig | None:
-        """How the routers prove to each other who they are."""
+        """The TLS configuration between routers, if the cluster is secured."""
         return None if self._identity is None else self._identity.tls
 
     def _dashboard(self, address: str) -> Dashboard | None:
-        """Take the dashboard's port, if there is to be one."""
+        """Create the dashboard and bind its port, if it is enabled."""
         listen_address = self._settings.dashboard.listen_addr
         if listen_address is None:
             return None
-        # Where nobody wants it, it costs neither time nor memory.
+        # Imported here so that a disabled dashboard costs no time or memory.
         from conveyor_router.dashboard.server import Dashboard  # noqa: PLC0415
 
         credentials = None if self._identity is None else self._identity.credentials
@@ -188,7 +197,7 @@ class RouterProcess:
         config = self._settings.raft_config().model_copy(update={"tls": self._raft_tls})
         if self._settings.advertise_addr is None:
             config = config.model_copy(update={"client_address": address})
-        # Planning and encoding may take long on this loop; Raft has a process of its own.
+        # Raft runs in its own process, because planning and encoding can block this loop.
         return IsolatedRaftNode(config, RouterStateMachine(), list(self._settings.peers))
 
     async def _follow(
@@ -198,7 +207,7 @@ class RouterProcess:
         dashboard: Dashboard | None,
         stopping: asyncio.Event,
     ) -> None:
-        """Run everything that follows Raft until one of the two ends comes."""
+        """Run the background tasks until `stopping` is set or the Raft node stops."""
         interval_s = min(1.0, self._settings.registry.sidecar_lease_secs / 5)
         duties: list[Duty] = [
             Planner(plane).run,
@@ -250,12 +259,12 @@ class RouterProcess:
             plane.feed.close()
 
     def _backup_pace(self) -> tuple[float, int]:
-        """Return the seconds between two backups, and how many stay."""
+        """Return the backup interval in seconds, and the number of backups to keep."""
         backup = self._live.present.backup
         return backup.interval_secs, backup.keep
 
     async def _tell_readiness(self, plane: ControlPlane) -> None:
-        """Keep the health service saying whether this router knows a leader."""
+        """Keep the gRPC health status in sync with whether a leader is known."""
         said: bool | None = None
         while True:
             ready = has_leader(plane)
@@ -270,11 +279,11 @@ READINESS_INTERVAL_S = 0.1
 
 
 async def _show(dashboard: Dashboard, plane: ControlPlane) -> None:
-    """Serve the dashboard; whatever goes wrong with it, the router goes on."""
+    """Serve the dashboard. A failure is logged and does not stop the router."""
     try:
         await dashboard.run(partial(_newest_events, plane))
     except (Exception, SystemExit):
-        _log.exception("the dashboard has ended; start this router again to have it back")
+        _log.exception("the dashboard has stopped; restart this router to restore it")
 
 
 async def _stop_node(node: RouterNode) -> None:
@@ -294,19 +303,19 @@ def _newest_events(plane: ControlPlane, namespace: str, count: int) -> Sequence[
 
 
 def _from_here(address: str) -> str:
-    """Return how this machine reaches an address that it listens on."""
+    """Return a local address for connecting to a listen address."""
     return f"127.0.0.1:{address.rpartition(':')[2]}" if is_wildcard(address) else address
 
 
 def _reached_at(settings: RouterSettings, port: int) -> str:
-    """Return how others reach the dashboard: on a wildcard, as they reach this router."""
+    """Return the dashboard's address. A wildcard host becomes the advertised host."""
     address = settings.dashboard.listen_addr or ""
     told = settings.advertise_addr if is_wildcard(address) else address
     return f"{(told or address).rpartition(':')[0]}:{port}"
 
 
 def _outside(url: str | None) -> ControlStore | None:
-    """Return where the state is saved, or None if nobody wants that."""
+    """Return the backup store, or None if none is configured."""
     try:
         return None if url is None else open_store(url)
     except ValueError as error:

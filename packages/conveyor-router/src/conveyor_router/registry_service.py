@@ -1,9 +1,7 @@
-"""`RegistryService`: services that register themselves, and consumer groups.
+"""The `RegistryService`, for self-registered services and consumer groups.
 
-Thin: what registering, leases and groups mean is `conveyor_registry`'s; here messages become
-    calls on the leader.
-A service says all that it can do when it registers, not only its name and address, so a pipeline
-can be validated against it.
+This is a thin adapter from messages to `conveyor_registry` calls on the leader. A service registers
+its full capabilities, so that pipelines can be validated against it.
 """
 
 from __future__ import annotations
@@ -38,7 +36,7 @@ from conveyor_sdk.wire.info_pb2 import KIND_UNSPECIFIED
 
 
 class RegistryServicer(RegistryServiceServicer):
-    """Answers on the leader."""
+    """Serves `RegistryService` on the leader."""
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane = plane
@@ -65,7 +63,9 @@ class RegistryServicer(RegistryServiceServicer):
         command = RouterCommand.RegisterService(**offer.model_dump(), lease_ms=lease_ms)
         known = (await plane.leader_state()).services.get(request.service_id)
         if known is not None and not may_change(known):
-            raise DeniedError(f"a service {request.service_id!r:.80} is somebody else's")
+            raise DeniedError(
+                f"service {request.service_id!r:.80} is registered by another sidecar or namespace"
+            )
         async with self._room(request.namespace, services=int(known is None)):
             outcome = await plane.propose(keeping_health(command, known))
         plane.liveness.beat_service(request.service_id, plane.now_ms())
@@ -77,10 +77,10 @@ class RegistryServicer(RegistryServiceServicer):
 
     @asynccontextmanager
     async def _room(self, namespace: str, **more: int) -> AsyncIterator[None]:
-        """Have what a namespace gets recorded within its quota.
+        """Reserve quota in a namespace for the duration of a proposal.
 
         Raises:
-            RefusedError: saying what it has, and who may change that.
+            RefusedError: The quota would be exceeded.
         """
         async with self._plane.quotas() as quotas:
             if problem := quotas.take(namespace or model.DEFAULT_NAMESPACE, more):
@@ -114,7 +114,7 @@ class RegistryServicer(RegistryServiceServicer):
         """Return the services that match."""
         state = await self._plane.leader_state()
         if request.kind not in (KIND_UNSPECIFIED, *TYPE_OF_KIND):
-            raise InvalidRequestError(f"{request.kind} is not a kind of services")
+            raise InvalidRequestError(f"{request.kind} is not a valid service kind")
         services = [
             service_message(record, self._plane.heard_ms(service_id=record.service_id))
             for _, record in sorted(state.services.items())
@@ -148,7 +148,7 @@ class RegistryServicer(RegistryServiceServicer):
     async def HeartbeatGroup(  # noqa: N802
         self, request: wire.HeartbeatGroupRequest, context: Context
     ) -> wire.HeartbeatGroupResponse:
-        """Stay a member of a consumer group."""
+        """Renew a membership in a consumer group."""
         self._plane.require_leading()
         assignment = await self._groups.heartbeat(request.group_id, request.member_id)
         return wire.HeartbeatGroupResponse(assignment=assignment_message(assignment))

@@ -89,7 +89,7 @@ class Viewer:
     @property
     def name(self) -> str:
         """The viewer's name in the audit log."""
-        return str(self.principal or "somebody")
+        return str(self.principal or "anonymous")
 
     @property
     def actions(self) -> list[str]:

@@ -1,10 +1,10 @@
-"""Asks the Kubernetes API whose service-account token a newcomer has shown.
+"""Verifies service account tokens with the Kubernetes TokenReview API.
 
-The token is one that the kubelet made for a single pod, and for Conveyor alone (`AUDIENCE`), so the
-answer names the pod, and nobody can use the token against the API itself. The router asks with its
-own pod's credentials, which need the cluster role `system:auth-delegator`.
+The kubelet issues the token for a single pod and for Conveyor's `AUDIENCE`, so the review
+identifies the pod and the token cannot be used against the Kubernetes API. The router calls the API
+with its own service account, which needs the cluster role `system:auth-delegator`.
 
-The files of the pod are read for each question: the kubelet renews them.
+The router's credentials are read for each review, because the kubelet rotates them.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ _POD = "authentication.kubernetes.io/pod-"
 _ANSWER_BYTES_MAX = 1 << 20
 _TOKEN_CHARACTERS_MAX = 16 << 10
 _asking = ThreadPoolExecutor(8, "token review")
-"""Threads of their own: a slow API must not hold up what else the router does in threads."""
+"""A dedicated pool, so that a slow API cannot block the router's other threaded work."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceAccount:
-    """Whose token it is, as the API says."""
+    """The service account and pod that a token belongs to."""
 
     namespace: str
     name: str
@@ -44,27 +44,28 @@ class ServiceAccount:
 
 
 class TokenError(Exception):
-    """Root of the two ways in which a token is not accepted."""
+    """The base class of token review failures."""
 
 
 class TokenRefused(TokenError):  # noqa: N818
-    """The token does not prove who its bearer is. The same token will not do later either."""
+    """The token is invalid. Retrying with the same token will not help."""
 
 
 class ReviewUnavailable(TokenError):  # noqa: N818
-    """Nobody has judged the token: the API cannot be asked, or does not answer. Try it again."""
+    """The Kubernetes API could not review the token. Retry later."""
 
 
 async def review(token: str) -> ServiceAccount:
     """Return the service account and the pod that the token belongs to.
 
     Raises:
-        TokenRefused: it has expired, was not made for Conveyor or not for a pod, or is none.
-        ReviewUnavailable: this router is in no pod, may not ask, or had no answer within
-            `TIMEOUT_S` of each step.
+        TokenRefused: The token is invalid, has expired, has another audience or is not bound to a
+            pod.
+        ReviewUnavailable: This router is not in a pod, lacks permission, or a step exceeded
+            `TIMEOUT_S`.
     """
     if not token or len(token) > _TOKEN_CHARACTERS_MAX:
-        raise TokenRefused(f"a token of {len(token)} characters is none of a service account")
+        raise TokenRefused(f"invalid service account token of {len(token)} characters")
     return _account_in(await asyncio.get_running_loop().run_in_executor(_asking, _asked, token))
 
 
@@ -79,17 +80,17 @@ def _asked(token: str) -> Any:
         host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
         own = (POD_FILES / "token").read_text().strip()
         trusted = ssl.create_default_context(cafile=str(POD_FILES / "ca.crt"))
-        # Python 3.13 refuses authorities without key identifiers, as many clusters have.
+        # Python 3.13 rejects CAs without key identifiers, which many clusters have.
         trusted.verify_flags &= ~ssl.VERIFY_X509_STRICT
     except KeyError as missing:
         raise ReviewUnavailable(
-            f"this router is in no pod of Kubernetes ({missing.args[0]} is not set), so it cannot"
-            " judge service-account tokens"
+            "cannot verify service account tokens: this router is not running in a Kubernetes "
+            f"pod ({missing.args[0]} is not set)"
         ) from None
     except OSError as error:
         raise ReviewUnavailable(
-            f"this router's own service account cannot be read below {POD_FILES}:"
-            f" {error.strerror or error}; its pod needs automountServiceAccountToken"
+            f"cannot read this router's service account in {POD_FILES}: "
+            f"{error.strerror or error}; enable automountServiceAccountToken for its pod"
         ) from error
     connection = http.client.HTTPSConnection(host, int(port), timeout=TIMEOUT_S, context=trusted)
     try:
@@ -99,7 +100,7 @@ def _asked(token: str) -> Any:
         body = answer.read(_ANSWER_BYTES_MAX)
     except (OSError, http.client.HTTPException) as error:
         raise ReviewUnavailable(
-            f"the Kubernetes API at {host}:{port} does not answer: {error or type(error).__name__}"
+            f"cannot reach the Kubernetes API at {host}:{port}: {error or type(error).__name__}"
         ) from error
     finally:
         connection.close()
@@ -109,7 +110,7 @@ def _asked(token: str) -> Any:
         return json.loads(body)["status"]
     except (ValueError, KeyError, TypeError) as error:
         raise ReviewUnavailable(
-            f"what answers at {host}:{port} is no Kubernetes API: there is no status in it"
+            f"the server at {host}:{port} is not a Kubernetes API: its response has no status"
         ) from error
 
 
@@ -123,25 +124,25 @@ def _refusal(status: int, body: bytes) -> str:
         if status in (401, 403)
         else ""
     )
-    return f"the Kubernetes API does not let this router review tokens ({status}: {said}){hint}"
+    return f"the Kubernetes API rejected this router's token review ({status}: {said}){hint}"
 
 
 def _account_in(status: Any) -> ServiceAccount:
     if not isinstance(status, Mapping) or status.get("authenticated") is not True:
         reason = status.get("error") if isinstance(status, Mapping) else None
-        raise TokenRefused(f"Kubernetes does not know the token: {reason or 'no reason given'}")
-    # An API that knows no audiences leaves them out, and has judged the token for itself.
+        raise TokenRefused(f"Kubernetes rejected the token: {reason or 'no reason given'}")
+    # An API server without audience support omits them and validates the token for itself.
     if AUDIENCE not in (status.get("audiences") or ()):
-        raise TokenRefused(f"the token was not made for the audience {AUDIENCE!r}")
+        raise TokenRefused(f"the token was not issued for the audience {AUDIENCE!r}")
     user = status.get("user") or {}
     extra = user.get("extra") or {}
     name = str(user.get("username", ""))
     parts = name.removeprefix(_USER).split(":")
     if not name.startswith(_USER) or len(parts) != 2 or not all(parts):
-        raise TokenRefused(f"{name!r} is no service account")
+        raise TokenRefused(f"{name!r} is not a service account")
     pod_name, pod_uid = (str((extra.get(_POD + key) or ("",))[0]) for key in ("name", "uid"))
     if not pod_name or not pod_uid:
         raise TokenRefused(
-            f"the token of {name} belongs to no pod; use one that Kubernetes projects into the pod"
+            f"the token of {name} is not bound to a pod; use a projected service account token"
         )
     return ServiceAccount(parts[0], parts[1], pod_name, pod_uid)

@@ -1,1 +1,1 @@
-"""What operators and the command line ask for: apply, seek, status, lists."""
+"""The administration API: apply, seek, status and listings."""

@@ -1,16 +1,14 @@
-"""`Apply` and `Delete`: from documents to one atomic command, with everything that can be wrong
-said at once.
+"""`Apply` and `Delete`: validates documents and turns them into one atomic command.
 
-Nothing is proposed unless every document of the request is valid beside the others of the request
-and what is recorded; then one batch makes all of them true, or none, however many log entries it
-takes. Unchanged documents (equal digests) propose nothing, so applying twice costs nothing.
+Each document is validated against the rest of the request and the stored state, and all problems
+are reported together. If all documents are valid, one batch stores them atomically, even if it
+spans several log entries. Unchanged documents (equal digests) are not proposed.
 
-A thousand documents take a second to read and judge. The event loop has its turn after each of
-them; what is proposed is decided in one go, from the state of that moment.
+Validating a thousand documents takes about a second, so it yields to the event loop after each one.
+The final decision is made without yielding, from a single state.
 
-Applies are decided one after the other on the leader (`lock`): two that meet cannot both decide
-from the same state. Should the leader change in between, the old one's proposal fails, and
-versions guard pipelines besides.
+A lock serializes applies on the leader. If the leader changes in between, the old leader's proposal
+fails, and pipeline updates are also guarded by their expected version.
 """
 
 from __future__ import annotations
@@ -54,12 +52,12 @@ from conveyor_router.operators.forecast import Forecaster
 
 _log = logging.getLogger(__name__)
 BEFORE_BYTES_MAX = 4 << 20
-"""How much a response tells of documents as they were."""
+"""The total size of the previous document versions in one response."""
 
 
 @dataclass(slots=True)
 class _Candidate:
-    """One document of a request on its way."""
+    """One document of a request, with its validation results."""
 
     answer: wire.AppliedDocument
     document: model.AnyDocument | None = None
@@ -76,7 +74,7 @@ class _Candidate:
 def service_names(
     state: RouterState, documents: Iterable[model.ServiceDocument]
 ) -> model.ServiceNames:
-    """Return the names of what is registered or documented, as far as the caller may know it."""
+    """Return the names of the registered and declared services that the caller may see."""
     registered = (
         (one.namespace, model.ServiceKind(one.service_type.value), one.service_name)
         for one in state.services.values()
@@ -86,7 +84,7 @@ def service_names(
 
 
 class Applier:
-    """Applies and deletes documents; one per router."""
+    """Applies and deletes documents. Each router has one."""
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane = plane
@@ -94,11 +92,11 @@ class Applier:
         self._forecaster = Forecaster(plane)
 
     async def apply(self, request: wire.ApplyRequest) -> wire.ApplyResponse:
-        """Answer an `ApplyRequest` on the leader.
+        """Handle an `ApplyRequest` on the leader.
 
         Raises:
-            ConflictError: something was applied since `expected_revision`.
-            InvalidRequestError: no documents, or too many.
+            ConflictError: Something was applied after `expected_revision`.
+            InvalidRequestError: The request has no documents, or too many.
         """
         refusal = model.too_much(request.documents) if request.documents else "0 documents given"
         if refusal:
@@ -108,7 +106,7 @@ class Applier:
         async with self._lock:
             await _judge(candidates, await self._plane.leader_state())
             state = await self._plane.leader_state()
-            if state.waiting_parts:  # of an apply whose router died: it has not happened
+            if state.waiting_parts:  # Left by an apply whose leader failed. Discard them.
                 await self._plane.propose(clearing_part(uuid.uuid4().hex))
                 state = await self._plane.leader_state()
             _check_revision(state, request.expected_revision)
@@ -137,9 +135,10 @@ class Applier:
         return response
 
     async def _record(self, batch: Batch) -> None:
-        """Have a batch agreed, however many log entries it takes.
+        """Propose a batch, split across as many log entries as it needs.
 
-        While a router does not know parts of a batch, a large one is recorded piece by piece.
+        If a router does not support multi-part batches, a large batch is proposed in independent
+        pieces.
         """
         log = self._plane.log
         await log.check(batch)
@@ -154,10 +153,10 @@ class Applier:
             await self._plane.propose(entry)
 
     async def delete(self, request: wire.DeleteRequest) -> wire.DeleteResponse:
-        """Answer a `DeleteRequest` on the leader.
+        """Handle a `DeleteRequest` on the leader.
 
         Raises:
-            InvalidRequestError: a kind that cannot be deleted.
+            InvalidRequestError: Resources of this kind cannot be deleted.
         """
         namespace = request.namespace or model.DEFAULT_NAMESPACE
         if request.kind == "Namespace":
@@ -207,8 +206,8 @@ def _check_revision(state: RouterState, expected: int) -> None:
     newest = max(revisions, default=0)
     if newest > expected:
         raise ConflictError(
-            f"documents were applied at revision {newest}, after the expected {expected};"
-            " look at what changed and apply again"
+            f"documents were applied at revision {newest}, after the expected {expected}; review "
+            "the changes and apply again"
         )
 
 
@@ -245,19 +244,19 @@ async def _parse(documents: Sequence[bytes]) -> list[_Candidate]:
 
 
 def _unseen_in_labels(labels: Mapping[str, str]) -> Iterator[model.Problem]:
-    """Warn of controls and marks of direction; releases have taken them, so they are no error."""
+    """Warn about control and formatting characters, which earlier releases accepted."""
     for key, value in labels.items():
         unseen = [one for one in value if category(one) in {"Cc", "Cf"} and one not in "\n\t"]
         if unseen:
             yield model.Problem.warning(
                 ("metadata", "labels", key),
-                f"label {key} has U+{ord(unseen[0]):04X}, which nobody sees and which may change"
-                " how the text beside it is shown; remove it unless it is meant",
+                f"label {key} contains the invisible character U+{ord(unseen[0]):04X}, which may "
+                "change how the surrounding text is displayed; remove it unless it is intended",
             )
 
 
 async def _judge(candidates: Sequence[_Candidate], state: RouterState) -> None:
-    """Validate each pipeline beside the other documents of the request and what is recorded."""
+    """Validate each pipeline against the rest of the request and the stored state."""
     matcher = Matcher(state)
     given = [c.document for c in candidates if isinstance(c.document, model.ServiceDocument)]
     documents = {document.key: document for document in (*matcher.documents, *given)}
@@ -291,14 +290,14 @@ def _judge_changes(
     request: wire.ApplyRequest,
     dead_letters: Mapping[str, int],
 ) -> None:
-    """Name what each pipeline would lose, and reject losses that the caller has not allowed."""
+    """Report the data that each pipeline would lose, and reject unconfirmed losses."""
     matcher, duplicates = cache(lambda: Matcher(state)), DuplicatePipelines(state)
     for candidate in candidates:
         document = candidate.document
         if not isinstance(document, model.Pipeline):
             continue
         if candidate.refused and model.errors_of(check_meaning(document)):
-            continue  # its stages cannot be matched with the recorded ones
+            continue  # Its stages cannot be matched with the stored ones.
         recorded = state.pipelines.get(document.id)
         needs_upgrade = _has_renames(document)
         if recorded is None:
@@ -346,13 +345,13 @@ def _unconfirmed(
 def _is_set_back(
     request: wire.ApplyRequest, recorded: PipelineRecord, document: model.Pipeline
 ) -> bool:
-    """Whether the caller sees to it that no record comes again that was under way."""
+    """Return whether the caller guarantees that no in-flight record is redelivered."""
     stays_stopped = recorded.phase is PipelinePhase.STOPPED and not document.spec.enabled
     return request.nothing_under_way and (request.dry_run or stays_stopped)
 
 
 def _hold_to_quotas(candidates: Sequence[_Candidate], state: RouterState) -> None:
-    """Refuse documents for which a namespace has no room. A quota of the same request holds."""
+    """Reject documents that exceed a quota, including a quota in the same request."""
     quotas = Quotas(state)
     for candidate in candidates:
         if isinstance(candidate.document, model.NamespaceDocument) and not candidate.refused:
@@ -376,7 +375,7 @@ def _hold_to_quotas(candidates: Sequence[_Candidate], state: RouterState) -> Non
 
 
 def _decide(candidates: Sequence[_Candidate], state: RouterState) -> list[SingleCommand]:
-    """Set the outcome of each document; return the commands, none if anything is refused."""
+    """Set each document's outcome, and return the commands unless any was rejected."""
     refused = any(candidate.refused for candidate in candidates)
     commands: list[SingleCommand] = []
     for candidate in candidates:
@@ -443,7 +442,7 @@ def _decide_other(
 
 
 def _tell_before(candidates: Sequence[_Candidate], state: RouterState) -> None:
-    """Show the documents that are updated as they are so far, as long as there is room."""
+    """Add the previous versions of updated documents to the response, up to a size limit."""
     room = BEFORE_BYTES_MAX
     for candidate in candidates:
         document = candidate.document
@@ -460,7 +459,7 @@ def _tell_before(candidates: Sequence[_Candidate], state: RouterState) -> None:
 
 
 def _fill_phases(candidates: Sequence[_Candidate], state: RouterState) -> None:
-    """Say in which phase each pipeline is, or begins, and what it waits for."""
+    """Add each pipeline's current or initial phase, and its reason, to the response."""
     for candidate in candidates:
         document, answer = candidate.document, candidate.answer
         if not isinstance(document, model.Pipeline) or candidate.refused:
@@ -483,8 +482,8 @@ def _users_of(state: RouterState, kind: str, namespace: str, name: str) -> list[
         if any(stage.kind.value == kind and stage.service == name for stage in pipeline.stages):
             problem = model.Problem.warning(
                 (),
-                f"pipeline {record.pipeline_id} refers to it"
-                " and goes on with what the service says of itself",
+                f"pipeline {record.pipeline_id} refers to it and will continue with the service's "
+                "own description",
             )
             found.append(problem_message(problem, f"{kind} {namespace}/{name}"))
     return found

@@ -1,6 +1,6 @@
-"""What commands that take checkpoints have told of them, in the leader's memory.
+"""The checkpoint status that clients have reported, kept in the leader's memory.
 
-It never enters the log. A new leader knows what it is told from then on: `--every` repeats it.
+Reports are not written to the log. A new leader knows only later reports, which `--every` repeats.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from conveyor_grpc.wire.admin_pb2 import CheckpointReport
 from conveyor_raft.router import PipelineRecord
 
 PLACES_MAX = 4
-"""Of one pipeline: those of which something was told last."""
+"""The number of storage locations kept per pipeline. The least recently reported is evicted."""
 TEXT_MAX = 512
 
 
@@ -21,7 +21,7 @@ class _Heard(NamedTuple):
     at_ms: int
 
     def as_of(self, now_ms: int) -> CheckpointReport:
-        """Return the report with its ages at a later moment."""
+        """Return the report with its age advanced to `now_ms`."""
         report = CheckpointReport()
         report.CopyFrom(self.report)
         if report.HasField("stored_ago_ms"):
@@ -30,24 +30,24 @@ class _Heard(NamedTuple):
 
 
 class CheckpointReports:
-    """The latest report of each place where a pipeline has checkpoints; times by a steady clock."""
+    """The latest report for each pipeline and storage location. Times are monotonic."""
 
     def __init__(self) -> None:
         self._heard: dict[tuple[str, int], dict[str, _Heard]] = {}
-        """By pipeline and its incarnation."""
+        """Keyed by pipeline and incarnation."""
 
     def clear(self) -> None:
-        """Forget all: another leader may have heard later ones."""
+        """Discard all reports, because another leader may have received newer ones."""
         self._heard.clear()
 
     def keep_only(self, pipelines: Mapping[str, PipelineRecord]) -> None:
-        """Forget the reports of pipelines that are gone."""
+        """Discard the reports of deleted pipelines."""
         for name, created_ms in [*self._heard]:
             if name not in pipelines or pipelines[name].created_ms != created_ms:
                 del self._heard[name, created_ms]
 
     def take(self, record: PipelineRecord, told: CheckpointReport, now_ms: int) -> None:
-        """Hear a report; one that knows of no stored checkpoint leaves the last one as it was."""
+        """Store a report. If it has no stored checkpoint, keep the previous report's."""
         places = self._heard.setdefault((record.pipeline_id, record.created_ms), {})
         report = CheckpointReport(
             place=told.place[:TEXT_MAX],
@@ -62,7 +62,8 @@ class CheckpointReports:
         if stored.HasField("stored_ago_ms"):
             report.stored_ago_ms, report.rested_ms = stored.stored_ago_ms, stored.rested_ms
         if told.HasField("stored_ago_ms") and not told.failure and not told.every_ms:
-            # Whoever has mistyped a place, and then typed another one, is not reminded for ever.
+            # Drop one-off failures in other locations, so that a mistyped path is not shown
+            # forever.
             for place, one in [*places.items()]:
                 if not one.report.HasField("stored_ago_ms") and not one.report.every_ms:
                     del places[place]
@@ -71,6 +72,6 @@ class CheckpointReports:
             del places[next(iter(places))]
 
     def of(self, record: PipelineRecord, now_ms: int) -> list[CheckpointReport]:
-        """Return those of a pipeline, by the names of their places."""
+        """Return a pipeline's reports, sorted by location."""
         places = self._heard.get((record.pipeline_id, record.created_ms), {})
         return [places[place].as_of(now_ms) for place in sorted(places)]

@@ -1,8 +1,8 @@
-"""What an apply or a delete would make of all that runs, for those who ask before they do it.
+"""Predicts the effect of an apply or delete on running pipelines, for dry runs.
 
-`conveyor_registry.Forecast` has the planner decide it on a copy of the state. That takes up to a
-second where there are thousands of pipelines, so another thread does it, and one such question at a
-time: heartbeats and applies do not wait for it.
+`conveyor_registry.Forecast` runs the planner on a copy of the state. That takes up to a second with
+thousands of pipelines, so forecasts run on a thread, one at a time, and do not delay heartbeats or
+applies.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from conveyor_router.control_plane import ControlPlane
 from conveyor_router.identity.reach import sees
 
 NAMES_MAX = 20_000
-"""Instances and partitions that are named in one answer; the others are counted."""
+"""The number of instances and partitions named in one response. The rest are only counted."""
 
 
 class Forecaster:
-    """Answers for one router while it leads."""
+    """Computes forecasts on the leader."""
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane = plane
@@ -30,11 +30,11 @@ class Forecaster:
     async def forecast(
         self, present: Sequence[Record], commands: Iterable[RouterCommand]
     ) -> wire.Forecast:
-        """Return what becomes of the pipelines that the caller may see.
+        """Return the forecast for the pipelines that the caller may see.
 
         Args:
-            present: All that is agreed, as `RouterState.records` gives it.
-            commands: What would be proposed.
+            present: The replicated state, from `RouterState.records`.
+            commands: The commands that would be proposed.
         """
         plane = self._plane
         redriven = frozenset(plane.counters.redriven())
@@ -68,7 +68,7 @@ def _forecast(
 
 
 def _pipeline(one: PipelineForecast, room: int) -> tuple[wire.PipelineForecast, int, int]:
-    """Return the message, how many names it has, and how many there was no room for."""
+    """Return the message, the number of names in it, and the number omitted."""
     message = wire.PipelineForecast(
         pipeline=one.pipeline_id,
         phase_before=one.phase_before or "",

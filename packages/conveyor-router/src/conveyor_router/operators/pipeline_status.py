@@ -1,7 +1,6 @@
-"""What `PipelineStatus` shows, for one pipeline or for many.
+"""Builds `PipelineStatus` responses, for one pipeline or many.
 
-What the pipelines of a state have in common is found once, so many statuses cost little more than
-what each of them holds.
+Data that all pipelines share is computed once, so listing many statuses has little overhead.
 """
 
 from __future__ import annotations
@@ -30,17 +29,16 @@ from conveyor_router.operators.silent_sidecars import SilentSidecars
 from conveyor_router.operators.status import audit_spans
 
 PAGE_BYTES = 1_000_000
-"""A page ends with the status that fills it."""
+"""A page ends with the status that reaches this size."""
 SLICE_S = 0.005
 CHECKED_MAX = 4_096
-"""Documents of which it is remembered what does not change: their order, their own faults."""
+"""The number of documents whose stage order and static problems are cached."""
 
 
 class PipelineStatuses:
-    """The statuses of pipelines in one state.
+    """Builds the statuses of the pipelines in one state.
 
-    While many are asked for, the state may go on; then what they have in common is as it was at the
-    first of them.
+    The state may advance between calls, but the shared data stays as it was on first use.
     """
 
     def __init__(self, plane: ControlPlane, state: RouterState) -> None:
@@ -78,7 +76,7 @@ class PipelineStatuses:
     def status(
         self, record: PipelineRecord, *, problems: bool = True
     ) -> wire.PipelineStatusResponse:
-        """Return everything that is known of a running pipeline; `problems` only if wanted."""
+        """Return the full status of a pipeline, with validation problems if `problems` is set."""
         plane, state, pipeline_id = self._plane, self._state, record.pipeline_id
         rows: defaultdict[str, list[InstanceAssignment]] = defaultdict(list)
         for row in state.instances_of(pipeline_id):
@@ -116,7 +114,7 @@ class PipelineStatuses:
         return status
 
     def totals(self, record: PipelineRecord) -> wire.PipelineStatusResponse:
-        """Return a status without instances, positions and problems, which take the most time."""
+        """Return a status without the expensive parts: instances, positions and problems."""
         plane, pipeline_id = self._plane, record.pipeline_id
         pipeline = parsed_pipeline(record.manifest)
         since_ms, complete = plane.counters.counted_since(pipeline_id, record.created_ms)
@@ -154,14 +152,14 @@ class PipelineStatuses:
         )
 
     def _imbalances(self, pipeline_id: str, pipeline: model.Pipeline) -> list[wire.AuditSpan]:
-        """What the ledger found wrong of late."""
+        """Return the recent audit mismatches."""
         if pipeline_id not in self._unbalanced:
             return []
         spans = audit_spans(self._plane, pipeline_id, pipeline, self._since_ms)
         return [span for span in spans if span.verdict == wire.AUDIT_VERDICT_UNBALANCED]
 
     def _problems(self, manifest: bytes, pipeline: model.Pipeline) -> list[model.Problem]:
-        """What is wrong with a pipeline, by itself and for lack of services."""
+        """Return the problems of a pipeline's document and of its missing services."""
         matcher = self._matcher
         named = [
             matcher.document(pipeline.namespace, stage.kind, stage.service)
@@ -175,24 +173,21 @@ class PipelineStatuses:
 
 @lru_cache(maxsize=CHECKED_MAX)
 def _stages_in_order(manifest: bytes) -> tuple[model.Stage, ...]:
-    """The stages of a pipeline in the order in which records pass them."""
+    """Return the stages of a pipeline in topological order."""
     pipeline = parsed_pipeline(manifest)
     return tuple(map(pipeline.stage, model.Graph.of(pipeline).order()))
 
 
 @lru_cache(maxsize=CHECKED_MAX)
 def _own_problems(manifest: bytes) -> tuple[model.Problem, ...]:
-    """What is wrong with a document by itself."""
+    """Return the problems that depend only on the document."""
     return tuple(model.check(parsed_pipeline(manifest)))
 
 
 async def page_of_statuses(
     plane: ControlPlane, state: RouterState, request: wire.ListRequest
 ) -> wire.ListResponse:
-    """Return pipelines with their statuses, as many as a page holds.
-
-    Other work on the event loop has its turn between them.
-    """
+    """Return one page of pipelines with their statuses, yielding to the event loop at times."""
     loop = asyncio.get_running_loop()
     statuses = PipelineStatuses(plane, state)
     prefix = f"{request.namespace}/" if request.namespace else ""
@@ -205,13 +200,14 @@ async def page_of_statuses(
             answer.next = f"{answer.resources[-1].namespace}/{answer.resources[-1].name}"
             break
         record = state.pipelines.get(pipeline_id)
-        if record is None:  # it is gone since this page was begun
+        if record is None:  # Deleted while this page was being built.
             continue
         if brief:
             status = statuses.totals(record)
         else:
             status = statuses.status(record, problems=not request.without_problems)
-        answer.resources.append(pipeline_resource(record))  # copies it: with the status it is large
+        # Append copies, so add the status after.
+        answer.resources.append(pipeline_resource(record))
         answer.resources[-1].status.CopyFrom(status)
         size += answer.resources[-1].ByteSize()
         if loop.time() >= slice_ends_s:

@@ -1,8 +1,8 @@
-"""`ResetState`: transforms start with an empty state, and sources keep their positions.
+"""`ResetState`: gives transforms an empty state while sources keep their positions.
 
-Nothing is deleted here. Each stage gets a new storage ID, under which its service finds nothing, so
-the reset is one atomic step for all instances, including those that are down. Record IDs stay the
-same, so downstream stages still deduplicate what is redelivered.
+Nothing is deleted here. Each stage gets a new storage ID, under which its service finds no data, so
+the reset is atomic for all instances, including those that are down. Record IDs stay the same, so
+downstream stages still deduplicate redelivered records.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from conveyor_router.operators.status import pipeline_record
 async def reset_state(
     plane: ControlPlane, request: wire.ResetStateRequest
 ) -> wire.ResetStateResponse:
-    """Answer a `ResetStateRequest` on the leader.
+    """Handle a `ResetStateRequest` on the leader.
 
     Raises:
-        InvalidRequestError: no stage is named.
-        NotFoundError: there is no such pipeline, or no such stage that keeps state.
-        RefusedError: a router or sidecar runs an earlier release.
+        InvalidRequestError: The request names no stage.
+        NotFoundError: The pipeline does not exist, or has no such stateful stage.
+        RefusedError: A router or sidecar runs an earlier release.
     """
     if not request.stages:
         raise InvalidRequestError("name at least one stage to reset")
@@ -42,7 +42,11 @@ async def reset_state(
     effects = []
     for stage in dict.fromkeys(request.stages):
         if stage not in stateful:
-            others = f"these do: {', '.join(stateful)}" if stateful else "none of its stages does"
+            others = (
+                f"stateful stages: {', '.join(stateful)}"
+                if stateful
+                else "it has no stateful stages"
+            )
             raise NotFoundError(
                 f"pipeline {record.pipeline_id} has no stage {stage!r} that keeps state; {others}"
             )
@@ -60,10 +64,10 @@ async def reset_state(
 def reset_commands(
     state: RouterState, record: PipelineRecord, stages: Collection[str]
 ) -> tuple[SingleCommand, ...]:
-    """Return what gives these transforms an empty state.
+    """Return the commands that give these transforms an empty state.
 
     Raises:
-        RefusedError: a sidecar runs an earlier release.
+        RefusedError: A sidecar runs an earlier release.
     """
     if stages and (why := outdated_sidecars(state, record.pipeline_id.partition("/")[0])):
         raise RefusedError(why)

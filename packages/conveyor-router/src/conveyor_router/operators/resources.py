@@ -1,4 +1,4 @@
-"""What `List` and `Get` show: documents as they were applied, and what is registered."""
+"""`List` and `Get`: applied documents, and registered services, sidecars and groups."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ from conveyor_registry.model.short_pause import holder_of
 from conveyor_router.control_plane import ControlPlane
 
 MADE_AT_ONCE = 100
-"""Resources between which nothing else has its turn."""
+"""The number of resources to build before yielding to the event loop."""
 
 Entry = tuple[str, str, Callable[[], wire.Resource]]
-"""Namespace and name of a resource, and what makes it."""
+"""A resource's namespace and name, and a function that builds its message."""
 
 
 def summary_message(record: PipelineRecord) -> wire.PipelineSummary:
-    """Return where a pipeline is in its life."""
+    """Return the runtime summary of a pipeline."""
     return wire.PipelineSummary(
         enabled=record.enabled,
         phase=record.phase.value,
@@ -47,7 +47,7 @@ def summary_message(record: PipelineRecord) -> wire.PipelineSummary:
 
 
 def _paused_for(record: PipelineRecord) -> str:
-    """For whom a pipeline pauses that goes on by itself."""
+    """Return the holder of a pause that ends automatically, or ""."""
     if record.enabled or record.deleting:
         return ""
     try:
@@ -57,7 +57,7 @@ def _paused_for(record: PipelineRecord) -> str:
 
 
 def pipeline_resource(record: PipelineRecord) -> wire.Resource:
-    """Return a pipeline as it is listed."""
+    """Return the resource message for a pipeline."""
     namespace, _, name = record.pipeline_id.partition("/")
     return wire.Resource(
         kind="Pipeline",
@@ -151,7 +151,7 @@ def _group(record: GroupRecord) -> wire.Resource:
 
 
 def _namespaces(state: RouterState, plane: ControlPlane) -> Iterator[Entry]:
-    """Every namespace in which there is something, or which has a quota."""
+    """Yield every namespace that has resources or a quota."""
     for name, use in uses_of(state).items():
         document = state.manifests.get(("Namespace", name, name))
         yield name, name, partial(_namespace, name, use, document)
@@ -176,10 +176,10 @@ LISTINGS: dict[str, Callable[[RouterState, ControlPlane], Iterator[Entry]]] = {
 
 
 def _entries(state: RouterState, plane: ControlPlane, kind: str, namespace: str) -> list[Entry]:
-    """What there is of a kind (in a namespace, if it is not empty).
+    """Return the entries of a kind, in one namespace or in all if it is empty.
 
     Raises:
-        InvalidRequestError: there is no such kind.
+        InvalidRequestError: The kind is unknown.
     """
     listing = LISTINGS.get(kind)
     if listing is None:
@@ -192,12 +192,10 @@ def _entries(state: RouterState, plane: ControlPlane, kind: str, namespace: str)
 async def listed(
     state: RouterState, plane: ControlPlane, kind: str, namespace: str
 ) -> list[wire.Resource]:
-    """Return all resources of a kind (in a namespace, if it is not empty), sorted.
-
-    Other work on the event loop has its turn between them.
+    """Return the sorted resources of a kind, in one namespace or in all if it is empty.
 
     Raises:
-        InvalidRequestError: there is no such kind.
+        InvalidRequestError: The kind is unknown.
     """
     entries = sorted(_entries(state, plane, kind, namespace), key=itemgetter(0, 1))
     found = []
@@ -210,11 +208,11 @@ async def listed(
 def found(
     state: RouterState, plane: ControlPlane, kind: str, namespace: str, name: str
 ) -> wire.Resource:
-    """Return one resource; a service or sidecar is found in any namespace if none is given.
+    """Return one resource. Without a namespace, services and sidecars are searched in all.
 
     Raises:
-        InvalidRequestError: there is no such kind.
-        NotFoundError: there is no such resource; the message names the nearest.
+        InvalidRequestError: The kind is unknown.
+        NotFoundError: The resource does not exist. The message suggests the most similar name.
     """
     if kind == "Namespace":
         namespace = name

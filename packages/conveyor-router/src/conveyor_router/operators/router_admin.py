@@ -1,4 +1,4 @@
-"""`RouterAdmin`: what operators and the command line ask."""
+"""The `RouterAdmin` service, which operators and the CLI call."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ BOOKMARK_INTERVAL_S = 5.0
 
 
 class RouterAdminServicer(_Servicer):
-    """Answers on the leader, save the status and events of a node, which any router answers."""
+    """Serves `RouterAdmin`. Only `ClusterStatus` and `WatchEvents` work on followers."""
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane = plane
         self._applier = Applier(plane)
 
     async def Apply(self, request: wire.ApplyRequest, context: Context) -> wire.ApplyResponse:  # noqa: N802
-        """Apply documents, all or none."""
+        """Apply documents atomically."""
         return await self._applier.apply(request)
 
     async def Delete(self, request: wire.DeleteRequest, context: Context) -> wire.DeleteResponse:  # noqa: N802
@@ -59,18 +59,18 @@ class RouterAdminServicer(_Servicer):
     async def PipelineStatus(  # noqa: N802
         self, request: wire.PipelineStatusRequest, context: Context
     ) -> wire.PipelineStatusResponse:
-        """Return phase, assignments, counters and positions of one pipeline."""
+        """Return a pipeline's phase, assignments, counters and positions."""
         state = await self._plane.leader_state()
         record = status.pipeline_record(state, request.namespace, request.name)
         return PipelineStatuses(self._plane, state).status(record)
 
     async def Audit(self, request: wire.AuditRequest, context: Context) -> wire.AuditResponse:  # noqa: N802
-        """Return what the ledger has found on a pipeline's edges."""
+        """Return the audit results for a pipeline's edges."""
         state = await self._plane.leader_state()
         return status.audit(self._plane, state, request)
 
     async def Seek(self, request: wire.SeekRequest, context: Context) -> wire.SeekResponse:  # noqa: N802
-        """Have source partitions read on from elsewhere."""
+        """Move the positions of source partitions."""
         return await seek(self._plane, request)
 
     async def ResetState(  # noqa: N802
@@ -82,7 +82,7 @@ class RouterAdminServicer(_Servicer):
     async def ReportCheckpoints(  # noqa: N802
         self, request: wire.ReportCheckpointsRequest, context: Context
     ) -> wire.ReportCheckpointsResponse:
-        """Remember how the checkpoints of a pipeline fare."""
+        """Store the reported status of a pipeline's checkpoints."""
         plane = self._plane
         state = await plane.leader_state()
         record = status.pipeline_record(state, request.namespace, request.name)
@@ -93,25 +93,26 @@ class RouterAdminServicer(_Servicer):
     async def WatchEvents(  # noqa: N802
         self, request: wire.WatchEventsRequest, context: Context
     ) -> AsyncIterator[wire.Event]:
-        """Send what this router applies from now on."""
+        """Stream the changes that this router applies from now on."""
         level = self._plane.feed.revision
         seen = (await self._plane.node.state()).revision
         yield wire.Event(revision=seen, type=wire.EVENT_TYPE_BOOKMARK)
         while True:
             moved = await level.wait_above(seen, BOOKMARK_INTERVAL_S)
             if level.closed:
-                raise NotReadyError("this router is stopping; watch another one")
+                raise NotReadyError("this router is stopping; reconnect to another router")
             if moved:
                 state = await self._plane.node.state()
                 changes, revision = state.changes_since(seen), state.revision
                 if changes is None:
                     raise FellBehindError(
-                        f"changes since revision {seen} are no longer kept; list, then watch again"
+                        f"changes since revision {seen} are no longer available; list the "
+                        "resources again and start a new watch"
                     )
                 for change in changes:
                     event = status.event_of(change)
                     if event is not None and status.concerns(event, request):
                         yield event
-                seen = revision  # The last entries may have changed nothing that is told.
+                seen = revision  # The last entries may not have produced any event.
             else:
                 yield wire.Event(revision=seen, type=wire.EVENT_TYPE_BOOKMARK)

@@ -1,10 +1,11 @@
-"""`Seek`: where the partitions of a source are read on, by an operator's word.
+"""`Seek`: moves the committed positions of a source's partitions.
 
-What for: a source has forgotten the records at the committed position, a file is to be read once
-more, a stretch that nobody wants is skipped. What was committed is replaced under the next terms,
-so neither an owner that still reads nor a late commit can undo it. In the same step the end of
-input is taken back from the stages behind the source, and those that need nothing of a database
-that is gone take another one. With `reset_state`, that step also empties downstream state.
+An operator seeks to replay a file, to skip unwanted records, or because the source no longer has
+the records at the committed position. The new positions get new terms, so neither a current owner
+nor a late commit can overwrite them.
+
+The same batch clears the end of input for the downstream stages, and lets stages that need nothing
+from a lost database switch to a new one. With `reset_state`, it also empties downstream state.
 """
 
 from __future__ import annotations
@@ -36,12 +37,12 @@ _OFFSET_BYTES = 8
 
 
 async def seek(plane: ControlPlane, request: wire.SeekRequest) -> wire.SeekResponse:
-    """Answer a `SeekRequest` on the leader.
+    """Handle a `SeekRequest` on the leader.
 
     Raises:
-        InvalidRequestError: the request does not say which partition or position it means.
-        NotFoundError: there is no such pipeline, source or partition.
-        RefusedError: a router, a sidecar or the caller runs a release that is too old for it.
+        InvalidRequestError: The partition or position is ambiguous.
+        NotFoundError: The pipeline, source or partition does not exist.
+        RefusedError: A router, a sidecar or the caller runs a release that is too old.
     """
     state = await plane.leader_state()
     record = pipeline_record(state, request.namespace, request.name)
@@ -61,8 +62,8 @@ async def seek(plane: ControlPlane, request: wire.SeekRequest) -> wire.SeekRespo
         seeks = [_seek(request, before[0], stable)]
     else:
         raise InvalidRequestError(
-            f"stage {stage!r} has {len(chosen)} partitions, and a position is one partition's own;"
-            f" say which: {', '.join(one.partition for one in chosen[:10])}"
+            f"stage {stage!r} has {len(chosen)} partitions, but a position applies to only one; "
+            f"choose one of: {', '.join(one.partition for one in chosen[:10])}"
         )
     outcome = SeekEffects(state, record, stage, seeks)
     effects = effect_messages(outcome.effects(reset_state=request.reset_state))
@@ -85,7 +86,7 @@ async def seek(plane: ControlPlane, request: wire.SeekRequest) -> wire.SeekRespo
 
 
 def _check_caller(record: PipelineRecord, request: wire.SeekRequest) -> None:
-    """Stop the checkpoints of an earlier CLI, which looks for state under a stage's current ID."""
+    """Reject checkpoints by an earlier CLI, which looks for state under a stage's current ID."""
     may_be_checkpoint = request.dry_run or request.positions
     if may_be_checkpoint and not request.knows_storage_ids and storage_ids_in_use(record):
         raise RefusedError(
@@ -98,11 +99,14 @@ def _source(record: PipelineRecord, asked: str) -> str:
     pipeline = model.Pipeline.parse(record.manifest)
     sources = [one.id for one in pipeline.stages if one.kind is model.ServiceKind.SOURCE]
     if asked and asked not in sources:
-        raise NotFoundError(f"pipeline {record.pipeline_id!r} has the sources {', '.join(sources)}")
+        raise NotFoundError(
+            f"pipeline {record.pipeline_id!r} has no source {asked!r}; its sources are "
+            f"{', '.join(sources)}"
+        )
     if not asked and len(sources) > 1:
         raise InvalidRequestError(
-            f"pipeline {record.pipeline_id!r} has more than one source;"
-            f" say which: {', '.join(sources)}"
+            f"pipeline {record.pipeline_id!r} has more than one source; choose one of: "
+            f"{', '.join(sources)}"
         )
     return asked or sources[0]
 
@@ -113,8 +117,7 @@ def _partitions(
     known = {one.partition: one for one in state.partitions_of(pipeline_id, stage)}
     if not known:
         raise NotFoundError(
-            f"stage {stage!r} has no partitions that could be read again: it has never run, or its"
-            " records are pushed"
+            f"stage {stage!r} has no partitions to seek: it has never run, or it is a push source"
         )
     for name in asked:
         if name not in known:
@@ -125,7 +128,7 @@ def _partitions(
 
 
 def _position(state: RouterState, partition: PartitionOwner) -> checkpoint_pb2.Position:
-    """Where a partition stands."""
+    """Return the current position of a partition."""
     key = (partition.pipeline_id, partition.stage, partition.partition)
     record = state.positions.get(key)
     if record is not None:
@@ -140,14 +143,14 @@ def _position(state: RouterState, partition: PartitionOwner) -> checkpoint_pb2.P
 
 
 def _stable_offsets(state: RouterState, pipeline_id: str, stage: str) -> bool | None:
-    """Whether the source has promised stable offsets; None: none of its instances runs."""
+    """Return whether the source declares stable offsets, or None if it has no instances."""
     instances = instances_of(state, pipeline_id)
     said = (one.service.stable_offsets for one in instances if one.stage == stage)
     return next(said, None)
 
 
 def _seek_to(saved: checkpoint_pb2.Position) -> PartitionSeek:
-    """What a position means that was told once, and is given back."""
+    """Convert a previously reported position to a seek."""
     if not saved.HasField("position"):
         return PartitionSeek(partition=saved.partition)
     return PartitionSeek(partition=saved.partition, position=saved.position, ordinal=saved.ordinal)
@@ -156,17 +159,17 @@ def _seek_to(saved: checkpoint_pb2.Position) -> PartitionSeek:
 def _seek(
     request: wire.SeekRequest, before: checkpoint_pb2.Position, stable: bool | None
 ) -> PartitionSeek:
-    """What a given offset or position means for a source.
+    """Convert the request's offset or position to a seek.
 
     Raises:
-        InvalidRequestError: the source counts otherwise.
+        InvalidRequestError: The source uses the other kind of position.
     """
     if request.WhichOneof("to") == "offset":
         if stable is False:
             raise InvalidRequestError(
-                f"source {before.stage!r} has no stable offsets, so a number means nothing to it;"
-                " give a position as it has written it (with conveyor-sdk"
-                f" j[{request.offset}]), or the beginning"
+                f"source {before.stage!r} has no stable offsets, so it cannot seek to a number; "
+                "give a position in the source's own format (with conveyor-sdk "
+                f"j[{request.offset}]), or seek to the beginning"
             )
         position, ordinal = request.offset.to_bytes(_OFFSET_BYTES, "big"), request.offset
     else:
@@ -174,7 +177,8 @@ def _seek(
         if stable:
             if len(position) != _OFFSET_BYTES:
                 raise InvalidRequestError(
-                    f"source {before.stage!r} has stable offsets; give the number of the next one"
+                    f"source {before.stage!r} has stable offsets; give the number of the next "
+                    "offset to read"
                 )
             ordinal = int.from_bytes(position, "big")
     return PartitionSeek(partition=before.partition, position=position, ordinal=ordinal)

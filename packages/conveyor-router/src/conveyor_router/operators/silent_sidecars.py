@@ -1,4 +1,4 @@
-"""Finds the sidecars whose part in a pipeline's status is stale or missing."""
+"""Finds the sidecars whose contribution to a pipeline's status is stale or missing."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from conveyor_router.control_plane import ControlPlane
 
 
 class SilentSidecars:
-    """The silent sidecars at one moment, found once for all pipelines."""
+    """The sidecars without a current report, computed once for all pipelines."""
 
     def __init__(self, plane: ControlPlane, state: RouterState) -> None:
         self._state = state
         self._silent_ms: dict[str, int | None] = {}
         self._letters: defaultdict[str, dict[str, int]] = defaultdict(dict)
-        """By pipeline and sidecar."""
+        """Dead letter counts, by pipeline and sidecar."""
         now_ms, limit_ms = plane.now_ms(), SILENT_SHARE * plane.options.sidecar_lease_ms
         reports = {name: plane.counters.report(name) for name in state.sidecars}
         for name, report in reports.items():
@@ -32,7 +32,7 @@ class SilentSidecars:
                     self._letters[held.pipeline][name] = held.records
 
     def of(self, pipeline: str) -> list[SilentSidecar]:
-        """Return those that run stages of a pipeline or hold its dead letters."""
+        """Return the silent sidecars that run a pipeline's stages or hold its dead letters."""
         if not self._silent_ms:
             return []
         stages: defaultdict[str, set[str]] = defaultdict(set)

@@ -1,4 +1,4 @@
-"""What `ClusterStatus`, `Audit` and `WatchEvents` show."""
+"""Builds the responses of `ClusterStatus`, `Audit` and `WatchEvents`."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ EVENT_KINDS: dict[Table, str] = {
     Table.PARTITIONS: "Partition",
     Table.GROUPS: "Group",
 }
-"""Kinds of events by table; documents have their own kinds, and the other tables make none."""
+"""The event kind for each table. Documents use their own kind, and other tables have no events."""
 
 
 LOOKED_AT_PER_EVENT = 20
-"""Changes, for each of the newest events: most are about instances and partitions."""
+"""The number of changes scanned per requested event. Most concern instances and partitions."""
 
 
 def cluster_status(
     plane: ControlPlane, state: RouterState, request: wire.ClusterStatusRequest
 ) -> wire.ClusterStatusResponse:
-    """Return how this router sees the cluster."""
+    """Return this router's view of the cluster."""
     node, status = plane.node, plane.node.status()
     leader, options = node.leader_member, plane.options
     vitals = own_vitals(options.data_dir, options.credentials, {})
@@ -100,10 +100,10 @@ def _sees(state: RouterState, sidecar_id: str) -> bool:
 def audit(
     plane: ControlPlane, state: RouterState, request: wire.AuditRequest
 ) -> wire.AuditResponse:
-    """Return the history of a pipeline's edges.
+    """Return the audit history of a pipeline's edges.
 
     Raises:
-        NotFoundError: there is none of this name; the message names the nearest.
+        NotFoundError: The pipeline does not exist.
     """
     record = pipeline_record(state, request.namespace, request.name)
     pipeline_id = record.pipeline_id
@@ -119,7 +119,7 @@ def audit(
         spans=audit_spans(plane, pipeline_id, pipeline, from_ms),
     )
     reported = {span.edge for span in answer.spans}
-    if state.instances_of(pipeline_id):  # it runs, so silence proves nothing
+    if state.instances_of(pipeline_id):  # It is running, so missing reports mean unverified.
         answer.spans.extend(
             wire.AuditSpan(
                 edge=edge.id,
@@ -137,7 +137,7 @@ def audit(
 def audit_spans(
     plane: ControlPlane, pipeline_id: str, pipeline: model.Pipeline, since_ms: int
 ) -> list[wire.AuditSpan]:
-    """Return what the ledger says of a pipeline's stages and edges since a moment."""
+    """Return the audit spans of a pipeline's stages and edges since `since_ms`."""
     silence_ms = plane.options.sidecar_lease_ms
     return [
         wire.AuditSpan(
@@ -159,7 +159,7 @@ def audit_spans(
 
 
 def _places(pipeline: model.Pipeline) -> list[str]:
-    """Return where accounts are kept, in the order in which records pass: stages and edges."""
+    """Return the stages and edges that have accounts, in topological order."""
     found: list[str] = []
     for stage in model.Graph.of(pipeline).order():
         if pipeline.stage(stage).kind is not model.ServiceKind.SOURCE:
@@ -169,10 +169,10 @@ def _places(pipeline: model.Pipeline) -> list[str]:
 
 
 def pipeline_record(state: RouterState, namespace: str, name: str) -> PipelineRecord:
-    """Return a pipeline by its names; an empty namespace is the default one.
+    """Return a pipeline by namespace and name. An empty namespace means `default`.
 
     Raises:
-        NotFoundError: there is none of this name; the message names the nearest.
+        NotFoundError: It does not exist. The message suggests the most similar name.
     """
     pipeline_id = f"{namespace or model.DEFAULT_NAMESPACE}/{name}"
     record = state.pipelines.get(pipeline_id)
@@ -185,8 +185,9 @@ def pipeline_record(state: RouterState, namespace: str, name: str) -> PipelineRe
 
 
 def newest_events(state: RouterState, namespace: str, count: int) -> list[wire.Event]:
-    """Return the last events that a watcher of a namespace would have had, the newest first; empty
-    is all. Which partitions and instances moved is left out: `conveyor get assignments` has it.
+    """Return the latest events of a namespace (all if empty), newest first.
+
+    Partition and instance events are omitted; `conveyor get assignments` shows those.
     """
     request = wire.WatchEventsRequest(namespace=namespace)
     events = map(event_of, state.newest_changes(count * LOOKED_AT_PER_EVENT))
@@ -200,7 +201,7 @@ def newest_events(state: RouterState, namespace: str, count: int) -> list[wire.E
 
 
 def event_of(change: Change) -> wire.Event | None:
-    """Return the event for a change, or None if watchers are not told of it."""
+    """Return the event for a change, or None if the change has no event."""
     parts = (change.key,) if isinstance(change.key, str) else tuple(map(str, change.key))
     if change.table is Table.MANIFESTS:
         return _event(change, parts[0], "/".join(parts[1:]))
@@ -225,7 +226,7 @@ def _event(change: Change, kind: str, name: str) -> wire.Event:
 
 
 def concerns(event: wire.Event, request: wire.WatchEventsRequest) -> bool:
-    """Tell whether a watcher asked for this event."""
+    """Return whether an event matches a watch request."""
     if request.kind and event.kind != request.kind:
         return False
     if not request.namespace and not request.name:

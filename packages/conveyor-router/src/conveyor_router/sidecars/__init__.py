@@ -1,1 +1,1 @@
-"""What sidecars tell and are told: registrations, heartbeats, positions, their tables."""
+"""The services for sidecars: registrations, heartbeats, positions and routing tables."""

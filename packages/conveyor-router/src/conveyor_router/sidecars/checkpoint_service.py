@@ -1,7 +1,6 @@
-"""`CheckpointService`: how far the source partitions are done.
+"""The `CheckpointService`, which stores the committed positions of source partitions.
 
-A commit of an old owner is no error of the call but the answer to one item (`FENCED`): the others
-of the same request count.
+A commit from a former owner gets the result `FENCED`. The other commits in the request still apply.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ _OUTCOMES = {
 
 
 class CheckpointServicer(CheckpointServiceServicer):
-    """Commits go through the leader's committer, reads come from the leader's state."""
+    """Serves `CheckpointService` on the leader."""
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane = plane
@@ -31,11 +30,11 @@ class CheckpointServicer(CheckpointServiceServicer):
     async def CommitPositions(  # noqa: N802
         self, request: wire.CommitPositionsRequest, context: Context
     ) -> wire.CommitPositionsResponse:
-        """Record positions; answers each item."""
+        """Commit positions, and return a result for each."""
         self._plane.require_leading()
         if len(request.commits) > COMMITS_MAX:
             raise InvalidRequestError(
-                f"{len(request.commits)} commits in one request; the most is {COMMITS_MAX}"
+                f"the request has {len(request.commits)} commits; the limit is {COMMITS_MAX}"
             )
         commits = [commit_of(message) for message in request.commits]
         if not commits:
@@ -48,7 +47,7 @@ class CheckpointServicer(CheckpointServiceServicer):
     async def GetPositions(  # noqa: N802
         self, request: wire.GetPositionsRequest, context: Context
     ) -> wire.GetPositionsResponse:
-        """Return what is recorded of a pipeline's partitions."""
+        """Return the committed positions of a pipeline's partitions."""
         state = await self._plane.leader_state()
         if request.pipeline not in state.pipelines:
             raise NotFoundError(f"there is no pipeline {request.pipeline!r} (namespace/name)")

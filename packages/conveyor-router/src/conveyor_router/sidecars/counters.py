@@ -1,13 +1,14 @@
-"""What the sidecars' heartbeats say of stages, in the leader's memory.
+"""The stage counters from the sidecars' heartbeats, kept in the leader's memory.
 
-Counters are cumulative since a sidecar's boot and never enter the log. The last report of each
-boot is kept; when a sidecar comes back with another boot, what it had counted before is folded
-into the past of its stages, so the total of a stage only grows while this router leads. What can be
-missing is what nobody could say any more: the last moments of a sidecar that was killed, and the
-past of those that had ended before this router led. `counted_since` tells from when on everything
-is counted. Rates are taken here
-too, between two heartbeats of one boot, because only here is it known when a count was reported.
-All of it is bounded by sidecars times stages.
+Counters are cumulative since a sidecar's boot and are not written to the log. The leader keeps the
+last report of each boot. When a sidecar restarts, its old counts are folded into a per-stage total,
+so totals only grow during one leadership.
+
+Two things can be missing: the last moments of a killed sidecar, and sidecars that exited before
+this router became the leader. `counted_since` returns the time from which the counts are complete.
+
+Rates are computed here, between two heartbeats of one boot, because only the leader knows when a
+count arrived. Memory is bounded by sidecars times stages.
 """
 
 from __future__ import annotations
@@ -31,22 +32,22 @@ from conveyor_router.sidecars.vitals import HeardVitals
 from conveyor_sdk.wire.frame_pb2 import WATERMARK_STATUS_ACTIVE, WATERMARK_STATUS_IDLE
 
 REPORTS_MAX = 100_000
-"""Stage reports kept in all; above it a heartbeat's counters are ignored (its lease is not)."""
+"""The limit on stored stage reports. Further counters are ignored, but leases are still renewed."""
 
 RATE_INTERVAL_MIN_MS = 1_000
-"""Heartbeats that follow each other faster are measured together."""
+"""Heartbeats that are closer together are combined into one measurement."""
 
 RATE_AGE_MAX_MS = 30_000
-"""An older rate says nothing of the present."""
+"""Older rates are considered unknown."""
 
 RATE_RECORDS_MIN = 3
 """With fewer records per heartbeat, the rate is the average over the recent window."""
 
 REMOVED_SHOWN_MS = 3_600_000
-"""For so long status names a removed sidecar that held dead letters."""
+"""How long the status lists a removed sidecar that held dead letters."""
 REMOVED_MAX = 1_000
 
-# What counts up; the other fields describe the moment and end with their boot.
+# The cumulative fields. The others are gauges, which are discarded when their boot ends.
 _SUMMED = (
     "records_in",
     "records_out",
@@ -94,7 +95,7 @@ class SidecarReport:
     _measured: dict[_StageKey, int] = field(default_factory=dict)
 
     def measure(self, now_ms: int) -> None:
-        """Take the rates since the last measurement, if that is long enough ago."""
+        """Update the rates, if enough time has passed since the last measurement."""
         passed_ms = RATE_INTERVAL_MIN_MS if self.measured_ms is None else now_ms - self.measured_ms
         if passed_ms < RATE_INTERVAL_MIN_MS:
             return
@@ -107,7 +108,7 @@ class SidecarReport:
         self.measured_ms, self._measured, self._interval_ms = now_ms, counted, passed_ms
 
     def rate(self, key: _StageKey) -> float:
-        """Return a stage's records per second; it is not zero between two records or batches."""
+        """Return a stage's records per second, averaged so that gaps do not read as zero."""
         latest = self.rates[key]
         sparse = RATE_RECORDS_MIN * 1_000 / self._interval_ms
         recent = None if latest >= sparse else self.recent.counts(key, self.stages[key])
@@ -126,10 +127,10 @@ class SidecarReport:
         self.recent.forget(key)
 
     def open_of(self, pipeline: str) -> int:
-        """Return how many records of a pipeline the sidecar holds, as far as it says; ended ones
-        whose position is not committed count.
+        """Return how many records of a pipeline are unacknowledged or uncommitted.
 
-        A sidecar that is loaded without saying by which stage may hold some of any pipeline.
+        A sidecar that reports load without attributing it to a stage may hold records of any
+        pipeline.
         """
         unexplained = self.load > 0 and not any(one.open_records for one in self.stages.values())
         own = sum(
@@ -140,13 +141,13 @@ class SidecarReport:
         return own or int(unexplained)
 
     def has_released(self, pipeline: str, stage: str, partition: str) -> bool:
-        """Return whether the sidecar says that nothing is left of a partition that it drains."""
+        """Return whether the sidecar reports that a draining partition has no records left."""
         counters = self.stages.get((pipeline, stage))
         return counters is not None and partition in counters.released
 
 
 class CountersBook:
-    """The reports of all sidecars, and the past of the boots that are gone."""
+    """The latest reports of all sidecars, and the totals of their earlier boots."""
 
     def __init__(self) -> None:
         self._reports: dict[str, SidecarReport] = {}
@@ -158,7 +159,7 @@ class CountersBook:
         self.since_ms = 0
 
     def restart(self, now_ms: int) -> None:
-        """Forget everything: this router begins to lead now."""
+        """Discard everything, because this router has just become the leader."""
         self._reports.clear()
         self._of_stage.clear()
         self._past.clear()
@@ -170,7 +171,7 @@ class CountersBook:
     def take(
         self, heartbeat: SidecarHeartbeatRequest, now_ms: int, wall_ms: int = 0
     ) -> SidecarReport:
-        """Take in a heartbeat that came at `now_ms`, which was `wall_ms` in Unix time."""
+        """Store a heartbeat that arrived at monotonic time `now_ms` and Unix time `wall_ms`."""
         report = self._reports.get(heartbeat.sidecar_id)
         if report is None or report.boot_id != heartbeat.boot_id:
             self._fold(heartbeat.sidecar_id, report, wall_ms)
@@ -185,7 +186,7 @@ class CountersBook:
         named = {(one.pipeline, one.stage): one for one in heartbeat.stages}
         for key, ended in report.stages.items():
             if key not in named:
-                # The stage runs here no more: what it counted stays, what was open is not.
+                # The stage no longer runs here. Keep its counters and clear its gauges.
                 for name in (*_MOMENTARY, *_OLDEST):
                     setattr(ended, name, 0)
                 ended.ClearField("released")
@@ -202,13 +203,13 @@ class CountersBook:
         return report
 
     def leave(self, sidecar_id: str) -> None:
-        """A sidecar takes its leave: its last heartbeat has said all that it will have counted."""
+        """Mark a sidecar's last heartbeat as final, because it is shutting down gracefully."""
         report = self._reports.get(sidecar_id)
         if report is not None:
             report.said_all = True
 
     def forget(self, sidecar_ids: Iterable[str], wall_ms: int = 0) -> None:
-        """Fold the reports of sidecars that are gone at `wall_ms`."""
+        """Fold the reports of sidecars that were removed at `wall_ms` into the totals."""
         for sidecar_id in sidecar_ids:
             report = self._reports.pop(sidecar_id, None)
             self._fold(sidecar_id, report, wall_ms)
@@ -225,17 +226,17 @@ class CountersBook:
         return {name: one for name, one in self._removed.items() if one.heard_ms > since_ms}
 
     def counted_since(self, pipeline: str, created_ms: int) -> tuple[int, bool]:
-        """Return since when all that a pipeline handles is counted, and whether that is all ever.
+        """Return since when a pipeline's counts are complete, and whether that is its whole life.
 
         Args:
-            pipeline: Its id.
-            created_ms: When it was made, in Unix time as what is returned.
+            pipeline: The pipeline's ID.
+            created_ms: Its creation time. Both this and the result are Unix time.
         """
         since_ms = max(created_ms, self.since_ms, self._gaps.get(pipeline, 0))
         return since_ms, since_ms == created_ms
 
     def begin(self, pipeline: str) -> None:
-        """A pipeline is made: what an earlier one of its name has counted is not its own."""
+        """Discard the counts of an earlier pipeline with the same name."""
         for key in [key for key in self._of_stage if key[0] == pipeline]:
             for report in self._of_stage.pop(key).values():
                 report.forget(key)
@@ -247,7 +248,7 @@ class CountersBook:
     def keep_only(
         self, sidecar_ids: Iterable[str], pipelines: Iterable[str], wall_ms: int = 0
     ) -> None:
-        """Fold sidecars that are not among `sidecar_ids`; drop the past of other pipelines."""
+        """Fold the sidecars that are not in `sidecar_ids`, and drop deleted pipelines' totals."""
         known, running = set(sidecar_ids), set(pipelines)
         gone = [sidecar_id for sidecar_id in self._reports if sidecar_id not in known]
         self.forget(gone, wall_ms)
@@ -257,11 +258,11 @@ class CountersBook:
             del self._gaps[pipeline]
 
     def report(self, sidecar_id: str) -> SidecarReport | None:
-        """Return the last heartbeat of a sidecar since this router leads."""
+        """Return the last heartbeat that this leader received from a sidecar."""
         return self._reports.get(sidecar_id)
 
     def redriven(self) -> frozenset[str]:
-        """Return the pipelines whose dead letters are being sent again."""
+        """Return the pipelines that have a redrive in progress."""
         return frozenset(
             held.pipeline
             for report in self._reports.values()
@@ -270,7 +271,7 @@ class CountersBook:
         )
 
     def dead_letters_kept(self) -> Counter[str]:
-        """Return how many dead letters sidecars keep of each pipeline."""
+        """Return the number of stored dead letters of each pipeline."""
         kept: Counter[str] = Counter()
         for report in self._reports.values():
             for held in report.dead_letters:
@@ -278,12 +279,12 @@ class CountersBook:
         return kept
 
     def at(self, sidecar_id: str, pipeline: str, stage: str) -> StageCounters | None:
-        """Return what a sidecar counted for a stage since its boot."""
+        """Return a stage's counters on one sidecar, since its boot."""
         report = self._reports.get(sidecar_id)
         return None if report is None else report.stages.get((pipeline, stage))
 
     def total(self, pipeline: str, stage: str) -> StageCounters:
-        """Return what a stage counted since `since_ms`, all sidecars and boots together."""
+        """Return a stage's counters since `since_ms`, summed over all sidecars and boots."""
         total = StageCounters(pipeline=pipeline, stage=stage)
         said: list[StageWatermark] = []
         trouble = -1
@@ -306,7 +307,7 @@ class CountersBook:
         return total
 
     def rate(self, pipeline: str, stage: str, now_ms: int) -> float | None:
-        """Return how many records a second go into a stage; None if that is not known yet."""
+        """Return a stage's input rate in records per second, or None if it is not known yet."""
         key = pipeline, stage
         rates = [
             report.rate(key) for report in self._current_on(key, now_ms) if key in report.rates
@@ -314,7 +315,7 @@ class CountersBook:
         return sum(rates) if rates else None
 
     def recent(self, pipeline: str, stage: str, now_ms: int) -> RecentCounts | None:
-        """Return what a stage has counted in about the last minute; None if that is not known."""
+        """Return a stage's counts over about the last minute, or None if they are unknown."""
         key = pipeline, stage
         total: RecentCounts | None = None
         for report in self._current_on(key, now_ms):
@@ -327,7 +328,7 @@ class CountersBook:
         return total
 
     def _current_on(self, key: _StageKey, now_ms: int) -> list[SidecarReport]:
-        """The reports on a stage that are recent enough for rates."""
+        """Return the reports on a stage that are recent enough for rates."""
         return [
             report
             for report in self._reports_on(*key)
@@ -335,7 +336,7 @@ class CountersBook:
         ]
 
     def _reports_on(self, pipeline: str, stage: str) -> Collection[SidecarReport]:
-        """The reports that say something of a stage."""
+        """Return the reports that include a stage."""
         return self._of_stage.get((pipeline, stage), {}).values()
 
     def _fold(self, sidecar_id: str, report: SidecarReport | None, wall_ms: int) -> None:
@@ -355,7 +356,7 @@ class CountersBook:
 
 
 def _together(said: Sequence[StageWatermark]) -> StageWatermark:
-    """How far a stage is: as the last of its sidecars that is waited for, else as the first."""
+    """Return the minimum of the active watermarks, or the maximum if none is active."""
     waited = [one for one in said if one.status == WATERMARK_STATUS_ACTIVE]
     if waited:
         return min(waited, key=_event_time)
@@ -367,7 +368,7 @@ def _together(said: Sequence[StageWatermark]) -> StageWatermark:
 
 
 def _event_time(watermark: StageWatermark) -> tuple[bool, int]:
-    """What is not known yet is before everything."""
+    """Return a sort key in which an unknown watermark comes first."""
     return watermark.HasField("event_time"), watermark.event_time.ToNanoseconds()
 
 

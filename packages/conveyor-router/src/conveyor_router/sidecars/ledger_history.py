@@ -1,21 +1,20 @@
-"""What the ledger has found, edge by edge and span by span, in the leader's memory.
+"""The audit history of each edge, kept in the leader's memory.
 
-What for. Each sidecar compares the accounts of its lanes with those of the consumers as the records
-flow, and reports the sums of each edge with its heartbeats. Here the sums become a history: for a
-span of time an edge was *balanced* (all that was sent was received, as the accounts of both ends
-agree), *unbalanced* (they do not), or *unverified* (nobody can say). A time is judged only when
-nothing that was sent in it is still under way, so a span never changes its verdict. Neighbours of
-one verdict grow together: a quiet hour is one row.
+Each sidecar continuously compares the accounts of its lanes with those of the consumers, and
+reports the sums per edge in its heartbeats. This module turns the sums into time spans that are
+*balanced* (both ends agree that everything sent was received), *unbalanced* (they disagree) or
+*unverified*. A span gets its verdict only when none of its records is still in flight, so verdicts
+never change. Adjacent spans with the same verdict are merged.
 
-Stages have accounts, too, under their own names: what came into one has left it in a way that is
-counted, or is still there.
+Stages have accounts too, under their own names: every record that entered a stage has either left
+in a counted way or is still there.
 
-What nobody counted is said to be unverified: what a sidecar sent last before its end, what it is
-sending while nothing is heard of it, and what has been under way for long. A new leader begins with
-an empty book. Sums are cumulative since a sidecar's boot, so the first heartbeat tells it where it
-takes up, and an imbalance from before is shown again: nothing that was found is forgotten.
+A span is unverified if it covers the last records before a sidecar died, a sidecar that is not
+reporting, or records that have been in flight for a long time. A new leader starts with an empty
+history. Because the sums are cumulative since a sidecar's boot, its first heartbeat sets the
+baseline and shows any earlier imbalance again.
 
-Everything is bounded: `SPANS_MAX` spans of each of `EDGES_MAX` edges; the oldest go first.
+The history is limited to `SPANS_MAX` spans for each of `EDGES_MAX` edges, and the oldest go first.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from itertools import islice
 from conveyor_grpc.wire.sidecar_pb2 import EdgeAccount, SidecarHeartbeatRequest
 
 SPAN_MAX_MS = 300_000
-"""A longer span is cut, so that a question about the last hour can be answered."""
+"""Spans are split at this length, so that queries for a recent period stay accurate."""
 SPANS_MAX = 300
 EDGES_MAX = 2_000
 _NEIGHBOURS = 16
@@ -38,7 +37,7 @@ _Edge = tuple[str, str]
 
 
 class SpanVerdict(IntEnum):
-    """What can be said of a span; the numbers are those of the message."""
+    """The verdict on a span. The values match `AuditVerdict`."""
 
     BALANCED = 1
     UNVERIFIED = 2
@@ -47,7 +46,7 @@ class SpanVerdict(IntEnum):
 
 @dataclass(slots=True)
 class Span:
-    """A time in which an edge came to one verdict; times are wall milliseconds.
+    """A period in which an edge had one verdict. Times are Unix milliseconds.
 
     Counts are records; see `EdgeAccount` in `sidecar.proto`.
     """
@@ -64,7 +63,7 @@ class Span:
     given_up: int = 0
 
     def take(self, later: Span) -> None:
-        """Grow over a later span of the same verdict."""
+        """Merge a later span with the same verdict into this one."""
         self.from_ms = min(self.from_ms, later.from_ms)
         self.to_ms = max(self.to_ms, later.to_ms)
         for name in ("sent", "confirmed", "returned", "missing", "surplus", "given_up"):
@@ -73,7 +72,7 @@ class Span:
 
 @dataclass(slots=True)
 class _Report:
-    """The last heartbeat of a sidecar; of each edge also until when it is judged, and by what."""
+    """A sidecar's last heartbeat, and for each edge the time and account of its last verdict."""
 
     boot_id: str
     at_ms: int
@@ -82,18 +81,18 @@ class _Report:
 
 
 class AuditBook:
-    """The history of all edges since this router leads."""
+    """The history of all edges since this router became the leader."""
 
     def __init__(self) -> None:
         self._reports: dict[str, _Report] = {}
         self._spans: dict[_Edge, deque[Span]] = {}
         self._unbalanced: dict[_Edge, int] = {}
-        """Until when edges did not balance that ever did not."""
+        """The end of the last imbalance, for each edge that has had one."""
         self._of_edge: defaultdict[_Edge, set[str]] = defaultdict(set)
         self.since_ms = 0
 
     def restart(self, now_ms: int) -> None:
-        """Forget everything: this router begins to lead now."""
+        """Discard everything, because this router has just become the leader."""
         self._reports.clear()
         self._spans.clear()
         self._unbalanced.clear()
@@ -101,17 +100,17 @@ class AuditBook:
         self.since_ms = now_ms
 
     def take(self, heartbeat: SidecarHeartbeatRequest, now_ms: int, booted_ms: int) -> list[str]:
-        """Take in a heartbeat; return what it says of new imbalances.
+        """Store a heartbeat, and return descriptions of any new imbalances.
 
         Args:
-            heartbeat: What came.
-            now_ms: The wall time.
-            booted_ms: When this boot of the sidecar registered; what it counted before this router
-                began to lead is no part of the history.
+            heartbeat: The heartbeat.
+            now_ms: The current Unix time.
+            booted_ms: When this boot of the sidecar registered. Counts from before this leadership
+                are excluded from the history.
         """
         old = self._reports.get(heartbeat.sidecar_id)
         if old is not None and old.boot_id != heartbeat.boot_id:
-            self._end(heartbeat.sidecar_id, now_ms, "began anew")
+            self._end(heartbeat.sidecar_id, now_ms, "restarted")
             old = None
         edges = {(one.pipeline, one.edge): one for one in heartbeat.edges}
         report = _Report(heartbeat.boot_id, now_ms, edges)
@@ -138,7 +137,7 @@ class AuditBook:
         return found
 
     def _beginning(self, account: EdgeAccount, booted_ms: int) -> EdgeAccount:
-        """What a sidecar had counted when this history began, as far as nothing was wrong."""
+        """Return a sidecar's baseline account, without errors so that they are reported again."""
         before = EdgeAccount()
         if booted_ms < self.since_ms:
             before.CopyFrom(account)
@@ -146,7 +145,10 @@ class AuditBook:
         return before
 
     def leave(self, sidecar_id: str, now_ms: int) -> None:
-        """A sidecar leaves in order: its last heartbeat said all, if nothing was under way then."""
+        """Close the accounts of a sidecar that shut down gracefully.
+
+        Its last heartbeat is complete for each edge that had no records in flight.
+        """
         report = self._reports.get(sidecar_id)
         if report is None:
             return
@@ -155,19 +157,19 @@ class AuditBook:
             if account.sent == settled:
                 self._no_more(sidecar_id, [edge])
                 del report.edges[edge]
-        self._end(sidecar_id, now_ms, "left with records under way")
+        self._end(sidecar_id, now_ms, "left with records in flight")
 
     def keep_only(
         self, sidecar_ids: Collection[str], pipelines: Collection[str], now_ms: int
     ) -> None:
-        """Close the accounts of sidecars that are gone; drop the history of other pipelines."""
+        """Close the accounts of removed sidecars, and drop the history of deleted pipelines."""
         for sidecar_id in [one for one in self._reports if one not in sidecar_ids]:
             self._end(sidecar_id, now_ms, "vanished")
         for edge in [edge for edge in self._spans if edge[0] not in pipelines]:
             self._forget(edge)
 
     def total(self, pipeline: str, edge: str) -> EdgeAccount:
-        """Return the sums of an edge over all sidecars' present boots."""
+        """Return an edge's account, summed over the current boots of all sidecars."""
         total = EdgeAccount(pipeline=pipeline, edge=edge)
         accounts = [
             one.edges[pipeline, edge] for one in self._reports_on((pipeline, edge)).values()
@@ -181,12 +183,12 @@ class AuditBook:
                 setattr(total, name, getattr(total, name) + getattr(account, name))
             total.problem = account.problem or total.problem
             total.spill_refused = account.spill_refused or total.spill_refused
-            known = set(total.set_aside)  # producers with one opinion of an instance are one voice
+            known = set(total.set_aside)  # Several producers may report the same consumer.
             total.set_aside.extend([one for one in account.set_aside if one not in known])
         return total
 
     def unbalanced(self, since_ms: int) -> dict[str, list[str]]:
-        """Return the edges that did not balance since a moment, by pipeline."""
+        """Return the edges that were unbalanced after `since_ms`, by pipeline."""
         found: dict[str, list[str]] = {}
         for (pipeline, edge), until_ms in sorted(self._unbalanced.items()):
             if until_ms > since_ms:
@@ -196,14 +198,14 @@ class AuditBook:
     def spans(
         self, pipeline: str, edge: str, since_ms: int, now_ms: int, silence_ms: int
     ) -> list[Span]:
-        """Return the history of an edge since a moment, neighbours of one verdict as one.
+        """Return the history of an edge, with adjacent spans of the same verdict merged.
 
         Args:
-            pipeline: Id of the pipeline.
-            edge: Name of the edge.
-            since_ms: Spans that ended before are left out.
-            now_ms: The wall time.
-            silence_ms: What is not judged after so long is unverified for now.
+            pipeline: The pipeline's ID.
+            edge: The edge's name.
+            since_ms: Spans that ended before this time are omitted.
+            now_ms: The current Unix time.
+            silence_ms: A period without a verdict for this long is reported as unverified for now.
         """
         told = [one for one in self._spans.get((pipeline, edge), ()) if one.to_ms > since_ms]
         merged: list[Span] = []
@@ -216,30 +218,33 @@ class AuditBook:
             judged_ms = report.judged[edge][0]
             if now_ms - judged_ms <= silence_ms:
                 continue
-            reason = f"what sidecar {sidecar_id} sent is under way, and not confirmed yet"
+            reason = f"records from sidecar {sidecar_id} are in flight and not confirmed yet"
             if now_ms - report.at_ms > silence_ms:
-                reason = f"nothing is heard of sidecar {sidecar_id}, which works there"
+                reason = f"sidecar {sidecar_id}, which sends on this edge, is not reporting"
             yield Span(SpanVerdict.UNVERIFIED, judged_ms, now_ms, reason=reason)
 
     def _reports_on(self, edge: _Edge) -> dict[str, _Report]:
-        """The reports that have an account of an edge, by sidecar."""
+        """Return the reports that have an account of an edge, by sidecar."""
         return {one: self._reports[one] for one in sorted(self._of_edge.get(edge, ()))}
 
     def _no_more(self, sidecar_id: str, edges: Iterable[_Edge]) -> None:
-        """A sidecar has no account of these edges any more."""
+        """Remove a sidecar from the index of these edges."""
         for edge in edges:
             self._of_edge[edge].discard(sidecar_id)
             if not self._of_edge[edge]:
                 del self._of_edge[edge]
 
     def _end(self, sidecar_id: str, now_ms: int, how: str) -> None:
-        """A boot of a sidecar is over, and its accounts with it."""
+        """Close the accounts of a sidecar's boot."""
         report = self._reports.pop(sidecar_id)
         self._no_more(sidecar_id, report.edges)
         for edge, account in report.edges.items():
             if not account.lanes:
-                continue  # it had stopped sending on this edge, and said so
-            reason = f"sidecar {sidecar_id} {how}: nobody knows what became of what it sent last"
+                continue  # It reported that it had stopped sending on this edge.
+            reason = (
+                f"sidecar {sidecar_id} {how}: the outcome of the last records that it sent is "
+                "unknown"
+            )
             begin_ms = report.judged[edge][0]
             self._add(edge, Span(SpanVerdict.UNVERIFIED, begin_ms, now_ms, reason=reason))
 
@@ -259,8 +264,8 @@ class AuditBook:
 
 
 def _append(spans: MutableSequence[Span], span: Span, length_max_ms: int) -> None:
-    """Let a span grow over this one, if it says the same and they touch; else add it."""
-    for known in islice(reversed(spans), _NEIGHBOURS):  # sidecars report in turn
+    """Merge a span into a touching one with the same verdict and reason, or append it."""
+    for known in islice(reversed(spans), _NEIGHBOURS):  # The sidecars' reports interleave.
         same = (known.verdict, known.reason) == (span.verdict, span.reason)
         if same and span.from_ms <= known.to_ms and span.to_ms - known.from_ms <= length_max_ms:
             known.take(span)
@@ -284,7 +289,7 @@ _COUNTS = (
 
 
 def _span(before: EdgeAccount, now: EdgeAccount, from_ms: int, to_ms: int) -> Span:
-    """What two reports of one boot say of the time between them."""
+    """Return the span between two reports of one boot."""
     sent, confirmed, returned, missing, surplus, given_up = [
         max(0, getattr(now, name) - getattr(before, name))
         for name in ("sent", "confirmed", "returned", "missing", "surplus", "given_up")
@@ -294,7 +299,7 @@ def _span(before: EdgeAccount, now: EdgeAccount, from_ms: int, to_ms: int) -> Sp
         verdict, reason = SpanVerdict.UNBALANCED, now.problem
     elif now.unproven > before.unproven:
         verdict = SpanVerdict.UNVERIFIED
-        reason = f"the consumers gave no account of {now.unproven - before.unproven} records"
+        reason = f"the consumers did not account for {now.unproven - before.unproven} records"
     return Span(
         verdict, from_ms, to_ms, sent, confirmed, returned, missing, surplus, reason, given_up
     )

@@ -1,7 +1,7 @@
-"""What the stages of one sidecar have counted in about the last minute.
+"""The counts of one sidecar's stages over about the last minute.
 
-Two snapshots of the cumulative counters take turns as the start of the window, so memory does not
-depend on how often the sidecar sends heartbeats.
+Two snapshots of the cumulative counters alternate as the start of the window, so memory does not
+depend on the heartbeat rate.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from conveyor_grpc.wire.admin_pb2 import RecentCounts
 from conveyor_grpc.wire.sidecar_pb2 import StageCounters
 
 SNAPSHOT_INTERVAL_MS = 30_000
-"""The window is between one and two of these long."""
+"""The window spans between one and two of these intervals."""
 COUNTED = ("records_in", "records_out", "filtered", "dead_lettered", "dropped")
 
 StageKey = tuple[str, str]
@@ -37,9 +37,9 @@ class RecentWindow:
         self._updated_ms = 0
 
     def update(self, stages: Mapping[StageKey, StageCounters], now_ms: int) -> None:
-        """Take in the counters of a heartbeat."""
+        """Update the window with the counters of a heartbeat."""
         if self._snapshot_ms is not None and len(stages) > len(self._newer):
-            for key in stages.keys() - self._newer.keys():  # started since the last heartbeat
+            for key in stages.keys() - self._newer.keys():  # Started since the last heartbeat.
                 self._older[key] = self._newer[key] = _Snapshot(self._updated_ms)
         if self._snapshot_ms is None or now_ms - self._snapshot_ms >= SNAPSHOT_INTERVAL_MS:
             snapshots = {
@@ -56,7 +56,7 @@ class RecentWindow:
         self._newer.pop(key, None)
 
     def counts(self, key: StageKey, latest: StageCounters) -> RecentCounts | None:
-        """Return the counts up to the last heartbeat; None before the second one."""
+        """Return the counts up to the last heartbeat, or None before the second heartbeat."""
         start = self._older.get(key)
         if start is None or start.at_ms >= self._updated_ms:
             return None

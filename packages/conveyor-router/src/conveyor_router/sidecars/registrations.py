@@ -1,18 +1,19 @@
-"""Registrations of sidecars that come at the same time share log entries.
+"""Batches concurrent sidecar registrations into shared log entries.
 
-What for: a deployment, or routers that come back, let all sidecars register at one moment. The
-first registration is proposed at once; what comes while an entry is on its way, and for a pause
-after it, goes into the next one, in the order of arrival. Each sidecar has its own outcome, as if
-it had been alone. Each entry is told to all sidecars in the end, so the pause grows with their
-number: that work has a bounded share of the time, however many there are.
+After a deployment or a router outage, all sidecars register at once. The first registration is
+proposed immediately. Those that arrive during a proposal, or in the pause after it, go into the
+next entry in arrival order, and each still gets its own outcome. Every entry is eventually sent to
+all sidecars, so the pause grows with their number to bound that work.
 
-Rules kept: what is still being worked on is not done twice, so a registration that is repeated with
-the same words waits with the first one and keeps its place. Who waits here is alive, which the
-leader's memory is told. Entries are bounded in sidecars, services and bytes: an entry holds up
-everybody's heartbeats while it is applied, and watchers catch up by whole entries. A registration
-that the log would refuse is proposed by itself, because a batch is refused as a whole. Where
-not all routers are known to read what services say of their databases, it is recorded without that,
-and the sidecar is told to repeat it later.
+Invariants:
+
+- An identical repeated registration joins the pending one and keeps its place in the queue.
+- A queued registration counts as a heartbeat.
+- Entries are limited in sidecars, services and bytes, because applying one delays all heartbeats
+  and watchers catch up by whole entries.
+- A registration that would be rejected is proposed alone, because a batch is rejected as a whole.
+- Fields that some routers may be too old to read are omitted, and the sidecar is told to register
+  again later.
 """
 
 from __future__ import annotations
@@ -38,29 +39,29 @@ from conveyor_router.control_plane import ControlPlane
 PAUSE_PER_SIDECAR_S, PAUSE_MAX_S = 0.0002, 0.2
 SIDECARS_MAX, SERVICES_MAX = 128, 512
 BYTES_MAX = 256 * 1024
-"""Of the requests; what the log's JSON adds to them is bounded by their number."""
+"""Counts the requests. The log's JSON overhead is bounded by the number of requests."""
 WAITING_MAX = 10_000
 
 
 @dataclass(slots=True)
 class _Waiting:
-    """One registration with everybody who asked for it."""
+    """A queued registration, shared by all identical requests."""
 
     command: RegisterSidecar
     bytes: int
     answer: asyncio.Future[Outcome]
     context: contextvars.Context
-    """The trace of who asked first."""
+    """The trace context of the first request."""
     left_out: tuple[Refusal, ...] = ()
-    """Services for which the namespace has no room."""
+    """Services that exceed the namespace's quota."""
 
     def end(self, outcome: Outcome) -> None:
-        """Tell everybody who waits what was recorded."""
+        """Deliver the outcome to all waiting requests."""
         self.answer.set_result(replace(outcome, refused=outcome.refused + self.left_out))
 
 
 class Registrations:
-    """One router's; for its event loop only."""
+    """The registration queue of one router. Use it only from the router's event loop."""
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane = plane
@@ -69,22 +70,24 @@ class Registrations:
         self._working: asyncio.Task[None] | None = None
 
     async def register(self, request: wire.RegisterSidecarRequest) -> Outcome:
-        """Have a registration agreed and applied; `refused` holds the services of others.
+        """Register a sidecar. The outcome's `refused` lists the services that were left out.
 
-        Who stops waiting takes nothing back: the registration keeps its place.
+        Cancelling the call does not withdraw the registration.
 
         Raises:
-            ControlError: as `ControlPlane.require_leading`; `BusyError` when too many wait;
-                `ConflictError` if the sidecar has deregistered since.
-            RaftError: as `RaftNode.propose`.
-            pydantic.ValidationError: something is outside its bounds.
+            ControlError: As for `ControlPlane.require_leading`, `BusyError` if the queue is full,
+                or `ConflictError` if the sidecar has since deregistered.
+            RaftError: As for `RaftNode.propose`.
+            pydantic.ValidationError: A field is out of bounds.
         """
         self._plane.require_leading()
         words = request.SerializeToString(deterministic=True)
         waiting = self._proposed.get(words) or self._waiting.get(words)
         if waiting is None:
             if len(self._waiting) >= WAITING_MAX:
-                raise BusyError(f"{WAITING_MAX} registrations are waiting", retry_after_s=1.0)
+                raise BusyError(
+                    f"{WAITING_MAX} registrations are already queued", retry_after_s=1.0
+                )
             command = register_command(request, self._plane.options.sidecar_lease_ms)
             answer: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
             waiting = _Waiting(command, len(words), answer, contextvars.copy_context())
@@ -95,12 +98,12 @@ class Registrations:
         return await asyncio.shield(waiting.answer)
 
     async def withdraw(self, sidecar_id: str, boot_id: str) -> None:
-        """Let no registration of this life follow: drop what waits, await what is proposed."""
+        """Drop this boot's queued registrations, and wait for any that are being proposed."""
         who = sidecar_id, boot_id
         for words, one in list(self._waiting.items()):
             if (one.command.sidecar_id, one.command.boot_id) == who:
                 del self._waiting[words]
-                _fail([one], ConflictError(f"sidecar {sidecar_id!r} has deregistered since"))
+                _fail([one], ConflictError(f"sidecar {sidecar_id!r} has since deregistered"))
         proposed = [
             one.answer
             for one in self._proposed.values()
@@ -110,7 +113,7 @@ class Registrations:
             await asyncio.wait(proposed)
 
     async def _work(self) -> None:
-        """Propose until nobody waits."""
+        """Propose batches until the queue is empty."""
         while self._waiting:
             self._proposed = self._take()
             batch = list(self._proposed.values())
@@ -126,7 +129,7 @@ class Registrations:
                 await asyncio.sleep(min(registered * PAUSE_PER_SIDECAR_S, PAUSE_MAX_S))
 
     def _take(self) -> dict[bytes, _Waiting]:
-        """Take as many as one entry holds, at least one."""
+        """Dequeue as many registrations as fit in one entry, and at least one."""
         taken: dict[bytes, _Waiting] = {}
         services = size = 0
         for words, one in self._waiting.items():
@@ -141,7 +144,7 @@ class Registrations:
         return taken
 
     async def _propose(self, batch: Sequence[_Waiting]) -> None:
-        """Have each registration agreed, most of them in one entry."""
+        """Check the quotas, and propose the registrations that pass."""
         async with self._plane.quotas() as quotas:
             if quotas:
                 state = await self._plane.node.state()
@@ -149,7 +152,7 @@ class Registrations:
             await self._propose_admitted(batch)
 
     async def _propose_admitted(self, batch: Sequence[_Waiting]) -> None:
-        """Propose those for which their namespaces have room."""
+        """Propose admitted registrations, in one entry where possible."""
         state = await self._plane.node.state()
         alone = []
         together = []
@@ -165,7 +168,7 @@ class Registrations:
             try:
                 outcome = await self._plane.propose(RouterCommand.Batch(commands=commands))
             except (CommandRejected, RefusedError):
-                alone = list(batch)  # the log overtook the check, or a router cannot read one
+                alone = list(batch)  # The state changed, or a router is too old for one.
             except Exception as error:
                 _fail(together, error)
             else:
@@ -187,7 +190,7 @@ class Registrations:
             _fail([one], error)
 
     async def _hear(self, speaking: Iterable[_Waiting]) -> None:
-        """Tell the leader's memory who lives, unless a newer life of the sidecar is registered."""
+        """Count queued registrations as heartbeats, unless a newer boot is registered."""
         state, now_ms = await self._plane.node.state(), self._plane.now_ms()
         for one in speaking:
             known = state.sidecars.get(one.command.sidecar_id)
@@ -196,7 +199,7 @@ class Registrations:
 
 
 def is_incomplete(request: wire.RegisterSidecarRequest, state: RouterState) -> bool:
-    """Whether a registration was recorded without some of what its services say."""
+    """Return whether a registration was stored without some of its services' fields."""
     return any(
         record.sidecar_id == request.sidecar_id
         and (said.database, said.prepared_timeout.ToMilliseconds(), said.no_partitions)
@@ -224,9 +227,9 @@ def _for_each_release(command: RegisterSidecar) -> list[RegisterSidecar]:
 
 
 def _has_room(quotas: Quotas, state: RouterState, one: _Waiting) -> bool:
-    """Whether the namespace may have a sidecar; tell those who wait if not.
+    """Check a registration against its namespace's quota, and fail it if it exceeds that.
 
-    Of its services those are left out that would be too many: the others go on.
+    Services over the quota are left out, and the others are registered.
     """
     command = one.command
     known = state.sidecars.get(command.sidecar_id)
@@ -255,4 +258,4 @@ def _fail(waiting: Iterable[_Waiting], error: Exception) -> None:
     for one in waiting:
         if not one.answer.done():
             one.answer.set_exception(error)
-            one.answer.exception()  # nobody may be waiting any more
+            one.answer.exception()  # Mark it as retrieved; there may be no waiter left.

@@ -1,16 +1,20 @@
-"""What sidecars ask a router that does not lead is passed on to the leader, many requests in one.
+"""Relays sidecar requests from a follower to the leader, in batches.
 
-What for: a sidecar needs one connection, to the router at which it also watches its table, and the
-leader answers a few large requests instead of one for each sidecar. While no leader is known the
-requests wait here for a moment, so that a change of leader does not set all sidecars searching.
+A sidecar then needs only one connection, to the router that serves its table, and the leader
+handles a few large requests instead of one per sidecar. While there is no leader, requests wait
+here briefly, so that an election does not send all sidecars searching.
 
-Rules kept: a sidecar is answered as if it had asked the leader, errors included. Only requests that
-may be repeated are passed on, since one whose answer is lost goes to the next leader. Who has
-stopped waiting is not passed on any more. A leader of a release that takes no relayed requests, and
-a request that is too large to share a message, have the sidecar sent to the leader itself.
+Invariants:
 
-Where callers have certificates, the router that was asked has seen who it was, and only routers may
-pass anything on (`conveyor_grpc.identity.access`).
+- A sidecar gets the same response as from the leader, including errors.
+- Only idempotent requests are relayed, because one whose response is lost is resent to the next
+  leader.
+- Cancelled requests are not relayed.
+- The sidecar is redirected to the leader if the leader's release does not support relaying, or if
+  the request is too large for a batch.
+
+In a secured cluster the follower authenticates the sidecar, and only routers may relay
+(`conveyor_grpc.identity.access`).
 """
 
 from __future__ import annotations
@@ -42,16 +46,17 @@ Request = TypeVar("Request", bound=Message)
 Response = TypeVar("Response", bound=Message)
 
 TOGETHER_S = 0.1
-"""For each message that is not answered yet, the next requests are gathered for so long: a leader
-that is busy gets fewer and larger ones. What comes alone goes at once.
+"""The batching delay for each batch in flight.
+
+A busy leader gets fewer and larger batches, and a lone request is sent immediately.
 """
 REQUESTS_MAX, BYTES_MAX = 128, 1024 * 1024
-"""Of one message."""
+"""The limits of one batch."""
 WAITING_MAX = 10_000
 LEADERLESS_MAX_S = 2.0
-"""For so long requests wait for a leader that answers; then their sidecars look for it."""
+"""How long requests wait for a responsive leader before their sidecars are redirected."""
 LOOK_S, LOOK_AGAIN_S = 0.05, 0.5
-"""Between two looks at who leads: while nobody does, and while a message waits for its answer."""
+"""The intervals for checking the leader: while there is none, and while a batch is in flight."""
 
 _ANOTHER_LEADER = (
     DeadlineError,
@@ -60,27 +65,27 @@ _ANOTHER_LEADER = (
     UnknownOutcomeError,
     UnreachableError,
 )
-"""Failures after which requests go to the leader of the moment."""
+"""The errors after which requests are resent to the current leader."""
 
 
 @dataclass(slots=True, eq=False)
 class _Waiting(Generic[Request, Response]):
-    """One request of a sidecar that is still there."""
+    """A pending request from a sidecar."""
 
     request: Request
     bytes: int
     until_s: float
     answer: asyncio.Future[Response | None]
     context: contextvars.Context
-    """The trace of who asked."""
+    """The request's trace context."""
     lost_s: float | None = None
-    """When a leader first failed to answer it."""
+    """When a leader first failed to respond to it."""
     doubt: ControlError | None = None
-    """A failure that left open whether it was done."""
+    """An earlier failure whose outcome is unknown."""
 
 
 class Relay(Generic[Request, Response]):
-    """Passes on one kind of request, of one router; for its event loop only."""
+    """Relays one kind of request. Use it only from the router's event loop."""
 
     def __init__(
         self,
@@ -90,12 +95,13 @@ class Relay(Generic[Request, Response]):
             Awaitable[Sequence[Response | ControlError | None]],
         ],
     ) -> None:
-        """Prepare.
+        """Create a relay.
 
         Args:
-            plane: The router's.
-            send: Sends requests to the router at an address, within so many seconds, and returns
-                an answer for each, in their order; None: it is being worked on, ask again.
+            plane: This router's control plane.
+            send: Sends requests to a router's address with a timeout in seconds, and returns their
+                responses in order. None means that a request is still in progress and must be
+                resent.
         """
         self._plane = plane
         self._send = send
@@ -104,21 +110,23 @@ class Relay(Generic[Request, Response]):
         self._sending: set[asyncio.Task[None]] = set()
         self._channel: LeaderChannel | None = None
         self._refused_term: int | None = None
-        """The term of a leader that takes no relayed requests."""
+        """The term of a leader that does not support relaying."""
 
     async def ask(self, request: Request, context: Context) -> Response | None:
-        """Return the leader's answer; None: this router leads, and answers itself.
+        """Return the leader's response, or None if this router has become the leader.
 
         Raises:
-            ControlError: as the leader, or `NotLeaderError`: the sidecar has to go there itself, or
-                there is none; `BusyError` when too many wait.
+            ControlError: The leader's error, `NotLeaderError` if the sidecar must find the leader
+                itself, or `BusyError` if the queue is full.
         """
         plane = self._plane
         size = request.ByteSize()
         if size > BYTES_MAX or self._refused_term == plane.node.term:
             raise plane.not_leader()
         if len(self._waiting) >= WAITING_MAX:
-            raise BusyError(f"{WAITING_MAX} requests wait for the leader", retry_after_s=1.0)
+            raise BusyError(
+                f"{WAITING_MAX} requests are already waiting for the leader", retry_after_s=1.0
+            )
         loop = asyncio.get_running_loop()
         until_s = loop.time() + min(context.time_remaining() or DEADLINE_MAX_S, DEADLINE_MAX_S)
         one = _Waiting[Request, Response](
@@ -130,7 +138,7 @@ class Relay(Generic[Request, Response]):
         return await one.answer
 
     async def _work(self) -> None:
-        """Send until nobody waits."""
+        """Send batches until the queue is empty."""
         while self._waiting:
             leader = await self._find_leader()
             batch = self._take()
@@ -149,7 +157,7 @@ class Relay(Generic[Request, Response]):
                 await asyncio.sleep(TOGETHER_S * len(self._sending))
 
     async def _find_leader(self) -> str | None:
-        """Return where another router leads; None: this one does, or nobody for a while."""
+        """Return the leader's address, or None if it is this router or none appears in time."""
         loop = asyncio.get_running_loop()
         until_s = loop.time() + LEADERLESS_MAX_S
         while not self._plane.leading and loop.time() < until_s:
@@ -164,7 +172,7 @@ class Relay(Generic[Request, Response]):
         return None if leader is None else leader.client_address or None
 
     def _take(self) -> list[_Waiting[Request, Response]]:
-        """Take as many as one message holds, of those who still wait."""
+        """Dequeue as many uncancelled requests as fit in one batch."""
         taken: list[_Waiting[Request, Response]] = []
         size = 0
         while self._waiting and len(taken) < REQUESTS_MAX:
@@ -178,7 +186,7 @@ class Relay(Generic[Request, Response]):
         return taken
 
     async def _pass_on(self, batch: Sequence[_Waiting[Request, Response]], leader: str) -> None:
-        """Have a message answered, and everybody who waits for a part of it."""
+        """Send a batch and deliver the responses."""
         try:
             answers = await self._ask_leader(batch, leader)
         except _ANOTHER_LEADER as error:
@@ -207,7 +215,7 @@ class Relay(Generic[Request, Response]):
     async def _ask_leader(
         self, batch: Sequence[_Waiting[Request, Response]], leader: str
     ) -> Sequence[Response | ControlError | None]:
-        """Send a message, and wait for its answer as long as no other router leads."""
+        """Send a batch and wait for the response, unless the leader changes first."""
         if self._channel is None:
             self._channel = LeaderChannel([leader], security=self._plane.options.security)
         left_s = max([one.until_s for one in batch]) - asyncio.get_running_loop().time()
@@ -225,7 +233,7 @@ class Relay(Generic[Request, Response]):
             asking.cancel()
 
     async def _again(self, batch: Sequence[_Waiting[Request, Response]]) -> None:
-        """Let those who still wait go to the leader of the moment, before those who came later."""
+        """Put requests back at the front of the queue, unless they have waited too long."""
         now_s = asyncio.get_running_loop().time()
         for one in batch:
             one.lost_s = now_s if one.lost_s is None else one.lost_s
@@ -236,10 +244,12 @@ class Relay(Generic[Request, Response]):
             self._put_first(batch)
 
     def _refuse(self, batch: Sequence[_Waiting[Request, Response]]) -> None:
-        """Have sidecars look for a leader themselves; what may have been done is not denied."""
+        """Redirect sidecars to find the leader, but preserve any unknown outcome."""
         refusal: ControlError = self._plane.not_leader()
         if self._plane.node.is_leader:
-            refusal = NotReadyError("this router has begun to lead and is catching up; try again")
+            refusal = NotReadyError(
+                "this router has just become the leader and is catching up; retry"
+            )
         for one in batch:
             _answer_all([one], one.doubt or refusal)
 

@@ -1,8 +1,7 @@
-"""`SidecarService`: registration and heartbeats; `table_watch` has its tables.
+"""The `SidecarService`: registrations and heartbeats. Tables are in `table_watch`.
 
-Registrations go through the log, those that come together in one entry (`registrations`);
-heartbeats stay in the leader's memory, and only a change of a service's health that one reports is
-proposed. A router that does not lead passes both on (`relay`).
+Registrations are batched into the log (`registrations`). Heartbeats stay in the leader's memory,
+and only changes in a service's health are proposed. Followers relay both to the leader (`relay`).
 """
 
 from __future__ import annotations
@@ -36,13 +35,13 @@ _log = logging.getLogger(__name__)
 
 PLACES_MAX = 1_024
 RELAYED_MAX_S = 2.0
-"""For so long relayed requests are worked on before those that have ended are answered."""
+"""How long a relayed batch is processed before the finished requests are returned."""
 
 Request = TypeVar("Request")
 
 
 class SidecarServicer(TableWatchServicer):
-    """The leader registers and listens; every router serves tables."""
+    """Serves `SidecarService`. The leader handles changes, and every router serves tables."""
 
     def __init__(self, plane: ControlPlane) -> None:
         super().__init__(plane)
@@ -59,7 +58,7 @@ class SidecarServicer(TableWatchServicer):
     async def DescribeLinks(  # noqa: N802
         self, request: wire.DescribeLinksRequest, context: Context
     ) -> wire.DescribeLinksResponse:
-        """Say whether sidecars may listen to the network."""
+        """Report whether sidecars may listen on the network in plaintext."""
         is_open = self._plane.options.open_links
         security = wire.LINK_SECURITY_OPEN if is_open else wire.LINK_SECURITY_UNSPECIFIED
         return wire.DescribeLinksResponse(security=security)
@@ -67,7 +66,7 @@ class SidecarServicer(TableWatchServicer):
     async def RegisterSidecar(  # noqa: N802
         self, request: wire.RegisterSidecarRequest, context: Context
     ) -> wire.RegisterSidecarResponse:
-        """Replace all that is known of the sidecar."""
+        """Replace the sidecar's registration."""
         await require_sidecar(self._plane, request.sidecar_id)
         if not self._plane.leading:
             answer = await self._registration_relay.ask(request, context)
@@ -78,7 +77,7 @@ class SidecarServicer(TableWatchServicer):
     async def Heartbeat(  # noqa: N802
         self, request: wire.SidecarHeartbeatRequest, context: Context
     ) -> wire.SidecarHeartbeatResponse:
-        """Note that the sidecar lives; answer with what it should do."""
+        """Renew the sidecar's lease, and return any commands for it."""
         await require_sidecar(self._plane, request.sidecar_id)
         if not self._plane.leading:
             answer = await self._heartbeat_relay.ask(request, context)
@@ -89,12 +88,12 @@ class SidecarServicer(TableWatchServicer):
     async def RelayRegistrations(  # noqa: N802
         self, request: wire.RelayRegistrationsRequest, context: Context
     ) -> wire.RelayRegistrationsResponse:
-        """Answer registrations that came to another router."""
+        """Handle registrations that a follower relays."""
         self._plane.require_leading()
         made = wire.RelayRegistrationsResponse.Answer
         answers = await _answers(self._register, request.requests)
         state, now_ms = await self._plane.node.state(), self._plane.now_ms()
-        for one in request.requests:  # the first have waited for the last, and live
+        for one in request.requests:  # Early ones waited for the batch; renew their leases.
             record = state.sidecars.get(one.sidecar_id)
             if record is not None and record.boot_id == one.boot_id:
                 self._plane.liveness.beat_sidecar(one.sidecar_id, now_ms)
@@ -103,7 +102,7 @@ class SidecarServicer(TableWatchServicer):
     async def RelayHeartbeats(  # noqa: N802
         self, request: wire.RelayHeartbeatsRequest, context: Context
     ) -> wire.RelayHeartbeatsResponse:
-        """Answer heartbeats that came to another router."""
+        """Handle heartbeats that a follower relays."""
         self._plane.require_leading()
         made = wire.RelayHeartbeatsResponse.Answer
         answers = await _answers(self._hear, request.requests)
@@ -161,7 +160,7 @@ class SidecarServicer(TableWatchServicer):
         if question := report.vitals.take(request, now_ms):
             response.vitals_question = question
         for imbalance in plane.audit.take(request, plane.wall_ms(), record.registered_ms):
-            _log.warning("the ledger does not balance: %s", imbalance)
+            _log.warning("record counts do not balance: %s", imbalance)
         response.commands.extend(_commands(record, request, state))
         response.gone.extend(_gone(request, state))
         response.revoked.extend(_revoked(record, revocations(state, plane.node)))
@@ -173,7 +172,7 @@ class SidecarServicer(TableWatchServicer):
     async def DrainSidecar(  # noqa: N802
         self, request: wire.DrainSidecarRequest, context: Context
     ) -> wire.DrainSidecarResponse:
-        """Take the sidecar's assignments away, or let it have some again."""
+        """Start or cancel the drain of a sidecar."""
         self._plane.require_leading()
         await require_sidecar(self._plane, request.sidecar_id)
         await self._plane.propose(
@@ -187,7 +186,7 @@ class SidecarServicer(TableWatchServicer):
     async def DeregisterSidecar(  # noqa: N802
         self, request: wire.DeregisterSidecarRequest, context: Context
     ) -> wire.DeregisterSidecarResponse:
-        """Remove the sidecar with its services."""
+        """Remove the sidecar and its services."""
         self._plane.require_leading()
         await require_sidecar(self._plane, request.sidecar_id)
         await self._registrations.withdraw(request.sidecar_id, request.boot_id)
@@ -204,7 +203,7 @@ class SidecarServicer(TableWatchServicer):
     async def QuarantineRecords(  # noqa: N802
         self, request: wire.QuarantineRecordsRequest, context: Context
     ) -> wire.QuarantineRecordsResponse:
-        """Let every sidecar know records that kill a service."""
+        """Quarantine records that crash a service."""
         await self._plane.propose(quarantine_command(request))
         state = await self._plane.node.state()
         return wire.QuarantineRecordsResponse(revision=state.table_revision)
@@ -212,7 +211,7 @@ class SidecarServicer(TableWatchServicer):
     async def ReleaseRecords(  # noqa: N802
         self, request: wire.ReleaseRecordsRequest, context: Context
     ) -> wire.ReleaseRecordsResponse:
-        """Let such records reach their services again."""
+        """Release records from quarantine."""
         await self._plane.propose(
             RouterCommand.ReleaseRecords(
                 pipeline_id=request.pipeline,
@@ -227,9 +226,9 @@ class SidecarServicer(TableWatchServicer):
 async def _answers(
     answer: Callable[[Request], Awaitable[Any]], requests: Iterable[Request]
 ) -> list[dict[str, Any]]:
-    """Answer requests side by side, begun in their order; return the fields of each answer.
+    """Handle requests concurrently, started in order, and return the fields of each answer.
 
-    Those that take longer than the others may wait have none, and are asked again.
+    A request that exceeds `RELAYED_MAX_S` gets an empty answer, and the follower resends it.
     """
     tasks = [asyncio.ensure_future(answer(one)) for one in requests]
     if not tasks:
@@ -249,18 +248,18 @@ def _fields(answered: asyncio.Future[Any]) -> dict[str, Any]:
 
 
 def _expected(error: BaseException) -> ControlError:
-    """Return what the caller hears of an error; log what nobody expected."""
+    """Return the error for the caller, and log it if it is unexpected."""
     known = to_control_error(error)
     if known is None:
         _log.error("a relayed request failed unexpectedly", exc_info=error)
-        known = InternalError(f"{type(error).__name__}; the log of the leading router says more")
+        known = InternalError(f"{type(error).__name__}; see the leader's log for details")
     return known
 
 
 def _to_leader(
     method: Callable[[SidecarServiceStub], Any], message: Callable[..., Any]
 ) -> Callable[[LeaderChannel, str, Sequence[Any], float], Awaitable[list[Any]]]:
-    """Return what sends requests in one message, and reads the answers (see `Relay`)."""
+    """Return the `send` function for a `Relay`."""
 
     async def send(
         channel: LeaderChannel, leader: str, requests: Sequence[Any], timeout_s: float
@@ -283,18 +282,18 @@ def _answer_in(fields: Any) -> Any:
 
 
 def _revoked(record: SidecarRecord, revoked: Mapping[str, int]) -> Iterator[wire.RevokedIdentity]:
-    """Find whom a sidecar must not believe any more, of those who may call it at all."""
+    """Yield the revocations of the identities that could call a sidecar."""
     for path, before_ms in revoked.items():
         if not path.startswith("/ns/") or path.startswith(f"/ns/{record.namespace}/"):
             yield wire.RevokedIdentity(identity=path, issued_before=timestamp(before_ms))
 
 
 def _stranger(record: SidecarRecord | None, request: wire.SidecarHeartbeatRequest) -> str:
-    """Return why the sidecar has to register again; empty: it has not."""
+    """Return why the sidecar must register again, or "" if it need not."""
     if record is None:
-        return "the routers do not know this sidecar (it was silent for too long, or never came)"
+        return "this sidecar is not registered: its lease has expired, or it never registered"
     if record.boot_id != request.boot_id:
-        return f"another start of this sidecar is registered: {record.boot_id}"
+        return f"another boot of this sidecar is registered: {record.boot_id}"
     return ""
 
 
@@ -307,15 +306,15 @@ def _commands(
         commands.append(wire.SidecarCommand(drain=drain))
     if request.revision_applied > state.table_revision:
         reason = (
-            f"the table in force has revision {request.revision_applied}, the routers are at"
-            f" {state.table_revision}: it comes from a past that they do not share"
+            f"the sidecar's table has revision {request.revision_applied}, but the routers are at "
+            f"{state.table_revision}: the table comes from a different cluster history"
         )
         commands.append(wire.SidecarCommand(resync=wire.SidecarCommand.Resync(reason=reason)))
     return commands
 
 
 def _gone(request: wire.SidecarHeartbeatRequest, state: RouterState) -> Iterator[wire.FormerPlace]:
-    """Yield the stages and edges that a sidecar still counts and no pipeline has any more."""
+    """Yield the stages and edges that a sidecar still reports but that no longer exist."""
     present: dict[str, Collection[str] | None] = {}
     counted = [(one.pipeline, one.stage) for one in request.stages]
     counted += [(one.pipeline, one.edge) for one in request.edges]
@@ -330,7 +329,7 @@ def _gone(request: wire.SidecarHeartbeatRequest, state: RouterState) -> Iterator
 
 @lru_cache(maxsize=PLACES_MAX)
 def places_of(manifest: bytes) -> frozenset[str] | None:
-    """Return the stages and edges of a pipeline; None: another release wrote it, in other words."""
+    """Return a pipeline's stages and edges, or None if this release cannot parse it."""
     try:
         pipeline = parsed_pipeline(manifest)
     except model.DocumentRefused:
@@ -341,7 +340,7 @@ def places_of(manifest: bytes) -> frozenset[str] | None:
 def _health_changes(
     request: wire.SidecarHeartbeatRequest, state: RouterState
 ) -> list[SingleCommand]:
-    """Return what the sidecar reports of its own services and is not recorded yet."""
+    """Return the commands for the reported health changes of a sidecar's own services."""
     changes: list[SingleCommand] = []
     for report in request.services:
         service = state.services.get(report.service_id)

@@ -1,9 +1,8 @@
-"""The parts of all pipelines at one revision, kept up to date with the agreed state.
+"""The routing data of all pipelines at one revision, updated from the replicated state.
 
-What changed is read from the state's history, and only the pipelines that it concerns are looked at
-again. That is done in short steps, between which the state may go on; when nothing is left to do,
-all new parts are put in force in one step. So whoever reads the book between two awaits sees the
-tables of one revision, `revision`, whatever the state has come to since.
+Changes are read from the state's history, and only the affected pipelines are rebuilt. The work
+runs in short steps, between which the state may advance, and the results are published atomically.
+A reader that does not await therefore always sees the tables of a single `revision`.
 """
 
 from __future__ import annotations
@@ -22,12 +21,12 @@ from conveyor_router.sidecars.table_parts import InstanceName, InstancePart, Pip
 _log = logging.getLogger(__name__)
 
 _PASSES_MAX = 4
-"""After so many passes over what has changed meanwhile, the last one is made in one step."""
+"""The last of these passes runs without yielding, so that catching up always finishes."""
 
 
 @dataclass(slots=True)
 class _Work:
-    """What to look at again in a pipeline: everything, or some instances and the partitions."""
+    """The parts of a pipeline to rebuild: everything, or some instances and the partitions."""
 
     everything: bool = False
     instances: set[InstanceName] = field(default_factory=set)
@@ -35,13 +34,13 @@ class _Work:
 
 
 class TableBook:
-    """What all sidecars have to know.
+    """The data from which all sidecars' tables are built.
 
     Attributes:
-        revision: The table revision that everything here is at.
-        parts: By pipeline.
-        boots: Of the registered sidecars.
-        looked_at: How many times a pipeline was looked at, since the beginning.
+        revision: The table revision of all data here.
+        parts: The data of each pipeline.
+        boots: The boot ID of each registered sidecar.
+        looked_at: The total number of pipeline rebuilds.
     """
 
     def __init__(self) -> None:
@@ -58,15 +57,15 @@ class TableBook:
         self._places: defaultdict[str, set[str]] = defaultdict(set)
 
     def pipelines_of(self, sidecar_id: str) -> list[str]:
-        """The pipelines in which a sidecar runs something, sorted."""
+        """Return the sorted IDs of the pipelines in which a sidecar runs an instance."""
         return sorted(self._places.get(sidecar_id, ()))
 
     def catch_up(self, state: RouterState, concerned: set[str]) -> Iterator[None]:
-        """Bring everything to the state; each step is short, and the last puts it in force.
+        """Catch up with the state in short steps, and publish the result in the last one.
 
         Args:
-            state: The state itself: it may go on between the steps.
-            concerned: Takes the sidecars that have to hear of it.
+            state: The live state, which may advance between steps.
+            concerned: Receives the IDs of the sidecars whose tables changed.
         """
         staged: dict[str, PipelinePart | None] = {}
         for number in range(_PASSES_MAX):
@@ -79,8 +78,12 @@ class TableBook:
                     for _ in self._make(state, pipeline_id, what, staged):
                         if number < _PASSES_MAX - 1:
                             yield
-                except Exception:  # the other pipelines' sidecars need their tables
-                    _log.exception("pipeline %s: its sidecars keep their tables", pipeline_id)
+                except Exception:  # The other pipelines' sidecars still need their tables.
+                    _log.exception(
+                        "cannot update the tables of pipeline %s; its sidecars keep their "
+                        "current ones",
+                        pipeline_id,
+                    )
                     self._failed.add(pipeline_id)
         self._put_in_force(state, staged, concerned)
 
@@ -91,7 +94,7 @@ class TableBook:
         what: _Work,
         staged: dict[str, PipelinePart | None],
     ) -> Iterator[None]:
-        """Stage a new part; what changes meanwhile is work for the next pass."""
+        """Stage a rebuilt part. Concurrent changes are handled in the next pass."""
         self.looked_at += 1
         record = state.pipelines.get(pipeline_id)
         if record is None:
@@ -151,10 +154,10 @@ class TableBook:
             self.parts[pipeline_id] = part
             concerned.update(part.concerned(old))
 
-    # What changed
+    # Change tracking
 
     def _note(self, state: RouterState) -> None:
-        """Find the pipelines that have to be looked at again."""
+        """Mark the pipelines that need rebuilding."""
         if state.revision == self._seen:
             return
         for pipeline_id in self._failed:
@@ -166,7 +169,7 @@ class TableBook:
         if changes is not None:
             for change in changes:
                 self._note_change(state, change.table, change.key)
-        elif touched is not None:  # a burst: what is left of it says less, and reaches further back
+        elif touched is not None:  # After a burst, only the less detailed history remains.
             for table, key in touched:
                 self._note_change(state, table, key)
             quarantined = {key[0] for key in state.quarantine}

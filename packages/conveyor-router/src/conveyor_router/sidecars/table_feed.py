@@ -1,13 +1,12 @@
-"""How the table streams of a router learn that there is something for them.
+"""Wakes a router's table streams when they have something to send.
 
-One task keeps the book of tables up to date and wakes the streams: those whose sidecars a change
-concerns first, a few at a time, and the others soon after the last change, so that every sidecar
-knows how far this router is.
+One task keeps the `TableBook` up to date. It first wakes the streams of the affected sidecars, a
+few at a time. Soon after the last change it wakes the others, so that every sidecar learns the
+router's revision.
 
-A burst of registrations moves every table once per registration. So what comes in one go is told in
-one go: the task waits until nothing has come for a moment, the longer at most, the more sidecars
-there are to tell. It also rests between two rounds for as long as the last one took, since the
-router has other work, too.
+A burst of registrations would change every table once per registration, so changes are debounced,
+for longer if there are more sidecars. After each round the task also pauses for as long as the
+round took, to leave time for other work.
 """
 
 from __future__ import annotations
@@ -22,27 +21,27 @@ from conveyor_router.level import Level
 from conveyor_router.sidecars.table_book import TableBook
 
 QUIET_PER_SIDECAR_S, QUIET_MAX_S = 0.00005, 0.05
-"""Changes that follow each other sooner are told together,"""
+"""Changes that are closer together than this are published together."""
 GATHERED_PER_SIDECAR_S, GATHERED_MAX_S = 0.002, 2.0
-"""unless the first one has waited for so long."""
+"""The maximum time that a change waits for the debounce."""
 _QUIET_LOOKS = 5
-"""A busy event loop is late: no single look tells that nothing comes."""
+"""The number of checks per quiet period. One is not enough, because a busy event loop is late."""
 REST_MAX_S = 0.5
 CALM_S = 0.25
-"""So long after the last change those are told who only have to know how far the router is,"""
+"""The delay after the last change before streams that need only the new revision are woken."""
 TOLD_EACH_S, TOLD_WITHIN_S = 0.1, 1.0
-"""some of them at each turn, all in this time."""
+"""Those streams are woken in groups at this interval, and all within this time."""
 SLICE_S = 0.005
-"""After so much work in one piece everything else on the event loop has its turn."""
+"""How long to work before yielding to the event loop."""
 _WOKEN_AT_ONCE = 16
 
 
 class Listener:
-    """What one table stream waits at.
+    """The wakeup signal of one table stream.
 
     Attributes:
-        always: Wake it at every change of any table.
-        told: The revision that its sidecar was last told.
+        always: Whether to wake it on every change to any table.
+        told: The last revision sent to its sidecar.
     """
 
     def __init__(self, *, always: bool) -> None:
@@ -51,11 +50,11 @@ class Listener:
         self._event = asyncio.Event()
 
     def wake(self) -> None:
-        """There is something to tell."""
+        """Signal that there is something to send."""
         self._event.set()
 
     async def wait(self, timeout_s: float) -> bool:
-        """Return True when it was woken since the last return, False after `timeout_s`."""
+        """Return True once woken since the previous call, or False on a timeout."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._event.wait()
@@ -66,7 +65,7 @@ class Listener:
 
 
 class TableFeed:
-    """The tables of one router, and who listens to them; `run` is its task."""
+    """The tables of one router and their listeners. Start it with `run`."""
 
     def __init__(self) -> None:
         self.book = TableBook()
@@ -77,13 +76,13 @@ class TableFeed:
         self._order: dict[Listener, None] = {}
 
     def note(self, table_revision: int) -> None:
-        """The state has come to this revision of the tables."""
+        """Signal that the state has reached this table revision."""
         if table_revision > self._newest:
             self._newest = table_revision
             self._news.set()
 
     def close(self) -> None:
-        """Wake all streams for the last time."""
+        """Close the feed and wake all streams."""
         self.revision.close()
         self._news.set()
         for listener in self._order:
@@ -91,7 +90,7 @@ class TableFeed:
 
     @contextmanager
     def listener(self, sidecar_id: str, *, always: bool) -> Iterator[Listener]:
-        """Listen for a sidecar."""
+        """Register a listener for a sidecar, for the duration of the context."""
         listener = Listener(always=always)
         mine = self._listeners.setdefault(sidecar_id, {})
         mine[listener] = self._order[listener] = None
@@ -103,7 +102,7 @@ class TableFeed:
                 del self._listeners[sidecar_id]
 
     def told(self, listener: Listener, revision: int) -> None:
-        """A stream has passed this revision on."""
+        """Record that a stream has sent this revision."""
         listener.told = revision
         self._order[listener] = self._order.pop(listener)
 
@@ -123,14 +122,14 @@ class TableFeed:
             await self._news.wait()
 
     async def _has_news(self, timeout_s: float) -> bool:
-        """Return True when something has changed, False after `timeout_s`."""
+        """Return True once something has changed, or False on a timeout."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._news.wait()
         return self._news.is_set()
 
     async def _gather(self) -> None:
-        """Wait until nothing has come for a moment, but not too long."""
+        """Wait for a quiet period, up to a maximum delay."""
         loop, sidecars = asyncio.get_running_loop(), len(self._order)
         look_s = min(sidecars * QUIET_PER_SIDECAR_S, QUIET_MAX_S) / _QUIET_LOOKS
         until_s = loop.time() + min(sidecars * GATHERED_PER_SIDECAR_S, GATHERED_MAX_S)
@@ -157,10 +156,10 @@ class TableFeed:
         await self._wake([one for one in self._order if one.always])
 
     async def _tell_some(self) -> bool:
-        """Wake some of those who do not know how far this router is; return if there are more."""
+        """Wake some of the streams whose revision is behind, and return whether there were any."""
         share = 1 + int(len(self._order) * TOLD_EACH_S / TOLD_WITHIN_S)
         behind = [one for one in islice(self._order, share) if one.told < self.revision.value]
-        for listener in behind:  # one that does not read on must not keep the others waiting
+        for listener in behind:  # A stalled stream must not block the others.
             self._order[listener] = self._order.pop(listener)
         await self._wake(behind)
         return bool(behind)
