@@ -1,6 +1,4 @@
-"""The commands of the README and of docs/security.md, typed on machines of their own, make a
-cluster in which nobody reads or does what is not for him.
-"""
+"""The commands of docs/security.md, run on separate machines, build a secured cluster."""
 
 from __future__ import annotations
 
@@ -36,6 +34,7 @@ from conveyor_grpc.identity.files import Cluster, IdentityFiles, write_whole
 from conveyor_grpc.identity.principals import Principal, Role
 from conveyor_raft.testing.certificates import Authority
 
+CONSOLE = r"(?s)```console\n.*?```"
 COUNT = 500
 PIPELINE = """
 apiVersion: conveyor/v1
@@ -100,17 +99,17 @@ def test_a_cluster_secures_itself(machines: Machines, tmp_path: Path) -> None:
     """
     machines.type_page((ROOT / "docs" / "security.md").read_text())
     sidecar = (
-        "CLUSTER_ENDPOINT=10.0.0.2:50051 CONVEYOR_DISCOVERY__INTERVAL_MS=500"
+        "CLUSTER_ENDPOINT=10.0.0.2:50051 NAMESPACE=shop CONVEYOR_DISCOVERY__INTERVAL_MS=500"
         f" CONVEYOR_JOIN={TOKEN}… conveyor-sidecar 2> sidecar.log &"
     )
-    machines.type("one", "conveyor token create --sidecar --uses 4")
+    machines.type("one", "conveyor token create --sidecar --namespace shop --uses 4")
     for place in ("five", "six", "seven", "eight"):
         machines.type(place, sidecar)
     for place, name in (("four", "numbers_source"), ("six", "label_transform")):
         machines.type(place, f"PORT=50051 NUMBERS_COUNT={COUNT} {' '.join(app(name))} &")
     output = tmp_path / "written"
     machines.type("eight", f"PORT=50052 APPEND_OUTPUT={output} {' '.join(app('append_sink'))} &")
-    (tmp_path / "sample.yaml").write_text(PIPELINE)
+    (tmp_path / "sample.yaml").write_text(PIPELINE.replace("sample", "sample, namespace: shop"))
 
     with captured(machines.hosts["six"]) as seen:
         machines.type("one", f"conveyor apply -f {tmp_path}/sample.yaml")
@@ -118,7 +117,7 @@ def test_a_cluster_secures_itself(machines: Machines, tmp_path: Path) -> None:
             "one", "for _ in {1..120}; do conveyor get pipelines | grep -q Completed && break; done"
         )
     expected = {f"{part} {n}" for part in "ab" for n in range(COUNT) if n % 10 != 9}
-    assert output.exists(), machines.type("one", "conveyor why sample; conveyor status")
+    assert output.exists(), machines.type("one", "conveyor why shop/sample; conveyor status")
     assert set(output.read_text().splitlines()) == expected
     assert len(seen) > 10_000
     for plain in (MARKER, b"a 123", b"numbers", b"sample", b"RegisterSidecar"):
@@ -150,9 +149,9 @@ def test_the_readme_makes_a_secured_cluster_of_five_namespaces(
     machines: Machines, tmp_path: Path
 ) -> None:
     """Nothing is said about security; each namespace has a machine, a sidecar and a pipeline."""
-    part = section("README.md", "On several machines")
+    part = section("docs/security.md", "Quick start")
     assert not re.search("INSECURE|SECURITY|--tls", part)
-    routers, sidecar = re.findall(r"```console\n.*?```", part, re.DOTALL)
+    routers, sidecar = re.findall(CONSOLE, part)
     machines.type_page(routers)
     names = dict(zip(PLACES[3:], ("shop", "bank", "mail", "fleet", "lab"), strict=True))
     for place, name in names.items():
@@ -187,7 +186,8 @@ def test_nodes_scan_each_other_with_the_certificates_that_routers_have(
     machines: Machines, tmp_path: Path
 ) -> None:
     """One has made the authority, the other has joined by a token; nobody else gets a row."""
-    machines.type_page(section("README.md", "On several machines").partition("\nSo does")[0])
+    routers, _ = re.findall(CONSOLE, section("docs/security.md", "Quick start"))
+    machines.type_page(routers)
     rows = pa.table({"n": range(500_000)})  # so many that they get a connection of their own
 
     def identity(place: str) -> ClusterTls:
