@@ -1,8 +1,8 @@
-"""How the streams of a router learn that its state has moved.
+"""Notifies a router's streams when its state advances.
 
-One task reads the node's events and wakes the waiting streams, each of which then reads the state
-for itself: what is passed on is only that something is new, so a slow stream holds no backlog.
-Streams of tables wait at `tables`, which has them computed first.
+One task reads the node's events and wakes the waiting streams, which then read the state
+themselves. Only the notification is passed on, so a slow stream builds no backlog. Table streams
+wait on `tables`, which computes the tables first.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from conveyor_router.sidecars.table_feed import TableFeed
 
 
 class StateFeed:
-    """Follows one node; `run` is its task."""
+    """Publishes the revisions of one node. Start it with `run`."""
 
     def __init__(self, node: RaftNode[RouterCommand, Outcome, RouterState]) -> None:
         self._node = node
@@ -25,7 +25,7 @@ class StateFeed:
         self.tables = TableFeed()
 
     async def run(self) -> None:
-        """Follow the node until it stops; then wake all streams so that they end."""
+        """Follow the node until it stops, then wake all streams so that they end."""
         async with asyncio.TaskGroup() as group:
             tables = group.create_task(self.tables.run(self._node.state), name="tables")
             try:
@@ -37,7 +37,7 @@ class StateFeed:
                 tables.cancel()
 
     def close(self) -> None:
-        """Wake all streams for the last time."""
+        """Close the feed and wake all streams."""
         self.revision.close()
         self.tables.close()
 

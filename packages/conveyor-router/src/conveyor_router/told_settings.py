@@ -1,4 +1,4 @@
-"""The settings that a router tells, so that `conveyor doctor` can compare them with the others'."""
+"""The settings that a router reports, so that `conveyor doctor` can compare the routers."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from conveyor_grpc.vitals import setting_texts
 _WHOLE_SECTIONS = ("cluster", "buffer", "grpc", "registry", "backup")
 _KEYS = ("insecure", "security.kubernetes", "security.kubernetes_operators")
 _CREDENTIALS = re.compile(r"(?<=//)[^/?]*@|\?.*", re.DOTALL)
-"""The parts of a URL in which somebody may have put a password."""
+"""The parts of a URL that may contain a password."""
 
 
 def told_settings(settings: RouterSettings) -> dict[str, str]:
-    """Return, by their keys, those that all routers of a cluster should have alike."""
+    """Return the settings that should match on all routers, by key."""
     keys = [
         f"{section}.{field}"
         for section in _WHOLE_SECTIONS

@@ -1,11 +1,10 @@
-"""Has another router lead, if the one that leads does not reach this one.
+"""Transfers leadership if the leader has no connection to this router.
 
-What for: a router of the first release may never connect again to one that was started anew. If it
-leads, a router that was upgraded hears of no leader and is not ready, and an upgrade that waits for
-that stands still. Any other router that has its connections can lead instead.
+A router of the first release may never reconnect to a router that has restarted. If it is the
+leader, an upgraded router sees no leader and never becomes ready, which stalls a rolling upgrade.
 
-Rules kept: leadership moves only to a router that is connected to this one and to everybody whom
-the present leader reaches, so nobody loses by it.
+Leadership moves only to a router that is connected to this one and to every router that the current
+leader reaches, so no router loses its leader.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from conveyor_raft.wire.admin_pb2 import GetStatusResponse
 from conveyor_router.control_plane import RouterNode
 
 SILENCE_S = 5.0
-"""Elections are over by then."""
+"""Long enough for any election to finish."""
 LOOK_S = 1.0
 ASK_TIMEOUT_S = 2.0
 
@@ -30,11 +29,11 @@ _log = logging.getLogger(__name__)
 
 
 async def seek_heard_leader(node: RouterNode, tls: TlsConfig | None) -> None:
-    """Look after the leader until cancelled.
+    """Request a leadership transfer whenever no leader is heard from, until cancelled.
 
     Args:
-        node: this router's.
-        tls: how the routers prove to each other who they are.
+        node: This router's Raft node.
+        tls: The TLS configuration between routers, if any.
     """
     silent_s = 0.0
     while True:
@@ -57,17 +56,21 @@ async def _move_leadership(node: RouterNode, tls: TlsConfig | None) -> None:
     move = find_move(said, node.node_id)
     if move is not None:
         leader, heir = move
-        _log.warning("router %d leads and does not reach this one: %d shall lead", leader, heir)
+        _log.warning(
+            "leader %d has no connection to this router; transferring leadership to router %d",
+            leader,
+            heir,
+        )
         async with RemoteNode(addresses[leader], tls=tls) as other:
             await other.transfer_leadership(heir)
 
 
 def find_move(said: Mapping[int, GetStatusResponse], unheard: int) -> tuple[int, int] | None:
-    """Return a leader that does not reach a node, and who can lead instead; None: nobody should.
+    """Return a leader that cannot reach a node and a suitable successor, or None.
 
     Args:
-        said: what the other nodes say, by their ids.
-        unheard: the node that hears of no leader.
+        said: The statuses of the other nodes, by ID.
+        unheard: The node that sees no leader.
     """
     reached = {
         node_id: {peer.node_id for peer in one.peers if peer.connected}

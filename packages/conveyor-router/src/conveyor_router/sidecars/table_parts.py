@@ -1,9 +1,8 @@
-"""One pipeline's share of its sidecars' tables: made and encoded once for all of them.
+"""One pipeline's part of the routing tables, built and serialized once for all its sidecars.
 
-A part is never changed, only replaced. A new one is made out of the old: an instance of which
-nothing has changed is the same object in both, so a change costs what it has changed, and a short
-look at each of the others. A `digest` says what sidecars are told, in 64 bits that every router of
-a release finds alike.
+Parts are immutable. A new part reuses the objects of unchanged instances from the old one, so an
+update costs little more than what changed. A `digest` is a 64-bit hash of what sidecars are sent,
+and is identical on all routers of the same release.
 """
 
 from __future__ import annotations
@@ -36,18 +35,18 @@ from conveyor_registry import (
 
 _DIGESTS = 1 << 64
 _FRESH_PER_STEP, _SEEN_PER_STEP = 64, 1_024
-"""Instances that one step encodes, and looks at."""
+"""The number of instances that one step serializes, and the number that it examines."""
 _DEFLATED_MIN = 4_096
-"""Longer differences are compressed."""
+"""Deltas of at least this size are compressed."""
 _DIFFERENCES_MAX = 8
-"""Older parts for which a part keeps what has changed since."""
+"""The number of older versions for which a delta is cached."""
 
 InstanceName = tuple[str, int]
 """Stage and index."""
 
 
 class InstancePart:
-    """One instance of a stage, encoded."""
+    """One instance of a stage, with its cached serializations."""
 
     def __init__(self, facts: InstanceFacts) -> None:
         self.facts = facts
@@ -56,28 +55,28 @@ class InstancePart:
 
     @cached_property
     def instance(self) -> TableInstance:
-        """With everything that is known of its service."""
+        """The instance with its service's full description."""
         return table_instance(self.facts)
 
     @cached_property
     def brief(self) -> bytes:
-        """What other sidecars need of it, as an entry of a `SharedDifference`."""
+        """The fields that other sidecars need, serialized as an entry of a `SharedDifference`."""
         message = brief_instance_message(self.instance)
         return wire.SharedDifference(instances=[message]).SerializeToString(deterministic=True)
 
     @cached_property
     def whole(self) -> bytes:
-        """Everything, as an entry of a `TablePipeline`."""
+        """All fields, serialized as an entry of a `TablePipeline`."""
         message = instance_message(self.instance)
         return wire.TablePipeline(instances=[message]).SerializeToString(deterministic=True)
 
     @cached_property
     def digest(self) -> int:
-        """Of `brief`."""
+        """The digest of `brief`."""
         return _digest(self.brief)
 
     def made_of(self, facts: InstanceFacts) -> bool:
-        """Whether it was made of these very records."""
+        """Return whether this part was built from the same record objects."""
         mine = self.facts
         return (
             mine.row is facts.row
@@ -89,7 +88,7 @@ class InstancePart:
 
 
 class Shared(NamedTuple):
-    """An encoded `SharedDifference`, compressed if that is worth it."""
+    """A serialized `SharedDifference`, compressed if it is large."""
 
     data: bytes
     deflated: bool = False
@@ -99,9 +98,9 @@ class StagePart:
     """The instances of one stage, by index.
 
     Attributes:
-        digest: The sum of theirs.
-        witnesses: Two of them that stay, if there are so many. Who needs to know whether anybody
-            runs the stage, but does not speak to it, knows these.
+        digest: The sum of the instances' digests.
+        witnesses: Up to two instances, preferably ones that are not leaving. They are sent to
+            sidecars that only need to know whether the stage is running.
     """
 
     def __init__(self, instances: list[InstancePart]) -> None:
@@ -112,12 +111,12 @@ class StagePart:
 
 
 class LocalProcesses:
-    """What the sidecars that run certain stages of a pipeline are told, the same for all of them.
+    """The shared table data for all sidecars that run the same set of a pipeline's stages.
 
-    That is every instance they exchange records with, and the witnesses of the other stages.
+    It has every instance that they exchange records with, and the witnesses of the other stages.
 
     Attributes:
-        digest: Of all of it; never 0.
+        digest: The digest of all the data. Never 0.
     """
 
     def __init__(self, head: bytes, near: Iterable[StagePart], far: Iterable[StagePart]) -> None:
@@ -130,17 +129,17 @@ class LocalProcesses:
 
     @cached_property
     def instances(self) -> dict[InstanceName, InstancePart]:
-        """By stage and index."""
+        """The instances, by stage and index."""
         parts = [part for stage in self._near for part in stage.instances]
         parts += [part for stage in self._far for part in stage.witnesses]
         return {part.name: part for part in parts}
 
     def since(self, old: LocalProcesses | None, known: int = 0) -> Shared:
-        """What leads here from what somebody knows, encoded once for all who know the same.
+        """Return the delta from what a sidecar already has, cached by the base's digest.
 
         Args:
-            old: What was told last; None: nothing was.
-            known: In this case the digest of what is known; 0: nothing.
+            old: The data last sent on this stream, or None on a new stream.
+            known: On a new stream, the digest that the sidecar reported, or 0.
         """
         upon = known if old is None else old.digest
         if upon == self.digest:
@@ -176,21 +175,21 @@ class LocalProcesses:
 
 
 class PipelinePart:
-    """One pipeline at one moment.
+    """The table data of one pipeline at one revision.
 
     Attributes:
-        pipeline_id: Whose part it is.
-        documents: The documents that its stages refer to, applied or not.
-        quarantined: Whether some records are set aside.
-        instances: By stage and index, sorted.
-        own: The same by the sidecars that run them.
-        owned: The source partitions by the sidecars that own them.
+        pipeline_id: The pipeline's ID.
+        documents: The keys of the documents that its stages refer to, whether or not they exist.
+        quarantined: Whether it has quarantined records.
+        instances: The instances, sorted by stage and index.
+        own: The instances, by sidecar.
+        owned: The source partitions, by sidecar.
     """
 
     def __init__(
         self, state: RouterState, facts: PipelineFacts, instances: Iterable[InstancePart]
     ) -> None:
-        """Read the state as it is; `renewed` makes the instances."""
+        """Build a part from the current state and the instances from `renewed`."""
         self.pipeline_id = facts.record.pipeline_id
         self.phase = facts.record.phase
         self.documents = facts.document_keys
@@ -222,13 +221,13 @@ class PipelinePart:
         *,
         partitions: bool,
     ) -> PipelinePart:
-        """Return the part that follows when only some instances or the partitions have changed.
+        """Return the next part, when only some instances or the partitions have changed.
 
         Args:
-            state: What it reads the partitions from.
-            names: The instances that may have changed, or be gone.
-            instances: Those of them that are there.
-            partitions: Whether partitions may have changed.
+            state: The state to read the partitions from.
+            names: The instances that may have changed or been removed.
+            instances: The parts for those that still exist.
+            partitions: Whether the partitions may have changed.
         """
         new = copy(self)
         vars(new).pop("whole", None)
@@ -259,7 +258,7 @@ class PipelinePart:
         return new
 
     def surroundings(self, sidecar_id: str) -> LocalProcesses:
-        """What a sidecar has to know of the others."""
+        """Return what a sidecar needs to know about the other instances."""
         run = self._run.get(sidecar_id)
         if run is None:
             run = frozenset(part.name[0] for part in self.own.get(sidecar_id, ()))
@@ -275,11 +274,11 @@ class PipelinePart:
         return found
 
     def runs_as(self, sidecar_id: str, old: PipelinePart) -> bool:
-        """Whether this sidecar runs the same as in the old part, in every detail."""
+        """Return whether a sidecar's own instances are identical in the old part."""
         return self.own.get(sidecar_id) == old.own.get(sidecar_id)
 
     def differs_for(self, sidecar_id: str, old: PipelinePart) -> bool:
-        """Whether this sidecar has to hear of this part, knowing the old one."""
+        """Return whether a sidecar that has the old part needs an update."""
         return (
             not self.runs_as(sidecar_id, old)
             or self.surroundings(sidecar_id).digest != old.surroundings(sidecar_id).digest
@@ -287,7 +286,7 @@ class PipelinePart:
         )
 
     def _reads(self, sidecar_id: str) -> list[tuple[str, str, int, int, int, int, bool]]:
-        """What a sidecar is told of its partitions but their positions."""
+        """Return a sidecar's partition assignments, without their positions."""
         return [
             (
                 row.stage,
@@ -302,22 +301,22 @@ class PipelinePart:
         ]
 
     def concerned(self, old: PipelinePart | None) -> set[str]:
-        """The sidecars that have to hear of this part when it replaces the old one."""
+        """Return the sidecars that need an update when this part replaces the old one."""
         if old is None:
             return set(self.own)
         gone = old.own.keys() - self.own.keys()
         return gone | {one for one in self.own if self.differs_for(one, old)}
 
     def own_instances(self, sidecar_id: str) -> list[wire.StageInstance]:
-        """What a sidecar runs of the pipeline."""
+        """Return the instances that a sidecar runs."""
         return [instance_message(part.instance) for part in self.own.get(sidecar_id, ())]
 
     def partitions(self, state: RouterState, sidecar_id: str) -> list[wire.SourcePartition] | None:
-        """What a sidecar reads of the pipeline, with where it goes on as of this moment.
+        """Return a sidecar's partitions with their current resume positions.
 
         Returns:
-            None if the state has gone on since this part was made, so that its positions belong to
-            another owner or another replay.
+            None if the state has advanced since this part was built, so that the positions belong
+                to another owner or another seek.
         """
         found = []
         for row in self.owned.get(sidecar_id, ()):
@@ -332,7 +331,7 @@ class PipelinePart:
 
     @cached_property
     def whole(self) -> bytes:
-        """A `TablePipeline` with all but partitions, encoded."""
+        """The serialized `TablePipeline`, without partitions."""
         return b"".join([self.head, *(part.whole for part in self.instances.values())])
 
 
@@ -353,7 +352,7 @@ def _owned(state: RouterState, pipeline_id: str) -> dict[str, list[PartitionOwne
 def renewed(
     facts: Iterable[InstanceFacts], old: PipelinePart | None, found: list[InstancePart]
 ) -> Iterator[None]:
-    """Put the parts for all `facts` into `found`, some at each step; `old` has what may be kept."""
+    """Append a part for each of `facts` to `found` in short steps, reusing those of `old`."""
     known: Mapping[InstanceName, InstancePart] = {} if old is None else old.instances
     fresh = 0
     for number, one in enumerate(facts, start=1):
@@ -368,7 +367,7 @@ def renewed(
 
 
 def _renewed(old: InstancePart | None, facts: InstanceFacts) -> InstancePart:
-    """The old part if it still says the truth, else a new one."""
+    """Return the old part if it is still accurate, otherwise a new one."""
     if old is None:
         return InstancePart(facts)
     if old.made_of(facts):

@@ -1,12 +1,11 @@
-"""The table stream of `SidecarService`: what each sidecar has to know.
+"""The `WatchTable` stream of `SidecarService`.
 
-It is the authority on what a sidecar runs: any router serves it from what it has applied, and a
-sidecar hears of its table only when something changed in it. Progress messages between tell the
-sidecar that the stream lives and how far it is, so that it can tell an old router from a quiet
-cluster.
+The table is the authority on what a sidecar runs. Any router serves it from its applied state, and
+sends it only when it changes. Progress messages in between carry the router's revision, so the
+sidecar can tell a lagging router from a quiet cluster.
 
-A sidecar that asks for differences gets what has changed since the last message, or since the
-digests that it names when it comes back. Others get whole tables.
+A sidecar that requests deltas gets the changes since the last message or, after a reconnect, since
+the digests that it reports. Other sidecars get whole tables.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ from conveyor_router.sidecars.table_parts import PipelinePart
 
 PROGRESS_INTERVAL_S = 5.0
 CATCH_UP_MAX_S = 10.0
-"""A router that stays behind what a sidecar already knows for so long sends it elsewhere."""
+"""How long a router may lag behind a sidecar's revision before it rejects the watch."""
 
 
 class TableWatchServicer(SidecarServiceServicer):
-    """The part of the service that every router offers, whatever its role."""
+    """The part of `SidecarService` that every router serves, leader or not."""
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane = plane
@@ -39,7 +38,7 @@ class TableWatchServicer(SidecarServiceServicer):
     async def WatchTable(  # noqa: N802
         self, request: wire.WatchTableRequest, context: Context
     ) -> AsyncIterator[wire.TableUpdate]:
-        """Send the table, then what changes in it, and progress."""
+        """Stream the table, its changes, and progress messages."""
         await require_sidecar(self._plane, request.sidecar_id)
         plane, tables = self._plane, self._plane.feed.tables
         applied = (await plane.node.state()).table_revision
@@ -47,8 +46,8 @@ class TableWatchServicer(SidecarServiceServicer):
         caught_up = await tables.revision.wait_above(max(known, applied) - 1, CATCH_UP_MAX_S)
         if not caught_up and tables.revision.value < known:
             raise NotReadyError(
-                f"this router is at table revision {tables.revision.value}, the sidecar already"
-                f" knows {known}; watch another router"
+                f"this router is at table revision {tables.revision.value}, but the sidecar "
+                f"already has {known}; watch another router"
             )
         teller: _Teller = Differences(request) if request.differences else WholeTables(request)
         with tables.listener(request.sidecar_id, always=not request.differences) as listener:
@@ -61,28 +60,25 @@ class TableWatchServicer(SidecarServiceServicer):
                     tables.told(listener, update.revision)
                     yield update
                 woken = await listener.wait(PROGRESS_INTERVAL_S)
-        raise NotReadyError("this router is stopping; watch another one")
+        raise NotReadyError("this router is stopping; watch another router")
 
 
 def _says_nothing(update: wire.TableUpdate, told: int) -> bool:
-    """Whether the sidecar knows all of it."""
+    """Return whether an update has nothing new for the sidecar."""
     news = update.HasField("table") or update.HasField("difference")
     return not news and update.revision <= told
 
 
 class _Teller(Protocol):
-    """Remembers what one sidecar was told."""
+    """Builds one stream's updates, and tracks what it has sent."""
 
     def update(self, book: TableBook, state: RouterState) -> wire.TableUpdate | None:
-        """Return what it is to be told, as of now.
-
-        None: the state is ahead of the book, which will be there soon.
-        """
+        """Return the next update, or None if the book has not caught up with the state yet."""
         ...
 
 
 class Differences:
-    """For sidecars that put their tables together."""
+    """Builds updates for sidecars that accept deltas."""
 
     def __init__(self, request: wire.WatchTableRequest) -> None:
         self._sidecar_id, self._boot_id = request.sidecar_id, request.boot_id
@@ -130,7 +126,7 @@ class Differences:
 
 
 class WholeTables:
-    """For sidecars that swap whole tables."""
+    """Builds updates for sidecars that accept only whole tables."""
 
     def __init__(self, request: wire.WatchTableRequest) -> None:
         self._sidecar_id, self._boot_id = request.sidecar_id, request.boot_id

@@ -1,4 +1,4 @@
-"""Real servers on free ports over in-memory nodes, for tests of whatever talks to routers."""
+"""In-process routers with real gRPC servers, for testing clients of the routers."""
 
 from conveyor_router.testing.routers import InProcessRouter, router_cluster
 

@@ -1,8 +1,7 @@
-"""Routers within one process: the real services, gRPC and state machine, an in-memory Raft.
+"""In-process routers: the real services, gRPC and state machine on an in-memory Raft.
 
-The leader's duties belong to the router process; here a test does them when it wants them done
-(`plan`), and position commits are proposed at once. So a test decides what has happened at each
-moment, without waiting.
+The leader's duties do not run in the background. A test calls `plan` when it wants a plan, and
+position commits are proposed immediately, so the test controls the order of events without waiting.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ STEADY = {"election_timeout_min_ms": 3_000, "election_timeout_max_ms": 4_000}
 
 
 class DirectCommitter:
-    """Proposes each request's commits by themselves."""
+    """Proposes each request's commits immediately, without batching."""
 
     def __init__(self) -> None:
         self.plane: ControlPlane | None = None
@@ -43,7 +42,7 @@ class DirectCommitter:
     async def commit(
         self, commits: Sequence[PositionCommit]
     ) -> tuple[int, Sequence[Refusal | None]]:
-        """Return the revision after the commits and why each was refused, if it was."""
+        """Return the revision after the commits, and each commit's rejection or None."""
         assert self.plane is not None
         outcome = await self.plane.propose(RouterCommand.CommitPositions(commits=tuple(commits)))
         refused = {refusal.position: refusal for refusal in outcome.refused}
@@ -52,34 +51,34 @@ class DirectCommitter:
 
 @dataclass(slots=True)
 class InProcessRouter:
-    """One router of a cluster within this process."""
+    """One router of an in-process cluster."""
 
     server: Server
     plane: ControlPlane
 
     @property
     def address(self) -> str:
-        """Where its services are."""
+        """The router's client address."""
         return self.server.address
 
     @property
     def node(self) -> RouterNode:
-        """Its Raft node."""
+        """The router's Raft node."""
         return self.plane.node
 
     async def state(self) -> RouterState:
-        """Return what it has applied."""
+        """Return the router's applied state."""
         return await self.plane.node.state()
 
     async def plan(self) -> None:
-        """Do the planner's duty until nothing is left to propose."""
+        """Run the planner until it has nothing left to propose."""
         for _ in range(PLANS_MAX):
             commands = plan(await self.state(), None, self.plane.wall_ms())
             if not commands:
                 return
             for command in commands:
                 await self.plane.propose(command)
-        raise AssertionError("the plan does not settle")
+        raise AssertionError("the plan does not converge")
 
 
 def _raft_config(node_id: int, client_address: str, *, alone: bool) -> RaftConfig:
@@ -101,9 +100,9 @@ async def router_cluster(
     server_options: ServerOptions | None = None,
     storage: Callable[[int], LogStorage] | None = None,
 ) -> AsyncIterator[list[InProcessRouter]]:
-    """Start `size` routers; yield them, the leader first, when it answers.
+    """Start `size` routers, and yield them with the leader first once it is serving.
 
-    `storage` makes the disk of a node by its number; by default it is the memory.
+    `storage` creates a node's log storage from its ID. The default is in memory.
     """
     network = MemoryNetwork()
     addresses = [f"memory-{node_id}:1" for node_id in range(1, size + 1)]
@@ -136,7 +135,7 @@ async def router_cluster(
 
 
 async def _leader_of(routers: Sequence[InProcessRouter]) -> InProcessRouter:
-    """Wait for a leader that all routers follow, and let it begin."""
+    """Wait for a leader that all routers follow, and make it start serving."""
     async with asyncio.timeout(LEADER_TIMEOUT_S):
         while True:
             known = {(await router.node.wait_for_leader()).node_id for router in routers}
