@@ -33,7 +33,7 @@ from typing import Any, NamedTuple
 
 from consensus.rows import row
 
-from conveyor_grpc.garbage import collect_garbage_seldom
+from conveyor_grpc.gc_tuning import collect_garbage_seldom
 from conveyor_raft.router import (
     Moment,
     PartitionOwner,

@@ -35,7 +35,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from consensus import rows
 
-from conveyor_grpc.garbage import collect_garbage_seldom
+from conveyor_grpc.gc_tuning import collect_garbage_seldom
 from conveyor_grpc.wire import sidecar_pb2
 from conveyor_raft.router import RouterCommand, ServiceOffer, ServiceType
 from conveyor_registry import Observations, model, plan

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from conveyor_router.level import Level
+from conveyor_router.monotonic_value import Level
 
 
 @pytest.mark.virtual_time

@@ -38,7 +38,7 @@ from conveyor_grpc.errors import (
     UnreachableError,
     from_rpc_error,
 )
-from conveyor_grpc.knock import knocking
+from conveyor_grpc.tcp_probe import knocking
 from conveyor_grpc.watched_router import WatchedRouter
 from conveyor_sdk.process.channels import open_channel
 

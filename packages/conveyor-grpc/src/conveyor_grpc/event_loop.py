@@ -13,7 +13,7 @@ import threading
 from collections.abc import Coroutine
 from typing import Any
 
-from conveyor_grpc.garbage import collect_by_the_clock, collect_garbage_seldom
+from conveyor_grpc.gc_tuning import collect_by_the_clock, collect_garbage_seldom
 
 
 class _Loop(asyncio.SelectorEventLoop):

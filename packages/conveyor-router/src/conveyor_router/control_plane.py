@@ -33,7 +33,7 @@ from conveyor_raft.router import (
 )
 from conveyor_registry.core.quotas import Quotas
 from conveyor_registry.liveness import Liveness
-from conveyor_router.common_log import CommonLog
+from conveyor_router.gated_log import CommonLog
 from conveyor_router.operators.checkpoint_reports import CheckpointReports
 from conveyor_router.sidecars.counters import CountersBook
 from conveyor_router.sidecars.ledger_history import AuditBook

@@ -42,11 +42,11 @@ from conveyor_router.identity.joining import end_joining
 from conveyor_router.identity.live_tokens import LiveTokens
 from conveyor_router.identity.own_identity import OwnIdentity, is_secured, own_identity
 from conveyor_router.identity.removed_routers import refuse_removed, revoke_removed
+from conveyor_router.leader_reachability import seek_heard_leader
 from conveyor_router.leadership import Duty, Leadership
 from conveyor_router.metrics import has_leader, no_leader, serve_status_pages
 from conveyor_router.operators.status import newest_events
-from conveyor_router.told_settings import told_settings
-from conveyor_router.unheard_leader import seek_heard_leader
+from conveyor_router.reported_settings import told_settings
 
 if TYPE_CHECKING:
     from conveyor_router.dashboard.server import Dashboard

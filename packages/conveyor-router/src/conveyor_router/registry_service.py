@@ -31,7 +31,7 @@ from conveyor_raft.router import RouterCommand, ServiceHealth, ServiceRecord
 from conveyor_registry import GroupCoordinator, ServiceRegistry, model
 from conveyor_registry.core.reported_health import keeping_health
 from conveyor_router.control_plane import ControlPlane
-from conveyor_router.identity.reach import may_change, sees
+from conveyor_router.identity.visibility import may_change, sees
 from conveyor_sdk.wire.info_pb2 import KIND_UNSPECIFIED
 
 

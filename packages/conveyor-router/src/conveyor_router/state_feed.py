@@ -11,7 +11,7 @@ import asyncio
 
 from conveyor_raft.node import RaftNode
 from conveyor_raft.router import Outcome, RouterCommand, RouterState
-from conveyor_router.level import Level
+from conveyor_router.monotonic_value import Level
 from conveyor_router.sidecars.table_feed import TableFeed
 
 

@@ -13,7 +13,7 @@ import pytest
 import pytest_asyncio
 
 from conveyor_grpc.wire.sidecar_pb2 import SidecarHeartbeatRequest
-from conveyor_router.dashboard import shared_look
+from conveyor_router.dashboard import shared_poller as shared_look
 from conveyor_router.dashboard.exposure import Exposure
 from conveyor_router.dashboard.server import Dashboard
 from conveyor_router.operators.status import newest_events

@@ -12,7 +12,7 @@ from conveyor_grpc.identity.authority_backup import ATTACHMENT, AuthorityBackup
 from conveyor_router.duties.state_backups import backup_attachments
 from conveyor_router.identity.live_tokens import LiveTokens
 from conveyor_router.identity.own_identity import own_identity
-from conveyor_router.told_settings import told_settings
+from conveyor_router.reported_settings import told_settings
 
 PASSPHRASE = "correct horse battery"
 

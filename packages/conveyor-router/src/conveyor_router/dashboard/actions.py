@@ -32,7 +32,7 @@ from conveyor_operations.dead_letters.sidecars import (
 from conveyor_operations.overview.figures import Data, iso_of
 from conveyor_operations.pipelines.pausing import enable
 from conveyor_operations.taps import LOOK_MAX_S, passing, stages_shown
-from conveyor_router.dashboard.deputy import TIMEOUT_S, Deputy
+from conveyor_router.dashboard.delegated_client import TIMEOUT_S, Deputy
 from conveyor_sdk.wire.record_pb2 import Record
 
 LETTERS_TOGETHER = 25

@@ -64,11 +64,11 @@ from conveyor_router.dashboard.actions import (
     switch,
     watch_records,
 )
-from conveyor_router.dashboard.deputy import Deputy
+from conveyor_router.dashboard.delegated_client import Deputy
 from conveyor_router.dashboard.exposure import Exposure
-from conveyor_router.dashboard.looks import Looks, Page
 from conveyor_router.dashboard.page_data import encoded
-from conveyor_router.dashboard.shared_look import Items
+from conveyor_router.dashboard.page_pollers import Looks, Page
+from conveyor_router.dashboard.shared_poller import Items
 from conveyor_router.dashboard.viewers import ACTIONS, Viewer
 
 STATIC = Path(__file__).parent / "static"

@@ -18,7 +18,7 @@ from conveyor_operations.overview.figures import Data, health_word, iso_of, seco
 from conveyor_operations.overview.silence import unknown_stages
 from conveyor_operations.overview.why import Explanation, explain, stuck_findings
 from conveyor_router.dashboard.flow_figures import Figures
-from conveyor_router.dashboard.shared_look import Items
+from conveyor_router.dashboard.shared_poller import Items
 
 SILENT_S = 12.0
 """Only heartbeats older than this are shown. Otherwise every row would change on each poll."""

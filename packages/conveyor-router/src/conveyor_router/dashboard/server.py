@@ -17,7 +17,7 @@ from conveyor_grpc.identity.call_security import CallSecurity
 from conveyor_grpc.identity.credentials import Credentials
 from conveyor_router.dashboard.application import application
 from conveyor_router.dashboard.exposure import Exposure
-from conveyor_router.dashboard.looks import Looks, NewestEvents
+from conveyor_router.dashboard.page_pollers import Looks, NewestEvents
 from conveyor_sdk.carrier import wildcard_socket
 
 CONNECTIONS_MAX = 256

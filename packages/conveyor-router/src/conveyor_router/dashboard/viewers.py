@@ -19,7 +19,7 @@ from conveyor_grpc.identity.credentials import Credentials
 from conveyor_grpc.identity.passes import Bearer, bearer_of
 from conveyor_grpc.identity.principals import Principal
 from conveyor_grpc.wire.admin_pb2 import ListRequest, PipelineStatusRequest
-from conveyor_router.dashboard.looks import Page
+from conveyor_router.dashboard.page_pollers import Page
 
 _SCHEME, _PASS = "Bearer ", "x-conveyor-pass"
 _ADMIN, _LETTERS = "/conveyor.control.v1.RouterAdmin", "/conveyor.control.v1.DeadLetters"

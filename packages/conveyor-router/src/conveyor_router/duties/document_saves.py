@@ -12,7 +12,7 @@ import time
 
 from conveyor_control.backups.document_catalog import DocumentCatalog
 from conveyor_router.control_plane import ControlPlane
-from conveyor_router.duties.outside_saves import OutsideSaves
+from conveyor_router.duties.save_retries import OutsideSaves
 
 COLLECT_S = 0.25
 """How long changes are batched before a save."""

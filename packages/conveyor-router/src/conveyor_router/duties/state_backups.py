@@ -20,7 +20,7 @@ from conveyor_raft.config import TlsConfig
 from conveyor_raft.errors import NotLeader
 from conveyor_raft.remote import RemoteNode
 from conveyor_router.control_plane import ControlPlane
-from conveyor_router.duties.outside_saves import OutsideSaves
+from conveyor_router.duties.save_retries import OutsideSaves
 from conveyor_router.identity.own_identity import OwnIdentity
 
 _DESCRIPTION = "by the leader"

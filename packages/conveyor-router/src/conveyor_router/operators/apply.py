@@ -47,7 +47,7 @@ from conveyor_registry.core.stage_storage import outdated_sidecars
 from conveyor_registry.model.addresses import check_address
 from conveyor_registry.model.validate import check_meaning
 from conveyor_router.control_plane import ControlPlane
-from conveyor_router.identity.reach import sees
+from conveyor_router.identity.visibility import sees
 from conveyor_router.operators.forecast import Forecaster
 
 _log = logging.getLogger(__name__)

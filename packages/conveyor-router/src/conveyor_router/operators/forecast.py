@@ -14,7 +14,7 @@ from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_raft.router import Record, RouterCommand, RouterState
 from conveyor_registry.forecast import Forecast, Move, PipelineForecast, StageForecast
 from conveyor_router.control_plane import ControlPlane
-from conveyor_router.identity.reach import sees
+from conveyor_router.identity.visibility import sees
 
 NAMES_MAX = 20_000
 """The number of instances and partitions named in one response. The rest are only counted."""

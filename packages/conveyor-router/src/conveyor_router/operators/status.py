@@ -13,7 +13,7 @@ from conveyor_grpc.wire import admin_pb2 as wire
 from conveyor_raft.router import Change, PipelineRecord, RouterState, Table, levels
 from conveyor_registry import model, parsed_pipeline
 from conveyor_router.control_plane import ControlPlane
-from conveyor_router.identity.reach import sees
+from conveyor_router.identity.visibility import sees
 
 EVENT_KINDS: dict[Table, str] = {
     Table.SERVICES: "Service",

@@ -25,8 +25,8 @@ from conveyor_raft.router import RouterCommand, RouterState, SidecarRecord
 from conveyor_raft.router.commands import SingleCommand
 from conveyor_registry import model, parsed_pipeline
 from conveyor_router.control_plane import ControlPlane
-from conveyor_router.identity.reach import require_sidecar
 from conveyor_router.identity.removed_routers import revocations
+from conveyor_router.identity.visibility import require_sidecar
 from conveyor_router.sidecars.registrations import Registrations, is_incomplete
 from conveyor_router.sidecars.relay import Relay
 from conveyor_router.sidecars.table_watch import TableWatchServicer

@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 from itertools import islice
 
 from conveyor_raft.router import RouterState
-from conveyor_router.level import Level
+from conveyor_router.monotonic_value import Level
 from conveyor_router.sidecars.table_book import TableBook
 
 QUIET_PER_SIDECAR_S, QUIET_MAX_S = 0.00005, 0.05

@@ -20,7 +20,7 @@ from conveyor_grpc.wire import table_pb2
 from conveyor_grpc.wire.sidecar_pb2_grpc import SidecarServiceServicer
 from conveyor_raft.router import RouterState
 from conveyor_router.control_plane import ControlPlane
-from conveyor_router.identity.reach import require_sidecar
+from conveyor_router.identity.visibility import require_sidecar
 from conveyor_router.sidecars.table_book import TableBook
 from conveyor_router.sidecars.table_parts import PipelinePart
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from conveyor_raft.wire.admin_pb2 import GetStatusResponse, PeerState
-from conveyor_router.unheard_leader import find_move
+from conveyor_router.leader_reachability import find_move
 
 
 def says(role: str, *reached: int, standing: str = "voter") -> GetStatusResponse:

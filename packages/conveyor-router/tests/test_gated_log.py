@@ -43,8 +43,8 @@ async def test_a_router_of_an_earlier_release_is_named(three: Any, old: None) ->
 async def test_a_router_that_is_away_counts_with_what_it_said(
     three: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("conveyor_router.common_log.FRESH_S", -1.0)
-    monkeypatch.setattr("conveyor_router.common_log.ASK_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("conveyor_router.gated_log.FRESH_S", -1.0)
+    monkeypatch.setattr("conveyor_router.gated_log.ASK_TIMEOUT_S", 0.1)
     await three.leader.plane.propose(NEW)
     await three.routers[1].server.stop(0)
     await three.leader.plane.propose(NEW)
@@ -53,7 +53,7 @@ async def test_a_router_that_is_away_counts_with_what_it_said(
 async def test_nothing_is_assumed_of_a_router_that_was_never_heard(
     three: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("conveyor_router.common_log.ASK_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("conveyor_router.gated_log.ASK_TIMEOUT_S", 0.1)
     await three.routers[1].server.stop(0)
     node_id = three.routers[1].node.node_id
     with pytest.raises(RefusedError, match=f"router {node_id} at .* has not been reached"):
@@ -106,7 +106,7 @@ async def test_what_not_all_can_read_of_a_service_is_recorded_later(
     three: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is registered all the same, and its sidecar knows that it has to come again."""
-    monkeypatch.setattr("conveyor_router.common_log.FRESH_S", -1.0)
+    monkeypatch.setattr("conveyor_router.gated_log.FRESH_S", -1.0)
     sink = three.local("a", "sink", "out")
     sink.description.prepared_timeout.FromSeconds(60)
     sink.description.database = "db-a"
@@ -125,7 +125,7 @@ async def test_older_routers_record_a_source_without_partitions_as_unhealthy(
     three: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They would assign it a partition "0". The rest of the registration is kept."""
-    monkeypatch.setattr("conveyor_router.common_log.FRESH_S", -1.0)
+    monkeypatch.setattr("conveyor_router.gated_log.FRESH_S", -1.0)
     inbox = three.local("a", "source", "inbox")
     inbox.description.no_partitions, inbox.description.database = True, "db-a"
     inbox.health, inbox.reason = SERVICE_HEALTH_UNHEALTHY, NO_PARTITIONS
@@ -143,7 +143,7 @@ async def test_a_router_that_was_never_heard_knows_what_the_state_has(
     three: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else no stage would get a database under a new leader while one router is down."""
-    monkeypatch.setattr("conveyor_router.common_log.ASK_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("conveyor_router.gated_log.ASK_TIMEOUT_S", 0.1)
     await three.routers[1].server.stop(0)
     earlier = RouterCommand.RegisterService(
         service_id="out", service_type="Sink", endpoint="a:1", database="db-a"
@@ -157,7 +157,7 @@ async def test_nobody_is_asked_for_what_the_state_has(
     three: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A router that is silent would hold up each registration."""
-    monkeypatch.setattr("conveyor_router.common_log.FRESH_S", -1.0)
+    monkeypatch.setattr("conveyor_router.gated_log.FRESH_S", -1.0)
     named = RouterCommand.RegisterService(
         service_id="out", service_type="Sink", endpoint="a:1", database="db-a"
     )
@@ -166,7 +166,7 @@ async def test_nobody_is_asked_for_what_the_state_has(
     async def silence(*_: Any, **__: Any) -> None:
         await asyncio.Event().wait()
 
-    monkeypatch.setattr("conveyor_router.common_log.RouterAdminClient.cluster_status", silence)
+    monkeypatch.setattr("conveyor_router.gated_log.RouterAdminClient.cluster_status", silence)
     async with asyncio.timeout(5):
         await three.leader.plane.propose(named.model_copy(update={"database": "db-b"}))
     assert (await three.leader.state()).services["out"].database == "db-b"

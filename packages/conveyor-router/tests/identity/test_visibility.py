@@ -19,7 +19,8 @@ from conveyor_grpc.identity.join_tokens import JoinToken
 from conveyor_grpc.identity.principals import Principal, Role
 from conveyor_grpc.wire import identity_pb2, sidecar_pb2
 from conveyor_grpc.wire.sidecar_pb2_grpc import SidecarServiceStub
-from conveyor_router.identity import identity_service, reach
+from conveyor_router.identity import identity_service
+from conveyor_router.identity import visibility as reach
 from conveyor_router.identity.live_tokens import LiveTokens
 from conveyor_router.identity.own_identity import own_identity
 from conveyor_router.node import RouterProcess

@@ -1,7 +1,7 @@
 """What a router tells of its settings."""
 
 from conveyor_config import RouterSettings
-from conveyor_router.told_settings import told_settings
+from conveyor_router.reported_settings import told_settings
 
 
 def test_what_should_be_alike_is_told_and_no_secret() -> None:

@@ -29,7 +29,7 @@ from conveyor_router.dashboard.page_data import (
     pipeline_row,
     sidecar_items,
 )
-from conveyor_router.dashboard.shared_look import Items, SharedLook
+from conveyor_router.dashboard.shared_poller import Items, SharedLook
 
 CHANGES_SHOWN = 50
 SLICE_ROWS = 25

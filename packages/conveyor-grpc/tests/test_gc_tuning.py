@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from conveyor_grpc import garbage
-from conveyor_grpc.garbage import collect_by_the_clock
+from conveyor_grpc import gc_tuning as garbage
+from conveyor_grpc.gc_tuning import collect_by_the_clock
 
 
 class Ring:
