@@ -1,22 +1,16 @@
-"""`ClusterController`: what one node knows and may do in its cluster, in one place.
+"""The facade that ties one node's leadership, membership, barriers and scans together.
 
-    controller = ClusterController(node_id, kv, snapshots, gossip.members_watch())
-    controller.set_leader_lease(leases, lease_store)
-    task = leases.spawn(shutdown, controller.is_candidate)
-    await controller.start_barrier_server("0.0.0.0:7946")
-    controller.set_active(True)
+The underlying components are independent of each other. The controller connects them: the lease
+determines who may announce a barrier, membership determines who participates, and the outcome of a
+round records which nodes were unresponsive. A standalone process needs no controller.
 
-What for: the parts below it know nothing of each other; here the lease says who may announce a
-barrier, membership says who takes part, and what comes of a round says whom to trust with the next.
-A process that runs alone has no controller.
+Invariants:
 
-Rules kept:
-
-* Where there is a lease, it alone says who leads: a node that joins with a lower id takes nothing
-  over. Membership decides only where there is no lease.
-* A node that leaves hands leadership over first, then gives its work away, and takes part in
-  barriers until that is done.
-* The cluster's watermark never falls, and does not rise while a node may hold older events.
+- If a lease is configured, it alone determines the leader, so a node that joins with a lower ID
+  does not take over. Membership decides only when there is no lease.
+- A departing node first hands over leadership, then its work, and participates in barriers until
+  that is done.
+- The cluster watermark never decreases, and does not advance while any node may hold older events.
 """
 
 from __future__ import annotations
@@ -68,11 +62,21 @@ _POLL_SECONDS = 0.025
 _POLL_SECONDS_BESIDE_CALLS = 0.25
 
 Locality: TypeAlias = tuple[str, ...]
-"""What fails together, from the largest: `region/zone/rack` as its parts."""
+"""A failure domain as a path from the largest unit down, such as `(region, zone, rack)`."""
 
 
 class ClusterController:
-    """One node's view of its cluster. `members` are the others; without them it is alone."""
+    """One node's view of its cluster: leadership, membership, barriers and scans.
+
+    `members` is a watch of the other nodes. Without it, the node is alone.
+
+    ```python
+    controller = ClusterController(node_id, kv, snapshots, gossip.members)
+    controller.set_leader_lease(leases, lease_store)
+    task = leases.spawn(shutdown, controller.is_candidate)
+    await controller.start_barrier_server("127.0.0.1:7946")
+    ```
+    """
 
     def __init__(
         self,
@@ -102,42 +106,42 @@ class ClusterController:
         self._min_watermark_ms: int | None = None
 
     def instance_id(self) -> NodeId:
-        """Return which node this is."""
+        """Return this node's ID."""
         return self._me
 
     def kv(self) -> ClusterKv:
-        """Return the nodes' slots."""
+        """Return the key-value slots of the cluster."""
         return self._kv
 
     def members_watch(self) -> Watch[list[NodeInfo]]:
-        """Return the other nodes, as they are known."""
+        """Return the watch of the other nodes."""
         return self._members
 
     def snapshot_store(self) -> AssignmentSnapshotStore | None:
-        """Return where the assignment is, if there is one."""
+        """Return the assignment store, or None if there is none."""
         return self._snapshots
 
-    # ------------------------------------------------------------------ who leads
+    # Leadership
 
     def set_leader_lease(self, leases: LeaderLeaseManager, store: LeaderLeaseStore) -> None:
-        """Lead by a lease from now on; the first call counts."""
+        """Determine leadership from a lease manager. Only the first call has an effect."""
         if self._lease is None:
             self._leases, self._lease_store = leases, store
             self._lease = leases.lease_watch()
 
     def set_leader_lease_watch(self, lease: Watch[LeaderLease | None]) -> None:
-        """Lead by a lease that somebody else looks after; it is held against the wall clock."""
+        """Determine leadership from an externally managed lease and the wall clock."""
         if self._lease is None:
             self._lease = lease
 
     def current_leader(self) -> NodeId | None:
-        """Return who leads, as far as this node knows."""
+        """Return the leader as far as this node knows, or None."""
         if self._lease is not None:
             return self._lease.value.owner if self._lease.value else None
         return self._first_member()
 
     def is_leader(self) -> bool:
-        """Whether this node leads at this moment. What it writes carries the token all the same."""
+        """Return whether this node is the leader now. Writes must still carry the token."""
         if self._leases is not None:
             return self._leases.is_leader()
         if self._lease is not None:
@@ -145,22 +149,22 @@ class ClusterController:
         return self.is_gossip_leader()
 
     def is_gossip_leader(self) -> bool:
-        """Whether this node would lead if there were no lease."""
+        """Return whether this node would be the leader without a lease."""
         return self._first_member() == self._me
 
     def is_candidate(self) -> bool:
-        """Whether this node is fit to lead: for `LeaderLeaseManager.spawn`."""
+        """Return whether this node is eligible to lead. Pass this to `LeaderLeaseManager.spawn`."""
         return self._active and not self._draining
 
     def set_active(self, active: bool) -> None:
-        """Say whether this node has started, and takes work."""
+        """Set whether this node has finished starting and accepts work."""
         self._active = active
 
     async def hand_over(self) -> None:
-        """Leave: let another node lead, if this one does, and then be given no new work.
+        """Begin a graceful shutdown: release the lease if held, then start draining.
 
         Raises:
-            LeaseError: the others may have to wait until the lease has run out.
+            LeaseError: The release failed. Other nodes may have to wait for the lease to expire.
         """
         try:
             if self._leases is not None and self._leases.is_leader():
@@ -169,11 +173,11 @@ class ClusterController:
             self.begin_drain()
 
     def begin_drain(self) -> None:
-        """Be given no new work, and do not lead any longer than the lease lasts."""
+        """Stop accepting new work, and stop renewing the lease."""
         self._draining = True
 
     def is_draining(self) -> bool:
-        """Whether this node leaves."""
+        """Return whether this node is draining."""
         return self._draining
 
     def _first_member(self) -> NodeId | None:
@@ -181,7 +185,7 @@ class ClusterController:
         return leader_of(active | ({self._me} if self.is_candidate() else set()))
 
     async def _holder_of(self, term: int) -> NodeId | None:
-        """Return who may speak in a term; see `BarrierCoordinator.set_leader_election`."""
+        """Return the leader of a term. See `BarrierCoordinator.set_leader_election`."""
         if self._lease is None:
             return self._first_member() if not term else None
         lease = self._lease.value
@@ -189,23 +193,25 @@ class ClusterController:
             try:
                 lease = await self._lease_store.load()
             except LeaseError as error:
-                raise TimeoutError(f"whose term {term} is cannot be read: {error}") from error
+                raise TimeoutError(
+                    f"cannot determine the leader of term {term}: {error}"
+                ) from error
         return lease.owner if lease is not None and lease.token == term else None
 
-    # ------------------------------------------------------------------ who takes part
+    # Membership
 
     def live_instances(self) -> list[NodeId]:
-        """Return who works: the active ones, and this node if it is."""
+        """Return the active nodes, including this one if it is active."""
         others = {m.node_id for m in self._members.value if m.state is NodeState.ACTIVE}
         return sorted((others | ({self._me} if self._active else set())) - {UNASSIGNED})
 
     def participants(self, owners: Iterable[NodeId] = ()) -> list[NodeId]:
-        """Return the others without whom no checkpoint is whole: who leaves still has its work.
+        """Return the other nodes that a complete checkpoint requires, including draining ones.
 
-        Give the `owners` in the assignment that is in force. Then one that has just died ends the
-        round at once, until its work is somebody else's, and nobody takes event time further than
-        what has to be read again. And one that leaves, and has given all its work away, may go in
-        the middle of a round without ending it.
+        Pass the `owners` of the current assignment. An owner that has just crashed then fails each
+        round immediately until its work is reassigned, so the watermark cannot pass events that
+        must be read again. A draining node that no longer owns anything can also leave in the
+        middle of a round without failing it.
         """
         owning = set(owners)
         states = {NodeState.ACTIVE} if owning else {NodeState.ACTIVE, NodeState.DRAINING}
@@ -213,15 +219,15 @@ class ClusterController:
         return sorted((others | owning) - {self._me, UNASSIGNED})
 
     def assignable_instances(self) -> list[NodeId]:
-        """Return who may be given work, sorted."""
+        """Return the nodes that can be assigned work, sorted by ID."""
         return [node for node, _ in self.assignable_with_locality()]
 
     def set_self_locality(self, locality: Locality) -> None:
-        """Say where this node is."""
+        """Set this node's failure domain."""
         self._locality = locality
 
     def assignable_with_locality(self) -> list[tuple[NodeId, Locality]]:
-        """Return who may be given work, and where it is; an unknown place is empty."""
+        """Return the assignable nodes with their localities. An unknown locality is empty."""
         domains = {m.node_id: m.failure_domain for m in self._members.value}
         found = {
             node: tuple(filter(None, domains[node].split("/")))
@@ -233,53 +239,54 @@ class ClusterController:
         return sorted(found.items())
 
     def note_unresponsive(self, nodes: Iterable[NodeId]) -> None:
-        """Remember for a minute who did not answer."""
+        """Mark nodes as unresponsive for one minute."""
         now = self._clock.elapsed()
         late = {node: since for node, since in self._unresponsive.items() if self._recent(since)}
         self._unresponsive = late | dict.fromkeys(nodes, now)
 
     def note_responsive(self, nodes: Iterable[NodeId]) -> None:
-        """Forget it: they have answered."""
+        """Clear the unresponsive mark of nodes."""
         for node in nodes:
             self._unresponsive.pop(node, None)
 
     def is_recently_unresponsive(self, node: NodeId) -> bool:
-        """Whether a node did not answer within the last minute."""
+        """Return whether a node was marked unresponsive within the last minute."""
         return self._recent(self._unresponsive.get(node))
 
     def _recent(self, since: float | None) -> bool:
         return since is not None and self._clock.elapsed() - since < _UNRESPONSIVE_SECONDS
 
-    # ------------------------------------------------------------------ barriers
+    # Barriers
 
     async def start_barrier_server(self, bind: str, advertise_host: str | None = None) -> str:
-        """Answer other nodes at `host:port`; see `BarrierCoordinator.start_server`."""
+        """Serve barriers and scans on `bind`. See `BarrierCoordinator.start_server`."""
         return await self._barriers.start_server(bind, advertise_host, self._handlers)
 
     def connect_barriers(self, link: BarrierLink) -> BarrierListener:
-        """Call other nodes by connections of the program's own, instead of a barrier server.
+        """Use a custom transport for barriers instead of the gRPC server.
 
-        Returns who is to be told what others call this node for.
+        Returns:
+            The listener to which the transport must deliver calls from other nodes.
         """
         self._barriers.connect(link)
         return self._barriers
 
     async def close(self) -> None:
-        """Stop answering and calling other nodes."""
+        """Stop the server and close the connections to other nodes."""
         await self._barriers.close()
 
     async def announce_barrier(self, said: BarrierAnnouncement) -> tuple[NodeId, ...]:
-        """Tell all participants; see `BarrierCoordinator.announce`."""
+        """Send an announcement to all participants. See `BarrierCoordinator.announce`."""
         return await self._barriers.announce(said)
 
     async def ack_barrier(self, ack: BarrierAck) -> None:
-        """Answer a Prepare."""
+        """Respond to a Prepare."""
         await self._barriers.ack(ack)
 
     async def wait_for_quorum(
         self, epoch: int, expected: Collection[NodeId], deadline: float
     ) -> QuorumOutcome:
-        """Return what came of a round within `deadline` seconds, and remember who was silent."""
+        """Wait up to `deadline` seconds for a round's outcome, and mark unresponsive nodes."""
         outcome = await self._barriers.wait_for_quorum(epoch, expected, deadline)
         if isinstance(outcome, Reached):
             self.note_responsive(outcome.acks)
@@ -289,14 +296,15 @@ class ClusterController:
         return outcome
 
     async def max_announced_epoch(self) -> tuple[int, int] | None:
-        """Return the highest (epoch, checkpoint id) that any living node has announced."""
+        """Return the highest `(epoch, checkpoint_id)` that any live node has announced."""
         return await self._barriers.max_announced()
 
     async def observe_barrier(self) -> BarrierAnnouncement | None:
-        """Return the newest announcement; None if nobody leads, or has announced anything.
+        """Return the newest announcement, or None if there is no leader or announcement.
 
         Raises:
-            StoreError, UnreadableObject: as `BarrierCoordinator.observe`.
+            StoreError: See `BarrierCoordinator.observe`.
+            UnreadableObject: See `BarrierCoordinator.observe`.
         """
         leader = self.current_leader()
         return None if leader is None else await self._barriers.observe(leader)
@@ -304,12 +312,12 @@ class ClusterController:
     async def wait_for_barrier(
         self, wanted: Callable[[BarrierAnnouncement], bool], timeout: float
     ) -> BarrierAnnouncement | None:
-        """Return the newest announcement that is wanted, or None if none comes in `timeout` s.
+        """Wait for an announcement that satisfies `wanted`. Return None after `timeout` seconds.
 
-        Every recent round is looked at, so a newer one does not hide what is waited for.
+        All recent rounds are examined, newest first, so a newer round cannot hide the wanted one.
         """
         if self._barriers.announcement_watch() is None:
-            await self._look_at_slots()  # at least once, however short the time is
+            await self._look_at_slots()  # Poll at least once, however short the timeout is.
         looking = asyncio.ensure_future(self._keep_looking())
         try:
             rounds = await self._barriers.rounds_watch().wait_for(
@@ -322,7 +330,7 @@ class ClusterController:
         return next(filter(wanted, rounds))
 
     async def _keep_looking(self) -> None:
-        """Look into the leader's slot, again and again, for who was not called."""
+        """Poll the leader's slot until cancelled, in case a direct call was missed."""
         while True:
             await self._look_at_slots()
             called = self._barriers.announcement_watch() is not None
@@ -332,26 +340,27 @@ class ClusterController:
         with suppress(StoreError, UnreadableObject):
             await self.observe_barrier()
 
-    # ------------------------------------------------------------------ event time
+    # Event time
 
     def cluster_min_watermark(self) -> int | None:
-        """Return the event time that all sources have reached, in ms; None if it is not known."""
+        """Return the minimum watermark of all sources in milliseconds, or None if unknown."""
         for said in self._barriers.rounds_watch().value:
             if said.phase in {Phase.Aligned, Phase.Commit} and said.min_watermark_ms is not None:
                 self.publish_cluster_min_watermark(said.min_watermark_ms)
         return self._min_watermark_ms
 
     def publish_cluster_min_watermark(self, watermark_ms: int) -> None:
-        """Raise the watermark; a lower one changes nothing."""
+        """Advance the cluster watermark. A lower value is ignored."""
         if self._min_watermark_ms is None or watermark_ms > self._min_watermark_ms:
             self._min_watermark_ms = watermark_ms
 
     def min_watermark_after(
         self, reached: Reached, own_watermark_ms: int | None, *, idle: bool = False
     ) -> int | None:
-        """Return the watermark to announce after a round, this node's own sources included.
+        """Return the watermark to announce after a round, including this node's own sources.
 
-        It stays where it is while somebody has not told his: one who has just joined, too.
+        The watermark does not advance while any node, even one that has just joined, has not
+        reported its own.
         """
         gone = {NodeState.SUSPECTED, NodeState.DRAINING, NodeState.LEFT}
         here = {m.node_id for m in self._members.value if m.state not in gone}
@@ -363,36 +372,36 @@ class ClusterController:
                 self.publish_cluster_min_watermark(min(known))
         return self.cluster_min_watermark()
 
-    # ------------------------------------------------------------------ assignment versions
+    # Assignment versions
 
     async def announce_snapshot_version(self, version: int) -> None:
-        """Say which assignment this node has seen, so that others look for it."""
+        """Publish the assignment version that this node has seen, so that others load it."""
         await self._kv.write(SNAPSHOT_VERSION_KEY, str(version))
 
     async def read_snapshot_version(self) -> int | None:
-        """Return the newest assignment that any living node has seen."""
+        """Return the newest assignment version that any live node has seen."""
         versions = _numbers(await self._kv.scan(SNAPSHOT_VERSION_KEY))
         return max((version for _, version in versions), default=None)
 
     async def announce_drained_version(self, version: int) -> None:
-        """Say that this node has paused what it loses by an assignment."""
+        """Publish that this node has paused the vnodes that it loses in `version`."""
         await self._kv.write(DRAINED_VERSION_KEY, str(version))
 
     async def read_drained_versions(self) -> list[tuple[NodeId, int]]:
-        """Return what the living nodes have said so."""
+        """Return the drained version that each live node has published."""
         return _numbers(await self._kv.scan(DRAINED_VERSION_KEY))
 
-    # ------------------------------------------------------------------ scans
+    # Scans
 
     def register_query_handler(self, handler: RemoteQueryHandler | StreamingQueryHandler) -> None:
-        """Let other nodes read this one's tables; before or after the server starts."""
+        """Expose this node's tables to scans. Call it before or after the server starts."""
         self._handlers.handler = handler
 
     def query_client_pool(self) -> PeerChannels:
-        """Return the connections to other nodes, for `remote_scan_client`."""
+        """Return the channels to other nodes, for `remote_scan_client`."""
         return self._barriers.channels
 
 
 def _numbers(slots: Iterable[tuple[NodeId, str]]) -> list[tuple[NodeId, int]]:
-    """Return the slots that hold a number."""
+    """Parse the slots that hold a number, and skip the others."""
     return [(node, int(text)) for node, text in slots if text.isascii() and text.isdecimal()]

@@ -1,16 +1,16 @@
-"""Every way in which conveyor-control says no, named after the caller's next move.
+"""The errors of conveyor-control.
 
-What for: who writes to a store must know one thing above all, whether the write may still take
-effect. So there are three outcomes: a result; `StoreUnavailable`, which surely changed nothing and
-may be tried again; and `UnknownOutcome`, after which only reading tells.
+A caller that writes to a store must know whether a failed write can still take effect. Each write
+therefore has one of three outcomes: a result; `StoreUnavailable`, which changed nothing and can be
+retried; or `UnknownOutcome`, after which only a read shows what happened.
 
-The errors of a part (`LeaseError`, `SnapshotError`, `DecisionError`, `CatalogManifestError`) have
-two kinds each, reached as attributes: `LeaseError.Io` when the store did not do its work, with the
-store's error as the cause, and `LeaseError.Json` when an object cannot be read: a foreign one, a
-damaged one, or one that a newer release wrote.
+`LeaseError`, `SnapshotError`, `DecisionError` and `CatalogManifestError` each have two subclasses,
+available as attributes. `LeaseError.Io` means that the store failed, and has the store's error as
+its cause. `LeaseError.Json` means that an object is unreadable because it is foreign, damaged, or
+written by a newer release.
 """
 
-# The names are sentences about the outcome, or kinds of an error.
+# The names describe the outcome or the kind of failure, so many do not end in "Error".
 # ruff: noqa: N818
 
 from __future__ import annotations
@@ -19,26 +19,28 @@ from typing import ClassVar
 
 
 class ClusterError(Exception):
-    """The root of everything that conveyor-control raises on purpose."""
+    """Base class of the errors that conveyor-control raises."""
 
     retry_safe: ClassVar[bool] = False
-    """Whether trying the same call again can never do it twice."""
+    """Whether the call can be retried without the risk of taking effect twice."""
 
 
 class StoreError(ClusterError):
-    """A store did not do what it was asked."""
+    """A store operation failed."""
 
 
 class StoreUnavailable(StoreError):
-    """The store did not answer, or refused; surely nothing was changed. Try again later."""
+    """The store was unreachable or rejected the call. Nothing changed; retry later."""
 
     retry_safe: ClassVar[bool] = True
 
 
 class NotTheLeader(StoreUnavailable):
-    """This node of a group does not write; nothing was changed. Write where it says.
+    """This Raft node is not the leader. Nothing changed; retry on the leader.
 
-    `leader_address` is empty if the leader has told the group none.
+    Attributes:
+        leader_id: The leader's node ID.
+        leader_address: The leader's client address, or an empty string if it has published none.
     """
 
     def __init__(self, message: str, leader_id: int, leader_address: str) -> None:
@@ -48,92 +50,92 @@ class NotTheLeader(StoreUnavailable):
 
 
 class UnknownOutcome(StoreError):
-    """The store may have done it, or may do it yet. Read before you act on either."""
+    """The write may have taken effect or may still do so. Read the object to find out."""
 
 
 class Fenced(ClusterError):
-    """Somebody with a newer token has taken over. Stop acting in this role; nothing was written."""
+    """A writer with a newer token has taken over. Nothing was written; stop leading."""
 
     def __init__(self, message: str = "", accepted: int = 0) -> None:
-        """`accepted` is the newest token that is known there, 0 if nobody says."""
+        """`accepted` is the newest token that the target has accepted, or 0 if unknown."""
         super().__init__(message)
         self.accepted = accepted
 
 
 class BarrierRefused(ClusterError):
-    """A node takes no part in this round, and says why. End the round; a new one may do."""
+    """A node rejected this barrier round. Abort the round; a new one may succeed."""
 
 
 class UnreadableObject(ClusterError):
-    """A stored object is foreign, damaged, or of a newer release; the message says which."""
+    """A stored object is foreign, damaged, or written by a newer release."""
 
 
 class ClusterTlsError(ClusterError):
-    """This process cannot speak for its node by TLS; nothing was installed or replaced."""
+    """The node's TLS credentials are unusable. Nothing was installed or replaced."""
 
 
 class ScanError(ClusterError):
-    """A scan cannot be answered whole. What was read of it before must not be taken for all."""
+    """A scan could not be completed. Any rows already read are an incomplete result."""
 
 
 class LeaseError(ClusterError):
-    """A leader lease could not be read or written; do not act as the leader."""
+    """The leader lease could not be read or written. Do not act as the leader."""
 
     Io: ClassVar[type[LeaseError]]
     Json: ClassVar[type[LeaseError]]
 
 
 class SnapshotError(ClusterError):
-    """An assignment could not be read or written; go on with the one in force."""
+    """An assignment could not be read or written. Continue with the current one."""
 
     Io: ClassVar[type[SnapshotError]]
     Json: ClassVar[type[SnapshotError]]
 
 
 class DecisionError(ClusterError):
-    """What was decided on an epoch is not known; hold what waits for it, and ask again."""
+    """The decision on an epoch is unknown. Neither commit nor abort; retry the call."""
 
     Io: ClassVar[type[DecisionError]]
     Json: ClassVar[type[DecisionError]]
 
 
 class CatalogManifestError(ClusterError):
-    """The catalog could not be read or written; do not serve from an incomplete one."""
+    """The catalog could not be read or written. Do not serve from an incomplete catalog."""
 
     Io: ClassVar[type[CatalogManifestError]]
     Json: ClassVar[type[CatalogManifestError]]
 
 
 class _LeaseIo(LeaseError):
-    """The store did not do its work; the cause says whether it may have."""
+    """The store failed. The cause tells whether a write may have taken effect."""
 
 
 class _LeaseJson(LeaseError):
-    """An object is foreign, damaged, or of a newer release."""
+    """An object is foreign, damaged, or written by a newer release."""
 
 
 class _SnapshotIo(SnapshotError):
-    """The store did not do its work; the cause says whether it may have."""
+    """The store failed. The cause tells whether a write may have taken effect."""
 
 
 class _SnapshotJson(SnapshotError):
-    """An object is foreign, damaged, or of a newer release."""
+    """An object is foreign, damaged, or written by a newer release."""
 
 
 class _DecisionIo(DecisionError):
-    """The store did not do its work; the cause says whether it may have."""
+    """The store failed. The cause tells whether a write may have taken effect."""
 
 
 class _DecisionJson(DecisionError):
-    """An object is foreign, damaged, or of a newer release."""
+    """An object is foreign, damaged, or written by a newer release."""
 
 
 class _CatalogManifestIo(CatalogManifestError):
-    """The store did not do its work; the cause says whether it may have."""
+    """The store failed. The cause tells whether a write may have taken effect."""
 
 
 class _CatalogManifestJson(CatalogManifestError):
-    """An object is foreign, damaged, or of a newer release."""
+    """An object is foreign, damaged, or written by a newer release."""
 
 
 LeaseError.Io, LeaseError.Json = _LeaseIo, _LeaseJson

@@ -1,10 +1,10 @@
-"""Who belongs to a cluster, as far as one node knows.
+"""Cluster membership as one node sees it.
 
-What for: gossip, or whatever else finds the nodes, publishes a `Watch` of `NodeInfo`; leadership,
-barriers, placement and scans read it. Membership is an opinion, not an agreement: it may say who
-should try something, and never that somebody may.
+Gossip, or any other discovery mechanism, publishes a `Watch` of `NodeInfo`, which leadership,
+barriers, placement and scans read. Membership is a local view, not a consensus. It can suggest
+which node should attempt something, but never authorises it.
 
-This module is pure.
+This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from types import MappingProxyType
 from typing import NamedTuple, NewType
 
 NodeId = NewType("NodeId", int)
-"""A node's number, from 1 to 2**64 - 1. The same number after a restart is the same node."""
+"""A node's ID, from 1 to 2**64 - 1. A process that restarts with the same ID is the same node."""
 
 UNASSIGNED = NodeId(0)
-"""Nobody: the owner of what has none."""
+"""The placeholder ID for "no node", such as the owner of an unassigned vnode."""
 
 NODE_ID_MAX = 2**64 - 1
 
 
 class NodeState(StrEnum):
-    """How a node lives, as it says itself or as others suspect."""
+    """A node's lifecycle state, as it reports itself or as other nodes suspect."""
 
     JOINING = "joining"
     ACTIVE = "active"
@@ -34,19 +34,19 @@ class NodeState(StrEnum):
 
 
 class NodeInfo(NamedTuple):
-    """What is known of one node."""
+    """The membership information of one node."""
 
     node_id: NodeId
     name: str = ""
     address: str = ""
-    """`host:port` at which it answers other nodes of the cluster."""
+    """The `host:port` on which the node serves other nodes."""
     state: NodeState = NodeState.ACTIVE
     failure_domain: str = ""
-    """A zone, a rack: what fails together."""
+    """The group of nodes that can fail together, such as a zone or rack."""
     metadata: Mapping[str, str] = MappingProxyType({})
 
 
 def assignable_node_ids(members: Iterable[NodeInfo]) -> list[NodeId]:
-    """Return who may be given work: the active ones, sorted, each once."""
+    """Return the distinct IDs of the active members, sorted."""
     active = {member.node_id for member in members if member.state is NodeState.ACTIVE}
     return sorted(active - {UNASSIGNED})

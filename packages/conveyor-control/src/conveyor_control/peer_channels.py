@@ -1,8 +1,7 @@
-"""`PeerChannels`: one connection to each other node, for all who call it.
+"""A pool with one gRPC channel per peer, shared by barriers and scans.
 
-What for: barriers and scans call the same nodes, again and again. A node may come back at another
-address, and this process may have a new certificate; both need another channel, and neither may
-break a call that is under way.
+A channel is replaced when its peer moves to another address or this process gets a new certificate.
+Calls in flight keep using the old channel until they finish.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ from conveyor_control.members import NodeId
 from conveyor_control.tls import ClusterTls, cluster_tls, open_cluster_channel
 
 ADDRESS_KEY = "barrier:addr"
-"""The slot in which each node says where it answers the others, as `host:port`."""
+"""The slot in which each node publishes the `host:port` of its cluster server."""
 
 
 class _Connection:
-    """A channel, what it was made for, and how many use it."""
+    """A channel, with the address and identity that it was opened for and its use count."""
 
     def __init__(self, made_for: object, channel: grpc.aio.Channel) -> None:
         self.made_for = made_for
@@ -30,7 +29,7 @@ class _Connection:
 
 
 class PeerChannels:
-    """Channels by node. `tls` is the process's own, unless another one is given."""
+    """A pool of gRPC channels by node ID. `tls` defaults to the process-wide setting."""
 
     def __init__(self, tls: ClusterTls | None = None) -> None:
         self._tls = tls
@@ -38,12 +37,12 @@ class PeerChannels:
 
     @property
     def tls(self) -> ClusterTls | None:
-        """As whom new connections speak; None: in the clear."""
+        """The credentials for new connections, or None for plaintext."""
         return self._tls or cluster_tls()
 
     @asynccontextmanager
     async def channel(self, peer: NodeId, address: str) -> AsyncIterator[grpc.aio.Channel]:
-        """Lend a channel to a node that is at an address now."""
+        """Borrow a channel to a node at its current address."""
         tls = self.tls
         made_for = (address, tls and tls.identity())
         connection, replaced = self._connections.get(peer), None
@@ -62,18 +61,18 @@ class PeerChannels:
                 await connection.channel.close()
 
     async def evict(self, peer: NodeId) -> None:
-        """Let the next call connect anew; calls that are under way keep the old connection."""
+        """Make the next call reconnect. Calls in flight keep the old connection."""
         connection = self._connections.pop(peer, None)
         if connection is not None and not connection.users:
             await connection.channel.close()
 
     async def close(self) -> None:
-        """End all connections, and what still uses them."""
+        """Close all channels, cancelling any calls in flight."""
         connections, self._connections = self._connections, {}
         for connection in connections.values():
             await connection.channel.close()
 
 
 async def published_address(kv: ClusterKv, peer: NodeId) -> str | None:
-    """Return where a node says that it answers, or None if it does not say."""
+    """Return the address that a node has published, or None."""
     return await kv.read_from(peer, ADDRESS_KEY) or None

@@ -1,1 +1,1 @@
-"""Who is there, and what each node says of itself, over UDP."""
+"""Cluster membership and per-node key-value state, spread by gossip over UDP."""

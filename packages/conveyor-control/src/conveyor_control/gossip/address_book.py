@@ -1,8 +1,8 @@
-"""`AddressBook`: names of nodes, and where they are now.
+"""A cache of DNS lookups for the addresses of gossip peers.
 
-What for: in many clusters a node that comes back has its old name and a new address. So names are
-looked up again while they are in use, off the event loop; what was found last is used until then,
-also while the resolver has an outage.
+In many clusters a restarted node keeps its name but gets a new address. Names are therefore
+resolved again periodically while they are in use, without blocking the event loop. The last result
+is used in the meantime, including during a resolver outage.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class _Found(NamedTuple):
 
 
 class AddressBook:
-    """Looks names up for one port, at most every `seconds` each."""
+    """Resolves names for one socket, each at most once every `seconds`."""
 
     def __init__(
         self, port: Port, clock: Clock, refuse: Callable[[str, str], None], *, seconds: float
@@ -38,7 +38,7 @@ class AddressBook:
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
     def find(self, name: str) -> Sequence[Address]:
-        """Return what is known of a name, perhaps nothing yet, and have it looked up in time."""
+        """Return the cached addresses of a name, if any, and start a refresh if one is due."""
         now = self._clock.elapsed()
         found = self._found.get(name)
         if found is None:
@@ -52,14 +52,14 @@ class AddressBook:
         return found.addresses
 
     async def close(self) -> None:
-        """Give up what is being looked up."""
+        """Cancel the pending lookups."""
         tasks = list(self._tasks.values())
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _read(self, name: str, now: float) -> _Found:
-        """Return a numeric address for good; a name has to be looked up now."""
+        """Return a permanent entry for an IP address, or an expired one for a host name."""
         try:
             literal = self._port.literal(name)
         except ValueError as error:
@@ -72,6 +72,6 @@ class AddressBook:
         try:
             async with asyncio.timeout(_LOOK_UP_SECONDS):
                 addresses = await self._port.look_up(name)
-        except (OSError, UnicodeError) as error:  # a timeout is an OSError, too
-            self._refuse("unknown name", f"{name} cannot be looked up now ({error or 'no answer'})")
+        except (OSError, UnicodeError) as error:  # `TimeoutError` is an `OSError` too.
+            self._refuse("unknown name", f"cannot resolve {name} ({error or 'no response'})")
         self._found[name] = _Found(addresses, self._clock.elapsed() + self._seconds)

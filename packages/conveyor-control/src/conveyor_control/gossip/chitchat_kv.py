@@ -1,7 +1,7 @@
-"""`ChitchatKv`: the slots of a cluster's nodes, carried by gossip.
+"""A `ClusterKv` that is replicated by gossip and needs no server or store.
 
-What for: `ClusterKv` without a server or a store. What a node writes is on all others within about
-a second, and what a quorum reads comes only from nodes that are believed to live.
+A write reaches all other nodes within about a second. Scans include only nodes that are believed to
+be alive.
 """
 
 from __future__ import annotations
@@ -14,65 +14,70 @@ from conveyor_control.members import NodeId
 
 
 class ChitchatKv:
-    """A `ClusterKv` over a node's gossip. Keys have up to 128 bytes, values up to 1,024."""
+    """A `ClusterKv` on top of gossip. Keys can have up to 128 bytes and values 1,024.
+
+    Create it with `ChitchatKv.from_handle(node)`.
+    """
 
     def __init__(
         self, gossip: Callable[[], Gossip], write: Callable[[str, str | None], None]
     ) -> None:
-        """Read from what `gossip` returns, and write with `write`."""
+        """Read from the state that `gossip` returns, and write through `write`."""
         self._gossip = gossip
         self._write = write
 
     @classmethod
     def from_handle(cls, node: GossipNode) -> ChitchatKv:
-        """Return the slots as a running node sees them."""
+        """Create the key-value view of a `GossipNode`."""
         return cls(lambda: node.gossip, node.write)
 
     @classmethod
     def from_chitchat(cls, state: Gossip) -> ChitchatKv:
-        """Return the slots in a state whose messages somebody else carries."""
+        """Create the view of a `Gossip` state whose messages the caller transports."""
         return cls(lambda: state, state.write)
 
     async def write(self, key: str, value: str) -> None:
-        """Replace this node's own value.
+        """Set this node's value for a key.
 
         Raises:
-            StoreUnavailable: the node does not run; nobody will see the value.
-            ValueError: it is too large, or one too many.
+            StoreUnavailable: The node is not running.
+            ValueError: The key or value is too large, or the node has too many keys.
         """
         self._write(key, value)
 
     async def delete(self, key: str) -> None:
-        """Delete this node's own value.
+        """Delete this node's value for a key.
 
         Raises:
-            StoreUnavailable: the node does not run; the others go on seeing the value.
+            StoreUnavailable: The node is not running. Other nodes still see the value.
         """
         self._write(key, None)
 
     async def read_from(self, who: NodeId, key: str) -> str | None:
-        """Return what a node last said, alive or not; a restarted one begins with nothing.
+        """Return a node's last known value, even if that node is down.
+
+        A restarted node starts with no values.
 
         Raises:
-            StoreUnavailable: the node does not run, and knows nothing new.
+            StoreUnavailable: This node is not running.
         """
         node = self._gossip().nodes.get(who)
         return None if node is None else node.values.get(key)
 
     async def scan(self, key: str) -> list[tuple[NodeId, str]]:
-        """Return the value of each node that is believed to live, this one included, by id.
+        """Return the value of each live node, including this one, sorted by node ID.
 
         Raises:
-            StoreUnavailable: the node does not run, and knows nothing new.
+            StoreUnavailable: This node is not running.
         """
         values = ((node.node_id, node.values.get(key)) for node in self._gossip().living())
         return sorted((NodeId(who), value) for who, value in values if value is not None)
 
     async def scan_prefix(self, prefix: str) -> list[tuple[NodeId, str, str]]:
-        """Return (node, key, value) of each living node's keys that begin with `prefix`.
+        """Return `(node, key, value)` for the keys of live nodes that start with `prefix`.
 
         Raises:
-            StoreUnavailable: the node does not run, and knows nothing new.
+            StoreUnavailable: This node is not running.
         """
         return sorted(
             (NodeId(node.node_id), entry.key, entry.value)
@@ -82,5 +87,5 @@ class ChitchatKv:
         )
 
     def supports_subscription_routing(self) -> bool:
-        """Whether scanning prefixes often costs little: it reads this process's memory."""
+        """Return True: prefix scans are cheap, because they read local memory."""
         return True

@@ -1,4 +1,4 @@
-"""How gossip's packets travel: UDP, or whatever a simulation puts in its place."""
+"""The packet transport of gossip: UDP, or a replacement in simulations."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any, Protocol, TypeAlias, cast
 from conveyor_control.errors import StoreUnavailable
 
 Address: TypeAlias = tuple[Any, ...]
-"""Where a socket sends to: a numeric host and a port first."""
+"""A socket address, which starts with a numeric host and a port."""
 
 UNSENT_BYTES_MAX = 1024 * 1024
 
@@ -19,23 +19,23 @@ Receiver: TypeAlias = Callable[[bytes, Address], None]
 
 
 class Port(Protocol):
-    """An open socket for packets."""
+    """An open datagram socket."""
 
     address: Address
 
     def send(self, packet: bytes, to: Address) -> None:
-        """Send a packet, which may get lost."""
+        """Send a packet, without any guarantee of delivery."""
         ...
 
     def literal(self, name: str) -> Address | None:
-        """Return the address that `name` spells out, or None if it has to be looked up."""
+        """Parse a numeric `host:port`, or return None if the name must be resolved."""
         ...
 
     async def look_up(self, name: str) -> list[Address]:
-        """Return the addresses behind `host:port`, without holding up the event loop.
+        """Resolve `host:port` without blocking the event loop.
 
         Raises:
-            OSError: it has none at the moment.
+            OSError: The name cannot be resolved at present.
         """
         ...
 
@@ -45,37 +45,37 @@ class Port(Protocol):
 
 
 class Network(Protocol):
-    """Opens ports."""
+    """A factory for datagram sockets."""
 
     async def open(self, listen: str, receive: Receiver, *, loopback_only: bool) -> Port:
-        """Listen at `host:port`, where port 0 is any free one.
+        """Listen on `host:port`. Port 0 selects a free port.
 
         Raises:
-            ValueError: the address is none, or is not on loopback although it has to be.
-            StoreUnavailable: the address is taken.
+            ValueError: The address is invalid, or is not on loopback despite `loopback_only`.
+            StoreUnavailable: The address is in use.
         """
         ...
 
 
 def split_address(name: str) -> tuple[str, int]:
-    """Return the host and the port of `host:port` or `[host]:port`.
+    """Split `host:port` or `[host]:port` into host and port.
 
     Raises:
-        ValueError: it is neither.
+        ValueError: The address has neither form.
     """
     host, colon, port = name.rpartition(":")
     if not colon or not host or not port.isdecimal() or int(port) > 65_535:
-        raise ValueError(f"{name!r:.100} is no address of the form host:port")
+        raise ValueError(f"{name!r:.100} is not an address of the form host:port")
     return host.removeprefix("[").removesuffix("]"), int(port)
 
 
 def join_address(host: str, port: int) -> str:
-    """Return `host:port`, with brackets where the host has colons."""
+    """Return `host:port`, with brackets around an IPv6 host."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def is_wildcard(host: str) -> bool:
-    """Tell whether a host stands for all interfaces."""
+    """Return whether a host is a wildcard address, such as `0.0.0.0`."""
     try:
         return ipaddress.ip_address(host).is_unspecified
     except ValueError:
@@ -83,7 +83,7 @@ def is_wildcard(host: str) -> bool:
 
 
 class UdpNetwork:
-    """The real network."""
+    """A `Network` that uses real UDP sockets."""
 
     async def open(self, listen: str, receive: Receiver, *, loopback_only: bool) -> UdpPort:
         """Bind a UDP socket."""
@@ -94,8 +94,8 @@ class UdpNetwork:
             family, *_, address = found[0]
             if loopback_only and not ipaddress.ip_address(str(address[0])).is_loopback:
                 raise ValueError(
-                    f"{listen} can be reached from other machines, and gossip without a key"
-                    " believes anybody: give a cluster key, or say insecure=True"
+                    f"{listen} is reachable from other machines, and gossip without a key trusts "
+                    "any sender; set a cluster key in `keys`, or pass insecure=True"
                 )
             _, port = await loop.create_datagram_endpoint(
                 lambda: UdpPort(receive),
@@ -103,7 +103,7 @@ class UdpNetwork:
                 family=family,
             )
         except OSError as error:
-            raise StoreUnavailable(f"gossip cannot listen at {listen}: {error}") from error
+            raise StoreUnavailable(f"gossip cannot listen on {listen}: {error}") from error
         return port
 
 
@@ -118,26 +118,27 @@ class UdpPort(asyncio.DatagramProtocol):
         self._family = socket.AF_INET
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Take the socket."""
+        """Store the transport."""
         self._transport = cast("asyncio.DatagramTransport", transport)
         self.address = transport.get_extra_info("sockname")
         self._family = transport.get_extra_info("socket").family
 
     def datagram_received(self, data: bytes, addr: Address) -> None:
-        """Pass a packet on."""
+        """Pass a packet to the receiver."""
         self._receive(data, addr)
 
     def error_received(self, exc: Exception) -> None:
-        """Ignore that nobody listens where a packet went: that node is silent, which shows."""
+        """Ignore delivery errors. The failure detector notices the silent node."""
 
     def send(self, packet: bytes, to: Address) -> None:
-        """Send a packet, or drop it if the socket does not keep up."""
-        unsent: int = cast("Any", self._transport).get_write_buffer_size()  # no type tells of it
+        """Send a packet, or drop it if the send buffer is full."""
+        # Missing from the type stubs.
+        unsent: int = cast("Any", self._transport).get_write_buffer_size()
         if not self._transport.is_closing() and unsent < UNSENT_BYTES_MAX:
             self._transport.sendto(packet, to)
 
     def literal(self, name: str) -> Address | None:
-        """Return a numeric address."""
+        """Parse a numeric address of this socket's family, or return None."""
         host, port = split_address(name)
         try:
             version = ipaddress.ip_address(host).version
@@ -147,7 +148,7 @@ class UdpPort(asyncio.DatagramProtocol):
         return (host, port) if same else None
 
     async def look_up(self, name: str) -> list[Address]:
-        """Ask the system's resolver, in a thread."""
+        """Resolve a name with the system resolver, in a thread."""
         host, port = split_address(name)
         flags = socket.AI_V4MAPPED if self._family == socket.AF_INET6 else 0
         found = await asyncio.get_running_loop().getaddrinfo(

@@ -1,15 +1,11 @@
-"""`GossipNode`: a node of a cluster that finds the others, and hears whether they live.
+"""The I/O driver of gossip: discover other nodes and detect their failures.
 
-What for: `Gossip` decides, and this carries its messages. In each interval a node compares what it
-knows with two others; what has just changed is passed on at once.
+`Gossip` contains the protocol logic, and `GossipNode` transports its messages. In each interval a
+node exchanges state with two other nodes, and it pushes recent changes immediately.
 
-    async with GossipNode(NodeInfo(NodeId(1), address="10.0.0.1:7000"), config) as node:
-        kv = ChitchatKv.from_handle(node)
-        await node.members.wait_for(lambda members: len(members) == 2)
-
-A node starts although no seed is up, and goes on asking them as long as it runs, so that two halves
-of a cluster that have forgotten each other find together again. What `packets.py` says of keys
-holds for every packet.
+A node starts even if no seed is up, and keeps contacting the seeds for as long as it runs, so two
+halves of a cluster that have forgotten each other reunite. Every packet is authenticated as
+described in `core/gossip/packets.py`.
 """
 
 from __future__ import annotations
@@ -60,31 +56,38 @@ SEED_ADDRESSES_MAX = 256
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GossipConfig:
-    """How a node takes part. All nodes of a cluster need the same `cluster`, keys and settings."""
+    """Gossip options. All nodes of a cluster need the same `cluster`, `keys` and `settings`."""
 
     listen: str = "127.0.0.1:7946"
-    """`host:port` for UDP; port 0 is any free one."""
+    """The UDP address to listen on, as `host:port`. Port 0 selects a free port."""
     advertise: str = ""
-    """`host:port` at which the others reach it; by default where it listens."""
+    """The `host:port` that other nodes use to reach this one. Defaults to the listen address."""
     seeds: Sequence[str] = ()
-    """`host:port` of a few nodes, names or numbers, whether they are up or not."""
+    """The `host:port` of a few nodes, by name or IP address. They do not have to be up."""
     cluster: str = "conveyor"
-    """Clusters with different names do not hear each other."""
+    """The cluster name. Packets from a cluster with another name are ignored."""
     keys: Sequence[bytes] = field(default=(), repr=False)
-    """Shared secrets: the first proves this node's packets, any of them those of others."""
+    """Shared secrets. The first signs outgoing packets, and any of them verifies incoming ones."""
     insecure: bool = False
-    """Listen beyond loopback without a key."""
+    """Allow listening beyond loopback without a key."""
     generation_file: Path | None = None
-    """Where the number of this life is kept, so that the next one is higher whatever the clock."""
+    """A file that persists the node's generation, so it increases even if the clock goes back."""
     look_up_seconds: float = 30.0
-    """How often names are looked up again."""
+    """Seconds between DNS lookups of the same name."""
     packet_bytes: int = 1_380
-    """The largest packet: by default what travels in one piece nearly everywhere."""
+    """The maximum packet size. The default avoids fragmentation on almost all networks."""
     settings: GossipSettings = DEFAULT_SETTINGS
 
 
 class GossipNode:
-    """One node; a process may run several."""
+    """A member of a gossip cluster. One process can run several.
+
+    ```python
+    async with GossipNode(NodeInfo(NodeId(1), address="10.0.0.1:7000"), config) as node:
+        kv = ChitchatKv.from_handle(node)
+        await node.members.wait_for(lambda members: len(members) == 2)
+    ```
+    """
 
     def __init__(
         self,
@@ -95,15 +98,15 @@ class GossipNode:
         clock: Clock = SYSTEM_CLOCK,
         chance: random.Random | None = None,
     ) -> None:
-        """Prepare a node; `start` or `async with` brings it to life.
+        """Create a node. Start it with `start` or `async with`.
 
         Raises:
-            ValueError: a setting is none.
+            ValueError: An option is invalid.
         """
         _check_addresses(config)
         self.config = config
         self.members: Watch[list[NodeInfo]] = Watch([])
-        """The other nodes that have been seen alive, by id; another value only if one changed."""
+        """A watch of the other nodes that have ever been seen alive, sorted by ID."""
         self.refusals = Refusals(_logger, clock=clock)
         self._info = info._replace(name=info.name or f"node-{info.node_id}")
         self._network = UdpNetwork() if network is None else network
@@ -121,14 +124,14 @@ class GossipNode:
         self._traffic = Counter[str]()
 
     async def start(self) -> None:
-        """Listen, and begin to look for the others.
+        """Start listening and contacting the seeds.
 
         Raises:
-            ValueError: the address is none that may be used; the message says what to do.
-            StoreUnavailable: the address is taken, or the node runs already.
+            ValueError: The listen address is invalid or not allowed.
+            StoreUnavailable: The address is in use, or the node is already running.
         """
         if self._port is not None:
-            raise StoreUnavailable(f"{self._info.name} gossips already; stop it first")
+            raise StoreUnavailable(f"{self._info.name} is already running; stop it first")
         config = self.config
         last = generation_at(self._clock.wall_ms())
         if config.generation_file is not None:
@@ -156,10 +159,10 @@ class GossipNode:
         self._rounds = asyncio.create_task(self._run(), name=f"gossip of {self._info.name}")
 
     async def leave(self) -> None:
-        """Say goodbye, so that nobody has to find out, and stop."""
+        """Leave gracefully: announce the departure to the other nodes, then stop."""
         try:
             if self._gossip is not None and self._port is not None:
-                self._act()  # what else is new must not crowd out the goodbye
+                self._act()  # Flush other changes, so the farewell fits in one packet.
                 self._gossip.announce(self._info._replace(state=NodeState.LEFT), self._advertised)
                 farewell = self._gossip.news()
                 for _ in range(FAREWELLS):
@@ -170,7 +173,7 @@ class GossipNode:
             await self.stop()
 
     async def stop(self) -> None:
-        """Stop without a word, as a crash does. Does nothing if the node does not run."""
+        """Stop without notifying other nodes, like a crash. Does nothing if not running."""
         rounds, port, self._rounds, self._port = self._rounds, self._port, None, None
         if self._soon is not None:
             self._soon.cancel()
@@ -184,7 +187,7 @@ class GossipNode:
                 await rounds
 
     async def __aenter__(self) -> GossipNode:
-        """Start."""
+        """Start the node."""
         await self.start()
         return self
 
@@ -194,52 +197,52 @@ class GossipNode:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Leave."""
+        """Leave the cluster gracefully."""
         await self.leave()
 
-    # ------------------------------------------------------------------ what the node says
+    # This node's state
 
     @property
     def gossip(self) -> Gossip:
-        """What this node knows.
+        """The protocol state of this node.
 
         Raises:
-            StoreUnavailable: the node does not run.
+            StoreUnavailable: The node is not running.
         """
         if self._gossip is None or self._port is None:
-            raise StoreUnavailable(f"{self._info.name} does not gossip now; start it first")
+            raise StoreUnavailable(f"{self._info.name} is not running; start it first")
         return self._gossip
 
     @property
     def info(self) -> NodeInfo:
-        """What this node says of itself."""
+        """The information that this node publishes about itself."""
         return self._info
 
     def set_info(self, info: NodeInfo) -> None:
-        """Say something else of this node: another state, another address.
+        """Publish new information about this node, such as its state or address.
 
         Raises:
-            StoreUnavailable: the node does not run.
-            ValueError: that is too long, or of another node.
+            StoreUnavailable: The node is not running.
+            ValueError: The information is too large or has another node ID.
         """
         if info.node_id != self._info.node_id:
-            raise ValueError(f"this is node {self._info.node_id}, and stays it")
+            raise ValueError(f"cannot change the ID of node {self._info.node_id}")
         self.gossip.announce(info, self._advertised)
         self._info = info
         self._act_soon()
 
     def write(self, key: str, value: str | None) -> None:
-        """Write a key of this node, or delete it; the others hear of it within moments.
+        """Set one of this node's keys, or delete it with None, and push the change.
 
         Raises:
-            StoreUnavailable: the node does not run, and nobody will hear of it.
-            ValueError: it is too large, or one too many.
+            StoreUnavailable: The node is not running.
+            ValueError: The key or value is too large, or the node has too many keys.
         """
         self.gossip.write(key, value)
         self._act_soon()
 
     def silent_seeds(self) -> list[str]:
-        """Return the seeds that have not answered yet; a node does not need them all."""
+        """Return the seeds that have not responded yet. A node does not need all of them."""
         if self._port is None:
             return list(self.config.seeds)
         own = self._port.address[:2]
@@ -253,10 +256,10 @@ class GossipNode:
         ]
 
     def statistics(self) -> dict[str, int]:
-        """Return what has been sent, received and refused since the node was made."""
+        """Return counters of the traffic sent, received and rejected since creation."""
         return {**self._traffic, **{f"refused: {k}": n for k, n in self.refusals.counts.items()}}
 
-    # ------------------------------------------------------------------ rounds
+    # Gossip rounds
 
     async def _run(self) -> None:
         interval, file = self.config.settings.interval, self.config.generation_file
@@ -272,7 +275,7 @@ class GossipNode:
             await asyncio.sleep(interval * self._chance.uniform(0.9, 1.1))
 
     def _round(self) -> None:
-        """Let time pass, and open an exchange with a few others."""
+        """Advance the timers and start an exchange with a few other nodes."""
         gossip = self.gossip
         gossip.tick(self._clock.elapsed())
         addresses = self._some_living(EXCHANGES)
@@ -294,19 +297,19 @@ class GossipNode:
         self._publish()
 
     def _some_living(self, count: int) -> list[Address]:
-        """Return the addresses of a few living nodes."""
+        """Return the addresses of up to `count` random live nodes."""
         gossip = self.gossip
         living = [node.gossip_address for node in gossip.living() if node is not gossip.me]
         chosen = self._chance.sample(living, min(count, len(living)))
         return [address for name in chosen for address in self._find(name)]
 
     def _find(self, name: str) -> list[Address]:
-        """Return one of the addresses behind a name, if any is known."""
+        """Return a random address of a name, or an empty list if none is known."""
         found = self._book.find(name) if name else ()
         return [self._chance.choice(found)] if found else []
 
     def _act_soon(self) -> None:
-        """Pass on what is new: at once, but twenty times in an interval at most."""
+        """Schedule a push of recent changes: immediately, but at most 20 times per interval."""
         if self._soon is None:
             loop = asyncio.get_running_loop()
             self._soon = loop.call_at(max(loop.time(), self._next_act_at), self._act)
@@ -325,7 +328,7 @@ class GossipNode:
         if self._gossip is not None and self._gossip.members_changed:
             self.members.publish(self._gossip.members())
 
-    # ------------------------------------------------------------------ packets
+    # Packets
 
     def _send(self, message: Message, addresses: Iterable[Address]) -> None:
         packet = self._envelope.seal(encode(message))
@@ -336,7 +339,7 @@ class GossipNode:
                 self._traffic["bytes sent"] += len(packet)
 
     def _receive(self, packet: bytes, sender: Address) -> None:
-        """Take in a packet, whatever it is."""
+        """Handle an incoming packet, which may be malformed or foreign."""
         self._traffic["packets received"] += 1
         self._traffic["bytes received"] += len(packet)
         if self._port is None or self._gossip is None:
@@ -359,7 +362,7 @@ class GossipNode:
 
 
 def _advertised(config: GossipConfig, port: Port) -> str:
-    """Return where the others reach this node."""
+    """Return the address that other nodes use to reach this one."""
     return config.advertise or join_address(*port.address[:2])
 
 
@@ -368,19 +371,19 @@ def _check_addresses(config: GossipConfig) -> None:
         split_address(name)
     if not config.advertise and is_wildcard(split_address(config.listen)[0]):
         raise ValueError(
-            f"{config.listen} is every address of this machine; say which one, or which name, the"
-            " others reach, with advertise='host:port'"
+            f"{config.listen} is a wildcard address; set advertise='host:port' to the address "
+            "that other nodes should use"
         )
 
 
 def _read_generation(file: Path) -> int:
-    """Return the number of the last life, or 0 if the file does not say."""
+    """Return the previous generation, or 0 if the file is missing or unreadable."""
     try:
         return int(file.read_text())
     except FileNotFoundError:
         return 0
     except (OSError, ValueError) as error:
-        _logger.warning("%s does not say how often this node has lived: %s", file, error)
+        _logger.warning("cannot read the node's generation from %s: %s", file, error)
         return 0
 
 

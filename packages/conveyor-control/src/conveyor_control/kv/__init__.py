@@ -1,1 +1,1 @@
-"""What each node says of itself, where the others can read it."""
+"""Per-node key-value slots that all other nodes can read."""

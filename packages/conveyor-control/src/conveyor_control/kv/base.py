@@ -1,8 +1,8 @@
-"""`ClusterKv`: what each node says of itself, where the others can read it.
+"""The interface for per-node key-value slots.
 
-What for: soft facts that change often and may be lost, such as an address, a version that a node
-has reached, the last barrier. Each node writes its own slots only, the last value of a key counts,
-and nobody may conclude from a slot what only a `ControlStore` decides.
+Slots hold soft state that changes often and may be lost, such as an address, the version that a
+node has reached, or the last barrier. Each node writes only its own slots, and the last value of a
+key wins. Slots are never authoritative; decisions belong in a `ControlStore`.
 """
 
 from __future__ import annotations
@@ -14,50 +14,50 @@ from conveyor_control.members import NodeId
 
 @runtime_checkable
 class ClusterKv(Protocol):
-    """A key-value slot for each node and key."""
+    """One string value (a *slot*) for each node and key. Nodes write only their own slots."""
 
     async def write(self, key: str, value: str) -> None:
-        """Replace this node's own value.
+        """Set this node's value for a key.
 
         Raises:
-            StoreError: the others may not see it; say it again.
+            StoreError: Other nodes may not see the value. Retry the call.
         """
         ...
 
     async def read_from(self, who: NodeId, key: str) -> str | None:
-        """Return what a node last said, alive or not; a restarted one begins with nothing."""
+        """Return a node's last value, even if it is down. A restarted node has no values."""
         ...
 
     async def scan(self, key: str) -> list[tuple[NodeId, str]]:
-        """Return the value of each node that is believed to live."""
+        """Return the value of each node that is believed to be alive."""
         ...
 
     async def scan_prefix(self, prefix: str) -> list[tuple[NodeId, str, str]]:
-        """Return (node, key, value) of each living node's keys that begin with `prefix`."""
+        """Return `(node, key, value)` for the keys of live nodes that start with `prefix`."""
         ...
 
     def supports_subscription_routing(self) -> bool:
-        """Whether scanning prefixes often costs little."""
+        """Return whether prefix scans are cheap enough to run frequently."""
         ...
 
 
 class InMemoryKv:
-    """The slots of one process; `seed` writes what other nodes would have said."""
+    """A `ClusterKv` for a single process. Tests use `seed` to simulate other nodes."""
 
     def __init__(self, local_id: NodeId) -> None:
         self._local_id = local_id
         self._slots: dict[tuple[NodeId, str], str] = {}
 
     def seed(self, peer: NodeId, key: str, value: str) -> None:
-        """Write a slot of another node."""
+        """Set a value on behalf of another node."""
         self._slots[peer, key] = value
 
     async def write(self, key: str, value: str) -> None:
-        """Replace this node's own value."""
+        """Set this node's value for a key."""
         self._slots[self._local_id, key] = value
 
     async def read_from(self, who: NodeId, key: str) -> str | None:
-        """Return what a node said."""
+        """Return a node's value for a key, or None."""
         return self._slots.get((who, key))
 
     async def scan(self, key: str) -> list[tuple[NodeId, str]]:
@@ -65,10 +65,10 @@ class InMemoryKv:
         return sorted((who, value) for (who, name), value in self._slots.items() if name == key)
 
     async def scan_prefix(self, prefix: str) -> list[tuple[NodeId, str, str]]:
-        """Return what begins with `prefix`."""
+        """Return `(node, key, value)` for the keys that start with `prefix`."""
         slots = self._slots.items()
         return sorted((who, key, text) for (who, key), text in slots if key.startswith(prefix))
 
     def supports_subscription_routing(self) -> bool:
-        """Whether scanning prefixes often costs little."""
+        """Return True: prefix scans are cheap."""
         return True

@@ -1,14 +1,11 @@
-"""`RaftKv`: the nodes' slots in the store that also holds the truth, such as a Raft group.
+"""A `ClusterKv` on top of a `ControlStore`, for clusters without gossip.
 
-    kv = RaftKv(RaftStore(raft_node), node_id, members)
+Each value is a write-once object. A new value gets the next number, and old objects are deleted.
+This works with every backend but costs two writes per value, so gossip is cheaper for values that
+change many times a second.
 
-What for: a cluster without gossip. A slot is an object that is written once, like everything in a
-`ControlStore`; the next value has the next number, and the old object goes. So it works over every
-backend, and costs two writes a value: for what changes many times a second, gossip is cheaper.
-
-Rules kept: who is not believed to live is left out of scans; a node that starts anew begins with
-nothing, as soon as it says something; a list that is behind shows an older value, never a wrong
-one.
+Scans omit nodes that are not believed to be alive. A restarted node deletes its old values at its
+first write. A lagging listing can show an older value, but never one that was not written.
 """
 
 from __future__ import annotations
@@ -27,11 +24,11 @@ from conveyor_control.watch import Watch
 _READS_AT_ONCE = 32
 _LOOKS = 3
 _KEPT = 4
-"""How many values of a slot are there at a time: a reader reads what it has just listed."""
+"""The number of values retained per slot, so a reader can still read what it has just listed."""
 
 
 class _Slot(NamedTuple):
-    """One object: the number rises with each value of a node."""
+    """The parsed name of one object. `number` increases with each write of the node."""
 
     key: str
     node: NodeId
@@ -40,7 +37,14 @@ class _Slot(NamedTuple):
 
 
 class RaftKv:
-    """A `ClusterKv` over a `ControlStore`; `members` says who lives, and without it all do."""
+    """A `ClusterKv` on top of a `ControlStore`.
+
+    `members` determines which nodes are alive. Without it, all nodes count as alive.
+
+    ```python
+    kv = RaftKv(RaftStore(raft_node), node_id, members)
+    ```
+    """
 
     def __init__(
         self,
@@ -57,19 +61,19 @@ class RaftKv:
         self._name = re.compile(re.escape(self._prefix) + r"([^/]+)/(\d{20})\.(\d{16})")
         self._writing = asyncio.Lock()
         self._number = 0
-        self._own: dict[str, list[str]] = {}  # the objects of each own slot, by the slot's key
+        self._own: dict[str, list[str]] = {}  # This node's objects, by slot key.
 
     async def write(self, key: str, value: str) -> None:
-        """Replace this node's own value."""
+        """Set this node's value for a key."""
         async with self._writing:
             if not self._number:
                 await self._begin()
             name = self._object(key, self._number + 1)
-            # A number whose fate is unclear is not used again: it may hold the other value yet.
+            # Never reuse a number after an unknown outcome: the earlier write may still land.
             self._number += 1
             if not await self._store.create(name, value.encode()):
                 self._number = 0
-                raise UnknownOutcome(f"another process writes as node {self._local_id}, too")
+                raise UnknownOutcome(f"another process is also writing as node {self._local_id}")
             objects = self._own.setdefault(key, [])
             objects.append(name)
             if len(objects) > _KEPT:
@@ -77,26 +81,26 @@ class RaftKv:
                 del objects[:-_KEPT]
 
     async def read_from(self, who: NodeId, key: str) -> str | None:
-        """Return what a node last said."""
+        """Return a node's last value for a key, or None."""
         found = await self._read(f"{_quoted(key)}/{who:020}.")
         return found[0][1] if found else None
 
     async def scan(self, key: str) -> list[tuple[NodeId, str]]:
-        """Return the value of each node that is believed to live."""
+        """Return the value of each node that is believed to be alive."""
         found = await self._read(f"{_quoted(key)}/")
         return sorted((slot.node, value) for slot, value in found if self._lives(slot.node))
 
     async def scan_prefix(self, prefix: str) -> list[tuple[NodeId, str, str]]:
-        """Return what living nodes say under keys that begin with `prefix`."""
+        """Return `(node, key, value)` for the keys of live nodes that start with `prefix`."""
         found = await self._read(_quoted(prefix))
         return sorted((s.node, s.key, value) for s, value in found if self._lives(s.node))
 
     def supports_subscription_routing(self) -> bool:
-        """Whether scanning prefixes often costs little: each scan asks the store."""
+        """Return False: every prefix scan queries the store."""
         return False
 
     async def _begin(self) -> None:
-        """Take what an earlier life of this node has said away, and go on after its numbers."""
+        """Delete the values of this node's previous run, and continue after its numbers."""
         slots = self._slots(await self._store.list(self._prefix))
         own = [slot for slot in slots if slot.node == self._local_id]
         await self._store.delete([slot.name for slot in own])
@@ -104,7 +108,7 @@ class RaftKv:
         self._number = max((slot.number for slot in own), default=0)
 
     async def _read(self, start: str) -> list[tuple[_Slot, str]]:
-        """Return the newest value of each slot whose object's name begins so."""
+        """Return the newest value of each slot whose object name starts with `start`."""
         for _ in range(_LOOKS):
             newest: dict[tuple[str, NodeId], _Slot] = {}
             for slot in self._slots(await self._store.list(self._prefix + start)):
@@ -114,16 +118,18 @@ class RaftKv:
             for first in range(0, len(slots), _READS_AT_ONCE):
                 some = slots[first : first + _READS_AT_ONCE]
                 bodies += await asyncio.gather(*(self._store.read(slot.name) for slot in some))
-            if None not in bodies:  # else a value was replaced since it was listed
+            if None not in bodies:  # Otherwise a value was replaced after the listing.
                 return [
                     (slot, body.decode(errors="replace"))
                     for slot, body in zip(slots, bodies, strict=True)
                     if body is not None
                 ]
-        raise StoreUnavailable(f"the store's list of {self._prefix}{start} is behind; try again")
+        raise StoreUnavailable(
+            f"the store's listing of {self._prefix}{start} is stale; retry later"
+        )
 
     def _slots(self, names: Iterable[str]) -> list[_Slot]:
-        """Return the slots among some objects, in the order of their numbers."""
+        """Parse object names into slots, sorted by number."""
         matches = filter(None, map(self._name.fullmatch, names))
         slots = (_Slot(unquote(m[1]), NodeId(int(m[2])), int(m[3]), m[0]) for m in matches)
         return sorted(slots, key=lambda slot: slot.number)

@@ -1,8 +1,7 @@
-"""`SlotWriter`: keeps a node's slots up to date without anybody waiting for it.
+"""Write a node's slots in the background.
 
-What for: where nodes call each other, slots are for those who missed a call, and a slow key-value
-store must not hold up a checkpoint. Only the newest text of a slot is written, and again until it
-is.
+When nodes use direct RPCs, slots are only a fallback, and a slow key-value store must not delay a
+checkpoint. Only the newest value of each slot is written, and it is retried until it succeeds.
 """
 
 from __future__ import annotations
@@ -20,26 +19,26 @@ _logger = logging.getLogger(__name__)
 
 
 class SlotWriter:
-    """Writes in a task of its own, from `start` to `close`."""
+    """Writes slots in a background task, between `start` and `close`."""
 
     def __init__(self, kv: ClusterKv) -> None:
         self._kv = kv
-        self._texts: dict[str, str] = {}  # what is not written yet, by key
+        self._texts: dict[str, str] = {}  # Pending values, by key.
         self._more = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to write."""
+        """Start the background task."""
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     async def close(self) -> None:
-        """Stop; what is not written stays unwritten."""
+        """Stop the task and discard pending values."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
 
     def write(self, key: str, text: str) -> None:
-        """Have a slot say this, soon."""
+        """Schedule a write, replacing any pending value for the key."""
         self._texts[key] = text
         self._more.set()
 
@@ -52,13 +51,13 @@ class SlotWriter:
                 try:
                     await self._kv.write(key, text)
                 except StoreError as error:
-                    _logger.warning("the slot %s is not written yet: %s", key, error)
+                    _logger.warning("cannot write the slot %s, will retry: %s", key, error)
                     self._more.set()
                     await asyncio.sleep(pause)
                     pause = min(pause * 2, _PAUSE_SECONDS_MAX)
                     continue
-                except ValueError:  # no slot takes this text; the next one may be another
-                    _logger.exception("the slot %s stays as it is", key)
+                except ValueError:  # The value is invalid, so retrying cannot help.
+                    _logger.exception("dropping an invalid value for the slot %s", key)
                 pause = _PAUSE_SECONDS
                 if self._texts.get(key) == text:
                     del self._texts[key]

@@ -1,1 +1,1 @@
-"""Who leads: leases with fencing tokens, and registers that check them."""
+"""Leader election: leases with fencing tokens, and registers that check the tokens."""

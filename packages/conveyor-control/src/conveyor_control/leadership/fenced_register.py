@@ -1,16 +1,16 @@
-"""`FencedRegister`: a value that an earlier leader cannot overwrite.
+"""A register that a former leader cannot overwrite.
 
-What for: a lease alone keeps nobody from writing who was frozen while his lease ran out. So whoever
-writes shows the fencing token of his lease (`LeaderLease.token`), and the place where the value is
-kept refuses every token that is older than one it has accepted. Assignments, catalogs and whatever
-else a leader publishes is kept in such registers.
+A lease alone cannot stop a process that was frozen while its lease expired from writing. Every
+write therefore carries the fencing token of its lease (`LeaderLease.token`), and the register
+rejects any token older than one it has accepted. Assignments and catalogs are fenced in the same
+way.
 
-Rules kept: along the row of values the tokens never fall, because each value is written directly
-after one that its writer has looked at (`NumberedObjects`). A new leader calls `fence` before it
-reads what it goes on from: from then on nothing of an earlier one can come.
+Tokens never decrease along the sequence of values, because each value directly follows one that its
+writer has read (`NumberedObjects`). A new leader calls `fence` before it reads the value that it
+will build on. After that, no write of an earlier leader can succeed.
 
-A token that no lease ever had, written by mistake, shuts out all leaders up to it. Have the next
-ones begin above it: `LeaderLeaseStore(tokens_above=...)`.
+A token that was written by mistake and never belonged to a lease locks out all leaders with lower
+tokens. To recover, start new tokens above it with `LeaderLeaseStore(tokens_above=...)`.
 """
 
 from __future__ import annotations
@@ -34,19 +34,25 @@ _KEEP_SECONDS = 120.0
 
 
 class FencedValue(NamedTuple):
-    """What a register holds."""
+    """The value of a register, with its version and the token that wrote it."""
 
     version: int
-    """Its number in the row of all values, from 1; never used twice."""
+    """The version number. It starts at 1 and is never reused."""
     token: int
     value: bytes
 
 
 class FencedRegister:
-    """One value at a prefix of a store, for the holders of one lease.
+    """A single value that only the newest holder of a lease can write.
 
     Writes delete the versions that this object has known to be replaced for two minutes, so keep
     one object for the life of the process.
+
+    ```python
+    register = FencedRegister(store, "jobs")
+    current = await register.fence(token)
+    await register.write(token, b"new value")
+    ```
     """
 
     def __init__(self, store: ControlStore, prefix: str, *, clock: Clock = SYSTEM_CLOCK) -> None:
@@ -56,30 +62,32 @@ class FencedRegister:
         self._seen: FencedValue | None = None
 
     async def read(self) -> FencedValue | None:
-        """Return the value, or None if nobody has written one.
+        """Return the current value, or None if the register has never been written.
 
         Raises:
-            StoreUnavailable: the store does not answer.
-            UnreadableObject: the newest object is none of a register.
+            StoreUnavailable: The store is unavailable.
+            UnreadableObject: The newest object is not a register value.
         """
         newest = await self.objects.newest()
         self._seen = None if newest is None else self._decoded(newest)
         return self._seen
 
     async def replace(self, token: int, after: int, value: bytes) -> FencedValue | None:
-        """Write the value that follows version `after` (0: none yet).
+        """Compare and set: write a value if the current version is `after` (0 if empty).
 
-        Returns None when it is written, else the value in force, which the writer has to look at
-        first.
+        Returns:
+            None if the value was written, otherwise the current value.
 
         Raises:
-            Fenced: a newer token was accepted; nothing was written.
-            StoreUnavailable: surely nothing was written.
-            UnknownOutcome: it may be in force; read.
-            UnreadableObject: the newest object is none of a register.
+            Fenced: A newer token was accepted. Nothing was written.
+            StoreUnavailable: Nothing was written.
+            UnknownOutcome: The value may have been written. Read the register to find out.
+            UnreadableObject: The newest object is not a register value.
         """
         if not 1 <= token <= TOKEN_MAX:
-            raise ValueError(f"{token} is no fencing token; take that of a LeaderLease")
+            raise ValueError(
+                f"{token} is not a valid fencing token; use the token of a LeaderLease"
+            )
         if _version(self._seen) != after:
             await self.read()
         if self._seen is not None:
@@ -96,9 +104,9 @@ class FencedRegister:
         return self._seen
 
     async def write(self, token: int, value: bytes) -> int:
-        """Write a value whatever is there, unless a newer token was accepted; return its version.
+        """Write a value regardless of the current version, and return the new version.
 
-        Raises: as `replace`.
+        Raises the same errors as `replace`, including `Fenced` if a newer token was accepted.
         """
         present = self._seen
         for _ in range(_RACES_MAX):
@@ -106,14 +114,13 @@ class FencedRegister:
             present = await self.replace(token, version, value)
             if present is None:
                 return version + 1
-        raise StoreUnavailable(f"others write {self.objects.prefix} all the time; try again later")
+        raise StoreUnavailable(f"too many concurrent writes to {self.objects.prefix}; retry later")
 
     async def fence(self, token: int) -> FencedValue:
-        """Refuse every older token from now on, and return the value, which stays as it is.
+        """Reject all older tokens from now on, and return the unchanged current value.
 
-        A register that nobody has written holds an empty value afterwards.
-
-        Raises: as `replace`.
+        A register that has never been written gets an empty value. Raises the same errors as
+        `replace`.
         """
         present = await self.read()
         for _ in range(_RACES_MAX):
@@ -123,10 +130,10 @@ class FencedRegister:
             present = await self.replace(token, _version(present), value)
             if present is None:
                 present = self._seen
-        raise StoreUnavailable(f"others write {self.objects.prefix} all the time; try again later")
+        raise StoreUnavailable(f"too many concurrent writes to {self.objects.prefix}; retry later")
 
     async def prune(self) -> int:
-        """Delete old values that nobody can need, and return how many went."""
+        """Delete the old versions that are no longer needed, and return their number."""
         return await self.objects.prune()
 
     def _decoded(self, found: NumberedObject) -> FencedValue:
@@ -134,10 +141,12 @@ class FencedRegister:
         head = _HEAD.match(found.body)
         if head is None:
             raise UnreadableObject(
-                f"{key} is no value of a register: it is damaged, or something else; move it away"
+                f"{key} is not a register value: it is damaged or foreign; move it out of the store"
             )
         if int(head[1]) != _FORMAT:
-            raise UnreadableObject(f"{key} has format {int(head[1])}, this release knows {_FORMAT}")
+            raise UnreadableObject(
+                f"{key} has format {int(head[1])}, but this release supports only {_FORMAT}"
+            )
         return FencedValue(found.number, int(head[2]), found.body[head.end() :])
 
 

@@ -18,7 +18,7 @@ _KEEP = 4
 
 
 class IssuedTokens:
-    """The record of one store. Every method may raise `StoreError`."""
+    """The record of issued tokens in one store. Every method may raise `StoreError`."""
 
     def __init__(self, store: ControlStore) -> None:
         self._store = store
@@ -40,7 +40,7 @@ class IssuedTokens:
         return await self._store.create(key, body) or await self._store.read(key) == body
 
     async def prune(self) -> None:
-        """Delete all but the highest few."""
+        """Delete all but the highest few tokens."""
         if old := (await self._tokens())[:-_KEEP]:
             await self._store.delete(map(_key, old))
 

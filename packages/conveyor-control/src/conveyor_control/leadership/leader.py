@@ -1,4 +1,4 @@
-"""`leader_of`: who should lead when nothing else decides; it is a hint, and grants nothing."""
+"""Leader selection by lowest ID. This is only a hint and gives no mutual exclusion."""
 
 from __future__ import annotations
 
@@ -8,5 +8,5 @@ from conveyor_control.members import UNASSIGNED, NodeId
 
 
 def leader_of(live: Iterable[NodeId]) -> NodeId | None:
-    """Return the smallest id, whatever their order; None if there is nobody."""
+    """Return the lowest node ID, or None if there is none."""
     return min((node for node in live if node != UNASSIGNED), default=None)

@@ -1,7 +1,8 @@
-"""`LeaderLeaseStore`: the row of leases in a store, of which the newest says who leads.
+"""Storage for leader leases: a sequence of objects whose newest one names the leader.
 
-Rules kept: a lease is replaced only by who has seen it, so of many that want to lead one does; what
-is foreign, damaged or of a newer release is refused with its name, and never written over.
+A process can replace only the lease that it has read, so exactly one of several candidates wins. An
+object that is foreign, damaged or written by a newer release is reported by name and never
+overwritten.
 """
 
 from __future__ import annotations
@@ -40,13 +41,13 @@ _TOKEN_UPKEEP_EVERY = 16
 
 
 class Acquired(NamedTuple):
-    """The lease is the caller's, new or renewed."""
+    """The caller has acquired or renewed the lease."""
 
     lease: LeaderLease
 
 
 class Held(NamedTuple):
-    """The lease is somebody else's, or somebody was faster."""
+    """Another process holds the lease or won the race for it."""
 
     lease: LeaderLease
 
@@ -55,7 +56,7 @@ LeaseOutcome: TypeAlias = Acquired | Held
 
 
 class LeaderLeaseStore:
-    """The leases as one process reads and writes them."""
+    """Reads and writes leader leases. Most programs use it through `LeaderLeaseManager`."""
 
     def __init__(
         self,
@@ -66,14 +67,19 @@ class LeaderLeaseStore:
         incarnation: str | None = None,
         tokens_above: int = 0,
     ) -> None:
-        """Keep leases of `ttl_ms` in `store`.
+        """Create a lease store.
 
-        `incarnation` tells this process from all others, those before it included; it is a random
-        word by default. New tokens are greater than `tokens_above`, for who has restored a store
-        from a backup, and knows of greater ones.
+        Args:
+            store: The store that holds the leases.
+            ttl_ms: The lease duration in milliseconds.
+            clock: The clock for timeouts.
+            incarnation: Distinguishes this process from all others, including earlier ones with the
+                same node ID. Random by default.
+            tokens_above: A lower bound (exclusive) for new tokens. Use it after restoring the store
+                from a backup, if higher tokens are known to exist.
         """
         if not 0 < ttl_ms <= TTL_MAX_MS:
-            raise ValueError(f"a lease lasts from 1 to {TTL_MAX_MS} ms, not {ttl_ms}")
+            raise ValueError(f"ttl_ms must be from 1 to {TTL_MAX_MS}, not {ttl_ms}")
         self.store = store
         self.ttl_ms = ttl_ms
         self.incarnation = incarnation or secrets.token_hex(8)
@@ -94,20 +100,20 @@ class LeaderLeaseStore:
         )
 
     async def load(self) -> LeaderLease | None:
-        """Return the newest lease, run out or not; None if there never was one.
+        """Return the newest lease, even if it has expired, or None if there is none.
 
         Raises:
-            LeaseError: `Io`, or `Json` if the newest one cannot be read.
+            LeaseError: `Io` if the store failed, or `Json` if the newest lease is unreadable.
         """
         with _told():
             newest = await self._row.newest()
             return None if newest is None else self._read(newest)
 
     async def load_seq(self, seq: int) -> LeaderLease | None:
-        """Return one lease, or None if it was never written, or is deleted.
+        """Return the lease with a sequence number, or None if it does not exist.
 
         Raises:
-            LeaseError: as `load`.
+            LeaseError: See `load`.
         """
         with _told():
             body = await self._row.read(seq)
@@ -145,14 +151,14 @@ class LeaderLeaseStore:
         return (0 if lease is None else lease.token) < self._highest_token
 
     async def try_acquire(self, me: NodeId, now_ms: int) -> LeaseOutcome:
-        """Take the lease if it is `me`'s, or nobody's, or has run out at `now_ms`.
+        """Acquire the lease if it is free, belongs to `me`, or has expired at `now_ms`.
 
-        This takes the caller's word for the time, by which the lease's owner has counted, too. Who
-        cannot know that lets a `LeaderLeaseManager` watch the lease. Only the manager also waits
-        for another process with the same ID, and for the holder of a deleted lease.
+        This compares the caller's wall clock with the lease owner's. If the clocks may differ, use
+        `LeaderLeaseManager`, which times the lease itself. Only the manager also waits for another
+        process with the same ID, and for the holder of a deleted lease.
 
         Raises:
-            LeaseError: `Io`, whose cause says whether the lease may be `me`'s now; or `Json`.
+            LeaseError: `Io`, whose cause tells whether the lease may have been acquired, or `Json`.
         """
         lease = await self.load()
         if lease is None:
@@ -162,13 +168,13 @@ class LeaderLeaseStore:
         return Held(lease)
 
     async def replace(self, lease: LeaderLease | None, me: NodeId, now_ms: int) -> LeaseOutcome:
-        """Renew a lease, or take over one that the caller knows to have run out.
+        """Renew a lease, or take over one that the caller knows has expired.
 
         Raises:
-            LeaseError: as `try_acquire`.
+            LeaseError: See `try_acquire`.
         """
         if not 1 <= me <= NODE_ID_MAX:
-            raise ValueError(f"{me} is no node that could lead")
+            raise ValueError(f"{me} is not a valid node ID")
         before = lease or LeaderLease(0, 0, me, 0)
         if self.is_outdated(lease):
             before = dataclasses.replace(before, token=self._highest_token, ttl_ms=0)
@@ -187,22 +193,23 @@ class LeaderLeaseStore:
         return Acquired(following)
 
     async def release(self, lease: LeaderLease) -> None:
-        """Give back a lease of this process, so that somebody else can take it at once.
+        """Release this process's lease, so that another process can acquire it immediately.
 
-        Do it when the work of a leader has ended. Nothing happens if it is somebody else's by now.
+        Stop the leader's work first. The call has no effect if another process holds the lease by
+        now.
 
         Raises:
-            LeaseError: `Io`; the others may have to wait until it has run out.
+            LeaseError: `Io`. Other processes may have to wait for the lease to expire.
         """
         present: LeaderLease | None = lease
         while present is not None and self.is_mine(present) and present.ttl_ms:
             present = await self._append(present.given_back())
 
     async def prune(self) -> int:
-        """Delete old leases that nobody can need, and return how many went.
+        """Delete the old leases that are no longer needed, and return their number.
 
         Raises:
-            LeaseError: `Io`; the next call takes what is left.
+            LeaseError: `Io`. The next call deletes the rest.
         """
         with _told():
             deleted = await self._row.prune()
@@ -213,7 +220,7 @@ class LeaderLeaseStore:
             return deleted
 
     def is_mine(self, lease: LeaderLease) -> bool:
-        """Whether this process wrote the lease."""
+        """Return whether this process wrote the lease."""
         self._notice_fork()
         return lease.incarnation == self.incarnation
 
@@ -227,7 +234,7 @@ class LeaderLeaseStore:
         previous = self._taken_from
         if not claimed or (previous is not None and await self.load_seq(previous.seq) != previous):
             self._highest_token = max(self._highest_token, token + 1)  # Outdates the new lease.
-            raise LeaseError.Io(f"Leases in {LEASES} were deleted during the takeover. Retry.")
+            raise LeaseError.Io(f"leases in {LEASES} were deleted during the takeover; retry")
         self._recorded_token, self._taken_from = token, None
 
     def _notice_fork(self) -> None:
@@ -236,7 +243,7 @@ class LeaderLeaseStore:
             self._pid, self.incarnation = os.getpid(), secrets.token_hex(8)
 
     async def _append(self, lease: LeaderLease) -> LeaderLease | None:
-        """Write a lease, or return the newest one."""
+        """Write a lease and return None, or return the newest lease on a conflict."""
         with _told():
             newest = await self._row.append(lease.seq - 1, lease.to_json())
             return None if newest is None else self._read(newest)
@@ -249,12 +256,13 @@ class LeaderLeaseStore:
 
 @contextmanager
 def _told() -> Iterator[None]:
-    """Tell what goes wrong as an error of the lease."""
+    """Wrap store and decoding errors in `LeaseError`."""
     try:
         yield
     except StoreError as error:
         raise LeaseError.Io(f"{type(error).__name__}: {error}") from error
     except UnreadableObject as error:
         raise LeaseError.Json(
-            f"{error}. Nobody can lead until it is read: if it is no lease, move it away"
+            f"{error}; no process can become leader until it is readable, so if it is not a "
+            "lease, move it out of the store"
         ) from error

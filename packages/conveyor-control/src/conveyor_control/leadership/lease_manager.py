@@ -1,17 +1,19 @@
-"""`LeaderLeaseManager`: one process's part in having a leader: it holds the lease, or waits for it.
+"""Leader election for one process: acquire, renew and release the lease.
 
-Rules kept:
+Invariants:
 
-* Who holds the lease knows how long without asking anybody (`is_leader`), by a clock that nobody
-  sets. A store that fails or hangs, or a process that was frozen, ends his leadership on time.
-* Any process may lead whose `should_acquire` says so; nobody takes a lease that is renewed.
-* A candidate also waits out a lease with its own node ID, and one that was deleted.
-* A renewal whose answer is lost is found again, and not taken for somebody else's lease.
-* Whatever the store holds or does, the loop goes on: it tells, counts, and tries again.
+- The holder computes its remaining time locally (`is_leader`), on a monotonic clock. Its leadership
+  ends on time even if the store fails or hangs, or the process was frozen.
+- Any process whose `should_acquire` returns True may become leader, but none takes a lease that is
+  still being renewed.
+- A candidate also waits out a lease with its own node ID, and one that was deleted.
+- A renewal whose response was lost is recognised later, and is not mistaken for another process's
+  lease.
+- The loop survives any store failure or content: it logs, counts and retries.
 
-When a leader dies, another one follows within `renew_interval + ttl * (1 + clock_error)` of his
-last renewal, and the time of a few calls; when he gives the lease back, at the next look of another
-process, which is at once where the store tells of changes.
+If the leader crashes, another process takes over within `renew_interval + ttl * (1 + clock_error)`
+of the last renewal, plus a few store calls. If the leader releases the lease, another process takes
+over at its next poll, or immediately if the store has change notifications.
 """
 
 from __future__ import annotations
@@ -37,30 +39,41 @@ _PAUSE_MIN = 0.005
 
 
 class LeaderLeaseConfig(NamedTuple):
-    """The rhythm of a lease, in seconds. Give every process the same."""
+    """The duration and renewal interval of a lease, in seconds. Use the same in every process."""
 
     ttl: float = 5.0
     renew_interval: float = 2.0
     clock_error: float = 0.05
-    """By what share of the time the clocks of two machines may run apart."""
+    """The maximum relative drift between the clock rates of two machines."""
 
     def check(self) -> None:
-        """Refuse what could not work.
+        """Validate the configuration.
 
         Raises:
-            ValueError: it says what to change.
+            ValueError: A value is out of range. The message says what to change.
         """
         if not 0 < self.renew_interval <= self.ttl / 2:
             raise ValueError(
-                f"renew_interval is {self.renew_interval:g} s and ttl {self.ttl:g} s; renew at"
-                " least twice in a ttl, so that one failure does not end the leadership"
+                f"renew_interval is {self.renew_interval:g} s and ttl is {self.ttl:g} s; renew at "
+                "least twice per ttl, so that one failed renewal does not end the leadership"
             )
         if not 0 <= self.clock_error <= 0.25:
-            raise ValueError(f"clock_error is {self.clock_error:g}; it is a share up to 0.25")
+            raise ValueError(f"clock_error must be from 0 to 0.25, not {self.clock_error:g}")
 
 
 class LeaderLeaseManager:
-    """Takes, renews and gives back the lease for one node."""
+    """Runs leader election for one node: acquires, renews and releases the lease.
+
+    A lease alone does not stop a frozen leader from writing after it resumes. Pass `token()` with
+    every write, for example to a `FencedRegister`.
+
+    ```python
+    manager = LeaderLeaseManager(LeaderLeaseStore(store, ttl_ms=5_000), NodeId(1))
+    task = manager.spawn(shutdown)
+    await manager.lease_watch().wait_for(lambda _: manager.is_leader())
+    token = manager.token()
+    ```
+    """
 
     def __init__(
         self,
@@ -70,13 +83,16 @@ class LeaderLeaseManager:
         *,
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
-        """Take part as `me`, an id that no other living process has."""
+        """Create a manager for node `me`. No other running process should have that ID."""
         config = config or LeaderLeaseConfig()
         config.check()
         if not 0 < me <= NODE_ID_MAX:
-            raise ValueError(f"a node's id is a number from 1 to {NODE_ID_MAX}, not {me}")
+            raise ValueError(f"a node ID must be from 1 to {NODE_ID_MAX}, not {me}")
         if store.ttl_ms != round(config.ttl * 1000):
-            raise ValueError(f"the store's leases last {store.ttl_ms} ms, not {config.ttl:g} s")
+            raise ValueError(
+                f"the store's ttl_ms ({store.ttl_ms} ms) does not match the configured ttl "
+                f"({config.ttl:g} s)"
+            )
         self._store = store
         self._me = me
         self._config = config
@@ -102,43 +118,45 @@ class LeaderLeaseManager:
         return self._watch
 
     def is_leader(self) -> bool:
-        """Whether this process holds the lease at this moment. A forked child does not."""
+        """Return whether this process holds the lease now. A forked child does not."""
         return self._clock.elapsed() < self._held_until and self._holder_pid == os.getpid()
 
     def token(self) -> int | None:
-        """Return the fencing token to write with; None if this process does not lead."""
+        """Return the fencing token for writes, or None if this process is not the leader."""
         return self._mine.token if self._mine is not None and self.is_leader() else None
 
     def statistics(self) -> dict[str, int]:
-        """Return how often the lease was `acquired`, `renewed`, `lost`, `failed`, `unreadable`."""
+        """Return the counters `acquired`, `renewed`, `lost`, `failed` and `unreadable`."""
         return dict(self._counts)
 
     def spawn(
         self, shutdown: asyncio.Event, should_acquire: Callable[[], bool] = lambda: True
     ) -> asyncio.Task[None]:
-        """Start to take part, until `shutdown` is set; the caller keeps the task.
+        """Start the election loop, which runs until `shutdown` is set, and return its task.
 
-        `should_acquire` says whether this process is fit to lead; if it stops being so, the lease
-        runs out. To hand over, end the leader's work, then `release` the lease, then `shutdown`.
+        The caller must keep a reference to the task. `should_acquire` reports whether this process
+        is eligible to lead; when it returns False, a held lease is left to expire. For a graceful
+        handover, stop the leader's work, call `release`, and then set `shutdown`.
         """
         return asyncio.get_running_loop().create_task(self._run(shutdown, should_acquire))
 
     async def release(self) -> None:
-        """Hand over: lead no longer from this moment, and let others take the lease at once.
+        """Step down now, and let another process acquire the lease immediately.
 
-        This process steps aside for one `ttl`, and takes the lease again only if nobody wants it.
+        This process does not compete for one `ttl`, so it regains the lease only if no other
+        process takes it.
 
         Raises:
-            LeaseError: `Io`; the others may have to wait until the lease has run out.
+            LeaseError: `Io`. Other processes may have to wait for the lease to expire.
         """
         self._aside_until = self._clock.elapsed() + self._config.ttl
-        self._stand_down("it gives the lease back")
+        self._stand_down("it released the lease")
         async with self._turn:
             if self._mine is not None:
                 await self._store.release(self._mine)
                 self._mine = None
 
-    # ------------------------------------------------------------------ the loop
+    # Election loop
 
     async def _run(self, shutdown: asyncio.Event, should_acquire: Callable[[], bool]) -> None:
         changed = self._store.store.watch(f"{LEASES}/") or asyncio.Event()
@@ -150,10 +168,10 @@ class LeaderLeaseManager:
                 events = [shutdown] if self.is_leader() else [shutdown, changed]
                 await _any_of(events, pause)
         finally:
-            self._stand_down("it takes part no longer")
+            self._stand_down("it is shutting down")
 
     async def _take_turn(self, fit: bool) -> float:
-        """Renew the lease, or look after it; return how long to wait until the next turn."""
+        """Renew or poll the lease, and return the seconds until the next iteration."""
         config, began = self._config, self._clock.elapsed()
         limit = self._held_until - began if self.is_leader() else config.ttl
         pause, problem = config.renew_interval, ""
@@ -166,7 +184,7 @@ class LeaderLeaseManager:
                     await self._look(fit)
         except (LeaseError, TimeoutError) as error:
             self._counts["unreadable" if isinstance(error, LeaseError.Json) else "failed"] += 1
-            pause, problem = pause / 4, str(error) or "the store does not answer"
+            pause, problem = pause / 4, str(error) or "the store is not responding"
         if problem and not self._troubled:
             _log.warning("node %s cannot use the leader lease: %s", self._me, problem)
         self._troubled = bool(problem)
@@ -175,7 +193,7 @@ class LeaderLeaseManager:
         now = self._clock.elapsed()
         if self._held_until:
             if not self.is_leader():
-                self._stand_down("the lease has run out")
+                self._stand_down("the lease has expired")
             return max(_PAUSE_MIN, min(pause, self._held_until - now))
         waits = self._free_at - now
         return max(_PAUSE_MIN, min(pause, waits)) if waits > 0 else pause
@@ -199,7 +217,7 @@ class LeaderLeaseManager:
         return min(self._clock.elapsed() - began, self._config.renew_interval)
 
     async def _look(self, fit: bool) -> None:
-        """Learn who leads, and take the lease if nobody does."""
+        """Read the current lease, and acquire it if it is free."""
         lease = await self._store.load()
         now = self._clock.elapsed()
         self._observe(lease, now)
@@ -211,7 +229,7 @@ class LeaderLeaseManager:
         free = self._is_free(lease, now)
         if free and fit and now >= self._aside_until:
             if self._store.is_outdated(lease):
-                _log.warning("Leases in %s were deleted. Node %s takes over.", LEASES, self._me)
+                _log.warning("leases in %s were deleted; node %s is taking over", LEASES, self._me)
             await self._write(lease)
         else:
             self._publish(None if free else lease)
@@ -225,7 +243,10 @@ class LeaderLeaseManager:
         renewed = lease is not None and self._observer.is_renewal_under_my_id(lease)
         if lease and renewed and not self._store.is_mine(lease) and not self._warned_of_duplicate:
             self._warned_of_duplicate = True
-            _log.warning("Another process leads as node %s. Give each its own node ID.", self._me)
+            _log.warning(
+                "another process is the leader as node %s; give each process its own node ID",
+                self._me,
+            )
         self._observer.see(lease, now)
         outdated = self._store.is_outdated(lease)
         self._free_at = self._observer.free_at(self._store.ttl_ms if outdated else 0)
@@ -233,7 +254,7 @@ class LeaderLeaseManager:
     def _follow(self, lease: LeaderLease) -> None:
         """Accept that another process wrote the newest lease."""
         self._observe(lease, self._clock.elapsed())
-        self._stand_down(f"node {lease.owner} does")
+        self._stand_down(f"node {lease.owner} holds the lease")
         self._publish(lease)
 
     def _publish(self, lease: LeaderLease | None) -> None:
@@ -241,7 +262,7 @@ class LeaderLeaseManager:
         self._watch.publish(None if lease is None or lease.owner == self._me else lease)
 
     async def _write(self, lease: LeaderLease | None) -> None:
-        """Write the successor of a lease that is this process's, or nobody's."""
+        """Write the successor of a lease that is free or belongs to this process."""
         for _ in range(2):
             began = self._clock.elapsed()
             outcome = await self._store.replace(lease, self._me, self._clock.wall_ms())
@@ -256,16 +277,16 @@ class LeaderLeaseManager:
             if not self._store.is_mine(lease):
                 self._follow(lease)
                 return
-            # An earlier renewal has taken effect, and its answer was lost: renew that one.
+            # An earlier renewal succeeded but its response was lost, so renew that lease.
 
     async def _hold(self, lease: LeaderLease, began: float) -> None:
-        """Lead until the lease, which was asked for at `began`, runs out."""
+        """Hold leadership until the lease expires, counting from the request at `began`."""
         before, self._mine = self._mine, lease
-        if began < self._aside_until:  # it was given back while this was under way
+        if began < self._aside_until:  # `release` was called while the write was in flight.
             return
         self._counts["renewed" if self._held_until else "acquired"] += 1
         if before is None or before.token != lease.token:
-            _log.info("node %s leads with token %s", self._me, lease.token)
+            _log.info("node %s is the leader with token %s", self._me, lease.token)
         self._holder_pid = os.getpid()
         self._held_until = began + self._config.ttl * (1 - self._config.clock_error)
         if self.is_leader():
@@ -279,11 +300,11 @@ class LeaderLeaseManager:
             self._held_until = 0.0
             self._counts["lost"] += 1
             self._watch.publish(None)
-            _log.warning("node %s leads no longer: %s", self._me, reason)
+            _log.warning("node %s is no longer the leader: %s", self._me, reason)
 
 
 async def _any_of(events: Iterable[asyncio.Event], seconds: float) -> None:
-    """Wait until one of the events is set, or for so many seconds."""
+    """Wait until one of the events is set, or for at most `seconds`."""
     tasks = [asyncio.ensure_future(event.wait()) for event in events]
     try:
         await asyncio.wait(tasks, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)

@@ -1,1 +1,1 @@
-"""Reading the tables of all nodes as one, in Arrow batches; whole unless asked otherwise."""
+"""Distributed scans: read a table from all nodes as one stream of Arrow batches."""

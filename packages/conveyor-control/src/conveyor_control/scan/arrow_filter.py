@@ -1,8 +1,9 @@
-"""Applies a filter to Arrow batches.
+"""Apply a scan filter to Arrow batches.
 
-Rules kept: what the filter says and what the columns hold must fit before the first row is read, so
-a mistake is told at once and never looks like an empty answer. Values are brought to the type of
-the column beside them: '2026-01-01' next to a timestamp is a moment, in UTC if it names no zone.
+The filter is checked against the schema before any row is read, so a mistake raises an error
+instead of producing an empty result. Literals are converted to the type of the column that they are
+compared with. For example, '2026-01-01' compared with a timestamp column is a timestamp, in UTC
+unless it has a time zone.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from conveyor_control.core.scan_filter import (
 )
 
 Mask = Any
-"""An Arrow array or scalar of booleans; missing where a comparison has nothing to compare."""
+"""A boolean Arrow array or scalar. It is null where an operand is null."""
 
 _COMPARE = {
     "=": pc.equal,
@@ -51,13 +52,13 @@ _IS_BINARY = (pa.types.is_binary, pa.types.is_large_binary, pa.types.is_fixed_si
 
 
 class ArrowFilter:
-    """A filter for tables of one schema."""
+    """A filter that has been checked against one schema."""
 
     def __init__(self, text: str, schema: pa.Schema) -> None:
-        """Read a filter and see whether it fits.
+        """Parse a filter and check it against `schema`.
 
         Raises:
-            FilterError: it does not.
+            FilterError: The filter is malformed or does not match the schema.
         """
         self._condition = parse_filter(text)
         for name in sorted(columns_of(self._condition)):
@@ -75,22 +76,22 @@ class ArrowFilter:
         try:
             mask = _evaluate(self._condition, batch)
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
-            raise FilterError(f"the filter does not fit the table: {error}") from error
+            raise FilterError(f"the filter does not match the table's schema: {error}") from error
         if mask.type != pa.bool_():
-            raise FilterError(f"the filter is a {mask.type}; compare it with something")
+            raise FilterError(f"the filter has type {mask.type}, not bool; add a comparison")
         return mask
 
 
 def check_column(schema: pa.Schema, name: str) -> None:
-    """Refuse a name that is not exactly one column's; raise `FilterError`."""
+    """Raise `FilterError` unless exactly one column has this name."""
     found = schema.names.count(name)
     if not found:
         raise FilterError(
-            f"there is no column {name!r}; there are {', '.join(schema.names)}."
-            " A text stands in single quotes"
+            f"there is no column {name!r}; the columns are {', '.join(schema.names)} (string "
+            "literals need single quotes)"
         )
     if found > 1:
-        raise FilterError(f"{found} columns are called {name!r}")
+        raise FilterError(f"{found} columns are named {name!r}")
 
 
 def _evaluate(condition: Condition, batch: pa.RecordBatch) -> Mask:
@@ -118,7 +119,7 @@ def _evaluate(condition: Condition, batch: pa.RecordBatch) -> Mask:
 
 
 def _operand(operand: Operand, batch: pa.RecordBatch) -> Any:
-    """Return a column in a form that Arrow compares, or a value."""
+    """Return a literal as a scalar, or a column in a form that Arrow can compare."""
     if isinstance(operand, Literal):
         return pa.scalar(operand.value)
     column = batch.column(operand.name)
@@ -127,19 +128,20 @@ def _operand(operand: Operand, batch: pa.RecordBatch) -> Any:
 
 def _compared(operator: str, column: Any, value: Value) -> Mask:
     if value is None:
-        raise FilterError(f"nothing is {operator} NULL; say IS NULL or IS NOT NULL")
+        raise FilterError(f"{operator} NULL is never true; use IS NULL or IS NOT NULL")
     if pa.types.is_integer(column.type) and _is_number(value):
         low, high = _limits(column.type)
         whole = math.floor(min(max(value, low - 1), high + 1))
         if whole != value or not low <= whole <= high:
-            # No such number is in the column. Between two of them, or beyond all, order is left.
+            # The value is fractional or out of range, so only its order relative to the column
+            # matters.
             return _where_known(column, _beside(operator, column, whole, low, high))
         value = whole
     return _COMPARE[operator](column, _like_column(value, column.type))
 
 
 def _beside(operator: str, column: Any, whole: int, low: int, high: int) -> Mask:
-    """Compare with a number that is above `whole` and below the next one."""
+    """Compare an integer column with a number between `whole` and `whole + 1`."""
     if operator in {"=", "!="}:
         return pa.scalar(operator == "!=")
     if low <= whole <= high:
@@ -149,7 +151,7 @@ def _beside(operator: str, column: Any, whole: int, low: int, high: int) -> Mask
 
 
 def _is_in(column: Any, values: tuple[Value, ...]) -> Mask:
-    """Whether each value is one of some; not known if it is missing, or one of them is."""
+    """Evaluate `IN` with the null semantics of SQL."""
     known = [value for value in values if value is not None]
     if pa.types.is_integer(column.type):
         low, high = _limits(column.type)
@@ -169,7 +171,7 @@ def _where_known(column: Any, mask: Mask) -> Mask:
 
 
 def _like_column(value: Value, kind: pa.DataType) -> pa.Scalar:
-    """Return a value as one of a column's type; raise `FilterError` if it is of another kind."""
+    """Convert a literal to a column's type, or raise `FilterError` if it is incompatible."""
     types = pa.types
     if isinstance(value, str) and types.is_temporal(kind):
         return _moment(value, kind)
@@ -192,9 +194,9 @@ def _moment(text: str, kind: pa.DataType) -> pa.Scalar:
     with suppress(pa.ArrowInvalid):
         return pa.scalar(text).cast(kind)
     if getattr(kind, "tz", None) is not None:
-        with suppress(pa.ArrowInvalid):  # it names no zone
+        with suppress(pa.ArrowInvalid):  # The literal has no time zone.
             return pa.scalar(pa.scalar(text).cast(pa.timestamp(kind.unit)).value, kind)
-    raise FilterError(f"{text!r} is no {kind}; write it like 2026-01-31T12:00:00Z")
+    raise FilterError(f"{text!r} is not a valid {kind}; write it like 2026-01-31T12:00:00Z")
 
 
 def _is_number(value: Value) -> TypeGuard[int | float]:

@@ -1,7 +1,8 @@
-"""Arrow batches as pieces of one IPC stream, and back, without keeping more than one of them.
+"""Encode Arrow batches as pieces of one IPC stream, one batch at a time.
 
-A batch ends where a piece does, so the receiver never waits in the middle of reading. Its columns
-are views of the received bytes, and what is written are the columns themselves: nothing is copied.
+Each piece ends at a batch boundary, so the receiver never blocks in the middle of a batch. No data
+is copied: decoded columns are views of the received bytes, and the writer emits the column buffers
+themselves.
 """
 
 from __future__ import annotations
@@ -11,25 +12,25 @@ from typing import TypeAlias
 import pyarrow as pa
 
 Part: TypeAlias = bytes | memoryview | pa.Buffer
-"""Some of the bytes of a piece."""
+"""A contiguous part of the bytes of a piece."""
 
 
 class PieceWriter:
-    """Turns the batches of one schema into bytes. Dictionaries travel when they change."""
+    """Serialises the batches of one schema. Dictionaries are sent when they change."""
 
     def __init__(self, schema: pa.Schema) -> None:
         self._sink = _Sink()
         self._writer = pa.ipc.new_stream(self._sink, schema)
 
     def write(self, batch: pa.RecordBatch) -> list[Part]:
-        """Return the bytes of the next batch, in parts."""
+        """Serialise the next batch and return its bytes as a list of parts."""
         self._writer.write_batch(batch)
         parts, self._sink.parts = self._sink.parts, []
         return parts
 
 
 class _Sink:
-    """A file for Arrow that keeps the very buffers which are written to it."""
+    """A file object for Arrow that collects the written buffers without copying them."""
 
     closed = False
 
@@ -41,24 +42,24 @@ class _Sink:
         return len(part)
 
     def flush(self) -> None:
-        """Nothing waits here."""
+        """Do nothing: this file has no buffer to flush."""
 
     def close(self) -> None:
         self.closed = True
 
 
 class PieceReader:
-    """Turns what a `PieceWriter` wrote into batches."""
+    """Deserialises the output of a `PieceWriter`."""
 
     def __init__(self) -> None:
         self._source = _Source()
         self._reader: pa.RecordBatchStreamReader | None = None
 
     def read(self, piece: bytes | memoryview) -> pa.RecordBatch:
-        """Return the next batch.
+        """Decode the next batch.
 
         Raises:
-            pa.ArrowInvalid: these are not the bytes of exactly one batch.
+            pa.ArrowInvalid: The piece does not contain exactly one batch.
         """
         self._source.fill(piece)
         try:
@@ -66,14 +67,14 @@ class PieceReader:
                 self._reader = pa.ipc.open_stream(pa.PythonFile(self._source, "r"))
             batch = self._reader.read_next_batch()
         except (pa.ArrowException, OSError, StopIteration) as error:
-            raise pa.ArrowInvalid(f"this is no batch: {error}") from error
+            raise pa.ArrowInvalid(f"not a valid record batch: {error}") from error
         if self._source.left:
-            raise pa.ArrowInvalid(f"{self._source.left} bytes follow a batch")
+            raise pa.ArrowInvalid(f"{self._source.left} unexpected bytes follow a batch")
         return batch
 
 
 class _Source:
-    """A file for Arrow that has the bytes of one piece at a time."""
+    """A file object for Arrow that reads from one piece at a time."""
 
     closed = False
 

@@ -1,4 +1,4 @@
-"""`ArrowTables`: answers scans from Arrow tables and readers, a step at a time."""
+"""Serve scans incrementally from Arrow tables and readers."""
 
 from __future__ import annotations
 
@@ -17,17 +17,18 @@ from conveyor_control.scan.query_handler import (
 from conveyor_control.scan.row_selection import RowSelection
 
 TableSource = Callable[[], pa.Table | pa.RecordBatch | pa.RecordBatchReader]
-"""Returns the rows that this node has now. What it returned does not change any more."""
+"""A function that returns this node's current rows. The result must not change afterwards."""
 
 STEP_BYTES = 4 * 1024 * 1024
-"""So much is filtered before others have their turn."""
+"""The number of bytes filtered before yielding to the event loop."""
 
 
 class ArrowTables:
-    """A handler for tables by name.
+    """A query handler that serves Arrow tables by name.
 
-    `assignment_version` says at which version of the assignment the tables are; it is read together
-    with the rows, so that both belong together. None: they are not divided among nodes by one.
+    `tables` maps each name to a function that returns the current rows. `assignment_version`
+    returns the assignment version of those rows, or None if the tables are not partitioned by an
+    assignment. Both are called together, so that they are consistent.
     """
 
     def __init__(
@@ -39,11 +40,11 @@ class ArrowTables:
         self._assignment_version = assignment_version
 
     async def open_scan(self, request: ScanRequest) -> OpenScan:
-        """Begin an answer; see `StreamingQueryHandler`."""
+        """Start a scan. See `StreamingQueryHandler`."""
         source = self._tables.get(request.table)
         if source is None:
             names = ", ".join(sorted(self._tables)) or "none"
-            raise UnknownTable(f"there is no table {request.table!r}; there are: {names}")
+            raise UnknownTable(f"there is no table {request.table!r}; available tables: {names}")
         rows, version = source(), self._assignment_version()
         selection = RowSelection(rows.schema, *request[1:4])
         return OpenScan(selection.schema, _selected(rows, selection), version)
@@ -51,7 +52,7 @@ class ArrowTables:
     async def remote_scan(
         self, table: str, projection: Projection | None, filter_sql: str | None
     ) -> pa.Table:
-        """Return an answer whole; see `RemoteQueryHandler`."""
+        """Return the complete result of a scan. See `RemoteQueryHandler`."""
         answer = await self.open_scan(ScanRequest(table, projection, filter_sql))
         return pa.Table.from_batches([batch async for batch in answer.batches], answer.schema)
 
@@ -59,7 +60,7 @@ class ArrowTables:
 async def _selected(
     rows: pa.Table | pa.RecordBatch | pa.RecordBatchReader, selection: RowSelection
 ) -> AsyncGenerator[pa.RecordBatch]:
-    """Yield what is wanted of some rows."""
+    """Yield the selected rows and columns."""
     async with aclosing(_batches(rows)) as batches:
         async for batch in batches:
             for step in split(batch, STEP_BYTES):
@@ -87,19 +88,19 @@ async def _batches(
 
 
 async def _next(reader: pa.RecordBatchReader) -> pa.RecordBatch | None:
-    """Read on in a thread, as a reader may wait for a disk, and never leave that thread behind."""
+    """Read the next batch in a thread, and wait for that thread even if cancelled."""
     reading = asyncio.ensure_future(asyncio.to_thread(next, reader, None))
     try:
         return await asyncio.shield(reading)
     except asyncio.CancelledError:
-        await asyncio.wait([reading])  # nobody may close a reader that reads
+        await asyncio.wait([reading])  # A reader must not be closed during a read.
         raise
 
 
 def split(batch: pa.RecordBatch, bytes_max: int) -> Iterator[pa.RecordBatch]:
-    """Yield a batch in parts of about so many bytes, of one row at least.
+    """Split a batch into slices of about `bytes_max` bytes, each with at least one row.
 
-    Where rows differ in size, a part has at most twice as many.
+    If rows differ in size, a slice of several rows can be up to twice that large.
     """
     rows = max(1, batch.num_rows * bytes_max // max(1, batch.nbytes))
     for start in range(0, batch.num_rows, rows):

@@ -1,14 +1,15 @@
-"""`remote_scan_client`: reads a table of another node, batch by batch.
+"""The scan client, which streams a table from another node.
 
-Rules kept:
+Invariants:
 
-* Nothing is read ahead of the reader but what the connection has room for, and when the reader
-  leaves the other node stops.
-* A node that has moved is looked up again, and one that cannot be reached is tried again, until it
-  begins to answer. After that a broken scan is an error: rows never come twice.
-* A node that does not understand a filter sends all rows, and they are filtered here. So nodes of
-  different releases give the same answer.
-* A silent node costs `idle_seconds`; a slow reader costs nothing.
+- Read-ahead is limited to the connection's buffers, and the remote node stops when the reader
+  closes the stream.
+- Until the response begins, the client retries an unreachable node and looks up its address again.
+  After that, a broken scan is an error, so rows are never duplicated.
+- If a node does not understand a filter, it sends all rows and the client filters them. Nodes of
+  different releases therefore give the same result.
+- A silent node times out after `idle_seconds`. Time that the reader spends between batches does not
+  count.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from conveyor_control.scan.row_selection import RowSelection
 from conveyor_control.wire import scan_pb2 as wire
 
 QueryClientPool = PeerChannels
-"""Connections that scans share with the other calls between nodes."""
+"""An alias of `PeerChannels`: scans share their connections with other cluster calls."""
 
 IDLE_SECONDS = 10.0
 _ATTEMPTS = 3
@@ -44,7 +45,7 @@ _ROW_BYTES_MAX = 1024 * 1024 * 1024
 
 
 class AssignmentMovedError(ScanError):
-    """A node is at another assignment version than the wanted one; `version` is its own."""
+    """A node has another assignment version than requested. `version` is the node's."""
 
     def __init__(self, message: str, version: int) -> None:
         super().__init__(message)
@@ -52,18 +53,18 @@ class AssignmentMovedError(ScanError):
 
 
 class Closable(Protocol):
-    """What ends with a scan."""
+    """A resource that is closed when a scan ends."""
 
     async def aclose(self) -> None:
-        """End it."""
+        """Close the resource."""
         ...
 
 
 class RemoteBatchStream:
-    """The batches of one node: an asynchronous iterator that may be left at any time.
+    """An async iterator over the batches of one node, which can be closed at any time.
 
-    `async with` ends the scan on the other side at once; without it that happens when the stream is
-    forgotten. After an error there is nothing more.
+    Leaving an `async with` block stops the remote scan immediately. Otherwise it stops when the
+    stream is garbage-collected. The stream ends after an error.
     """
 
     def __init__(
@@ -75,7 +76,7 @@ class RemoteBatchStream:
     ) -> None:
         self.schema = schema
         self.assignment_version = assignment_version
-        """The version at which the node had these rows; None if they do not depend on it."""
+        """The assignment version of the rows, or None if they do not depend on an assignment."""
         self._batches = batches
         self._origin = origin
 
@@ -86,9 +87,9 @@ class RemoteBatchStream:
         return await anext(self._batches)
 
     async def aclose(self) -> None:
-        """End the scan."""
+        """Stop the scan."""
         await self._batches.aclose()
-        await self._origin.aclose()  # what was never asked for a batch does not close this
+        await self._origin.aclose()  # A generator that never started does not close its source.
 
     async def __aenter__(self) -> Self:
         return self
@@ -102,7 +103,7 @@ class RemoteBatchStream:
         await self.aclose()
 
 
-async def remote_scan_client(  # noqa: PLR0917 - in the order in which one thinks of them
+async def remote_scan_client(  # noqa: PLR0917 - the positional order is public API
     pool: PeerChannels,
     kv: ClusterKv,
     peer: NodeId,
@@ -114,12 +115,15 @@ async def remote_scan_client(  # noqa: PLR0917 - in the order in which one think
     assignment_version: int | None = None,
     idle_seconds: float = IDLE_SECONDS,
 ) -> RemoteBatchStream | None:
-    """Begin to read a table of a node. None: the node does not say where it can be reached.
+    """Start scanning a table on one node.
+
+    Returns:
+        The stream of batches, or None if the node has published no address.
 
     Raises:
-        FilterError: the filter cannot be read, or does not fit the table.
-        AssignmentMovedError: the node's rows are those of another assignment version.
-        ScanError: the node cannot be reached, or does not answer.
+        FilterError: The filter is malformed or does not match the table.
+        AssignmentMovedError: The node's rows belong to another assignment version.
+        ScanError: The node is unreachable or not responding.
     """
     if filter_sql is not None:
         parse_filter(filter_sql)
@@ -140,11 +144,11 @@ async def remote_scan_client(  # noqa: PLR0917 - in the order in which one think
 
 
 class _AwayError(ScanError):
-    """A node does not answer now."""
+    """A node is temporarily unavailable."""
 
 
 class _NotUnderstoodError(ScanError):
-    """A node cannot pick what is wanted."""
+    """A node cannot apply the requested filter or projection."""
 
 
 class _Scan(NamedTuple):
@@ -156,7 +160,7 @@ class _Scan(NamedTuple):
     idle_seconds: float
 
     async def open(self, request: ScanRequest) -> RemoteBatchStream:
-        """Wait for the beginning of an answer; if the node cannot pick what is wanted, pick it."""
+        """Wait for the response to begin. Select rows locally if the node cannot."""
         pieces = self._pieces(request)
         try:
             first = await anext(pieces)
@@ -165,7 +169,7 @@ class _Scan(NamedTuple):
                 raise
             return await self._open_unpicked(request)
         if isinstance(first, memoryview) or not first.HasField("begin"):
-            raise ScanError(f"{self} does not answer like a node of this cluster")
+            raise ScanError(f"{self} sent an invalid scan response")
         begin = first.begin
         version = begin.assignment_version if begin.HasField("assignment_version") else None
         schema = pa.ipc.read_schema(pa.py_buffer(begin.schema))
@@ -183,7 +187,7 @@ class _Scan(NamedTuple):
         return RemoteBatchStream(selection.schema, stream.assignment_version, picked, stream)
 
     async def _batches(self, pieces: AsyncGenerator[Piece]) -> AsyncGenerator[pa.RecordBatch]:
-        """Put pieces together; complain if some are missing in the end."""
+        """Assemble pieces into batches, and raise if the stream is incomplete."""
         reader, begun, rows = PieceReader(), bytearray(), 0
         async with aclosing(pieces):
             async for piece in pieces:
@@ -191,22 +195,22 @@ class _Scan(NamedTuple):
                     try:
                         batch = reader.read(bytes(begun + piece) if begun else piece)
                     except pa.ArrowInvalid as error:
-                        raise ScanError(f"{self} sends no rows: {error}") from error
+                        raise ScanError(f"{self} sent invalid row data: {error}") from error
                     begun.clear()
                     rows += batch.num_rows
                     yield batch
                 elif piece.HasField("begun_arrow_ipc"):
                     begun += piece.begun_arrow_ipc
                     if len(begun) > _ROW_BYTES_MAX:
-                        raise ScanError(f"{self} sends a row of more than {_ROW_BYTES_MAX} bytes")
+                        raise ScanError(f"{self} sent a row of more than {_ROW_BYTES_MAX} bytes")
                 elif piece.HasField("end") and piece.end.rows == rows:
                     return
                 else:
                     break
-        raise ScanError(f"{self} broke off after {rows} rows; scan again")
+        raise ScanError(f"the scan of {self} was interrupted after {rows} rows; scan again")
 
     async def _pieces(self, request: ScanRequest) -> AsyncGenerator[Piece]:
-        """Call the node, and yield what it sends; leaving ends the call."""
+        """Call the node and yield its pieces. Closing the generator cancels the call."""
         async with self.pool.channel(self.peer, self.address) as channel:
             call = call_scan(channel, request)
             meeting: Meeting | None = None
@@ -214,7 +218,7 @@ class _Scan(NamedTuple):
                 while True:
                     async with asyncio.timeout(self.idle_seconds):
                         piece = await call.read()
-                    if not isinstance(piece, wire.ScanPiece | memoryview):  # the end
+                    if not isinstance(piece, wire.ScanPiece | memoryview):  # End of stream.
                         return
                     if isinstance(piece, memoryview):
                         yield piece
@@ -227,12 +231,12 @@ class _Scan(NamedTuple):
                     else:
                         yield piece
             except TimeoutError:
-                await self.pool.evict(self.peer)  # packets may vanish on this connection alone
-                raise _AwayError(f"{self} was silent for {self.idle_seconds:g} s") from None
+                await self.pool.evict(self.peer)  # Only this connection may be broken.
+                raise _AwayError(f"{self} sent nothing for {self.idle_seconds:g} s") from None
             except grpc.aio.AioRpcError as error:
                 raise self._said(error) from error
             except (OSError, ValueError) as error:
-                raise ScanError(f"{self}: the connection for the rows: {error}") from error
+                raise ScanError(f"{self}: the data connection failed: {error}") from error
             finally:
                 call.cancel()
                 if meeting is not None:
@@ -242,7 +246,7 @@ class _Scan(NamedTuple):
         return take_offer(offer, self.address, self.peer, self.pool.tls, self.idle_seconds)
 
     def _said(self, error: grpc.aio.AioRpcError) -> ScanError:
-        """Return what a failed call means."""
+        """Convert a gRPC error to a `ScanError`."""
         message = f"{self}: {error.details()}"
         match error.code():
             case grpc.StatusCode.UNAVAILABLE:

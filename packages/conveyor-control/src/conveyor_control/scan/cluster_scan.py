@@ -1,4 +1,4 @@
-"""`cluster_scan`: one table of all nodes, over the connections between these."""
+"""Scan one table across all nodes of a cluster."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ async def cluster_scan(
     settle_seconds: float = SETTLE_SECONDS,
     owners_version: Callable[[], int | None] = lambda: None,
 ) -> MergedScan:
-    """Begin to read a table from all nodes that own a part of it.
+    """Start scanning a table on all nodes that own a part of it.
 
-    `owners` returns them by the newest assignment, those that are down included: without them the
-    answer would look whole and be too small. `owners_version` returns the version of that
-    assignment; give it where work moves, so that no node is missed that has just got some. See
-    `merge_scans` for the rest, and for the errors.
+    `owners` must return all owners in the newest assignment, including those that are down.
+    Otherwise an incomplete result would appear complete. If vnodes can move, also pass
+    `owners_version`, which returns the version of that assignment, so that a node that has just
+    received vnodes is not missed. See `merge_scans` for the other arguments and the errors.
     """
 
     def sources() -> Mapping[str, Open]:
@@ -52,5 +52,5 @@ async def _open(
         pool, kv, node, *request[:3], limit=request.limit, assignment_version=version
     )
     if stream is None:
-        raise ScanError(f"node {node} does not say where it can be reached")
+        raise ScanError(f"node {node} has published no address")
     return stream

@@ -1,13 +1,12 @@
-"""`merge_scans`: the batches of many nodes as one stream, whole or labelled as partial.
+"""Merge the scans of many nodes into one stream that is complete or marked as partial.
 
-Rules kept:
+Invariants:
 
-* Every node is opened before the first row is given out, and all at the same assignment version. If
-  work moves in the meantime, all are opened again. So a row that changes its node comes once.
-* A node that is away, or breaks off, makes the scan fail with its name. Only who asks for a partial
-  answer gets one, and `missing` then says what is not in it.
-* So many nodes are read at a time, and each has its turn; nothing is read ahead of the reader but
-  one batch of each of these.
+- All nodes are opened at the same assignment version before the first row is returned. If the
+  assignment changes meanwhile, all are reopened, so a row that moves between nodes appears once.
+- An unavailable or interrupted node fails the scan with an error that names it. A partial result is
+  returned only on request, and `missing` then lists the affected nodes.
+- At most `at_once` nodes are read concurrently, in turns, with one batch of read-ahead each.
 """
 
 from __future__ import annotations
@@ -29,28 +28,28 @@ _PAUSE_SECONDS = 0.05
 
 
 class BatchStream(Protocol):
-    """What one node answers; `RemoteBatchStream` is one."""
+    """The scan result of one node, such as a `RemoteBatchStream`."""
 
     schema: pa.Schema
     assignment_version: int | None
 
     def __aiter__(self) -> AsyncIterator[pa.RecordBatch]:
-        """Yield batches, and raise `ScanError` if the node breaks off."""
+        """Yield batches. Raises `ScanError` if the scan is interrupted."""
         ...
 
     async def aclose(self) -> None:
-        """End the scan on the other side."""
+        """Stop the remote scan."""
         ...
 
 
 Open = Callable[[int | None], Awaitable[BatchStream]]
-"""Begins to read a node at an assignment version; raises `ScanError` if it does not answer."""
+"""Opens a node's scan at an assignment version. Raises `ScanError` if it is unavailable."""
 
 
 class MergedScan:
-    """An asynchronous iterator over the batches of all nodes, in no order among these.
+    """An async iterator over the batches of all nodes, interleaved in no particular order.
 
-    Made by `merge_scans`. Leave it by `async with`, or `aclose`.
+    `merge_scans` and `cluster_scan` create it. Close it with `async with` or `aclose`.
     """
 
     def __init__(
@@ -66,9 +65,9 @@ class MergedScan:
         self.schema: pa.Schema = first.schema
         self.assignment_version = first.assignment_version
         self.missing = missing
-        """Nodes whose rows are not all here, with the reason: a partial answer's label.
+        """The nodes whose rows are missing from a partial result, with the reason for each.
 
-        It is complete when the last batch has been read.
+        It is final only after the last batch has been read.
         """
         self._partial = partial
         self._streams = streams
@@ -83,7 +82,7 @@ class MergedScan:
         return await anext(self._batches)
 
     async def aclose(self) -> None:
-        """End the scan on all nodes."""
+        """Stop the scan on all nodes."""
         await self._batches.aclose()
         await _close(self._streams.values())
 
@@ -125,11 +124,11 @@ class MergedScan:
 
 
 _Ready = asyncio.Queue[tuple[str, pa.RecordBatch | Exception | None]]
-"""What a node has given: a batch, what went wrong, or None for the end."""
+"""The queue of results by node name: a batch, an error, or None at the end."""
 
 
 async def _read(name: str, stream: BatchStream, ready: _Ready, turns: asyncio.Semaphore) -> None:
-    """Read a node to its end, a batch at each turn."""
+    """Read a node to the end, one batch per turn."""
     batches = aiter(stream)
     going_on = True
     while going_on:
@@ -153,22 +152,24 @@ async def merge_scans(
     settle_seconds: float = SETTLE_SECONDS,
     sources_version: Callable[[], int | None] = lambda: None,
 ) -> MergedScan:
-    """Begin to read all nodes.
+    """Open scans on all nodes and merge them into one stream.
 
     Args:
-        sources: Returns the nodes that have rows, by names that people know. Asked again whenever
-            the assignment has changed.
-        limit: Of all rows together.
-        assignment_version: At which to begin; a newer one that a node has is taken instead.
-        partial: Go on without nodes that do not answer, and name them in `missing`.
-        at_once: So many nodes are read at a time.
-        settle_seconds: How long nodes may take to agree on an assignment version.
-        sources_version: Returns the version by which `sources` names the nodes; None if they do not
-            depend on it. Nodes may have heard of a newer one, by which another has rows, too.
+        sources: Returns the nodes that have rows, by display name. It is called again whenever the
+            assignment has changed.
+        limit: The maximum total number of rows.
+        assignment_version: The version to request first. If a node has a newer one, that is used
+            instead.
+        partial: Continue without unavailable nodes, and list them in `missing`.
+        at_once: The number of nodes to read concurrently.
+        settle_seconds: How long to wait for all nodes to reach the same assignment version.
+        sources_version: Returns the assignment version that `sources` is based on, or None if it is
+            independent of any. This detects that a newer version may have given rows to another
+            node.
 
     Raises:
-        ScanError: some node does not answer, or they do not agree.
-        FilterError: what is wanted does not fit the table.
+        ScanError: A node is unavailable, or the nodes do not reach the same version in time.
+        FilterError: The filter or projection does not match the table.
     """
     wanted, deadline = assignment_version, asyncio.get_running_loop().time() + settle_seconds
     while True:
@@ -199,7 +200,7 @@ async def merge_scans(
 async def _open_all(
     sources: Mapping[str, Open], version: int | None, at_once: int
 ) -> tuple[dict[str, BatchStream], dict[str, ScanError]]:
-    """Open all nodes; return those that answer, and why the others do not."""
+    """Open all nodes. Return the open streams and the errors of the other nodes."""
     turns = asyncio.Semaphore(at_once)
 
     async def begin(open_node: Open) -> BatchStream:
@@ -210,7 +211,7 @@ async def _open_all(
     try:
         outcomes = await asyncio.gather(*tasks, return_exceptions=True)
     except asyncio.CancelledError:
-        ended = await asyncio.gather(*tasks, return_exceptions=True)  # they are cancelled, too
+        ended = await asyncio.gather(*tasks, return_exceptions=True)  # They were cancelled too.
         await _close(one for one in ended if not isinstance(one, BaseException))
         raise
     streams: dict[str, BatchStream] = {}
@@ -240,14 +241,14 @@ async def _close(streams: Iterable[BatchStream]) -> None:
 
 def _refusal(missing: Mapping[str, str], answering: int) -> str:
     if not missing:
-        return "there is no node that could be read"
+        return "there are no nodes to scan"
     reasons = "; ".join(missing.values())
     if not answering:
-        return f"no node answers: {reasons}"
+        return f"no node is available: {reasons}"
     count = f"{len(missing)} of {len(missing) + answering} nodes"
-    return f"{count} cannot be read: {reasons}. Scan again, or ask for a partial answer"
+    return f"{count} cannot be read: {reasons}; scan again, or request a partial result"
 
 
 def _difference(name: str, schema: pa.Schema, others: pa.Schema) -> str:
     own, usual = (", ".join(f"{one.name} {one.type}" for one in each) for each in (schema, others))
-    return f"the table of {name} has the columns ({own}), and that of others ({usual})"
+    return f"the table on {name} has the columns ({own}), but other nodes have ({usual})"

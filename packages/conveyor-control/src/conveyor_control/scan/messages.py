@@ -1,8 +1,9 @@
-"""What scans say to each other, as messages and back.
+"""Encode and decode the gRPC messages of scans.
 
-Rows make up almost all of it, and each copy of them costs as much as sending them. So a piece of
-rows is put into its message in one step, and read where it lies: `RowPiece` is the same bytes as a
-`ScanPiece` with only `arrow_ipc`, which any other program may send or read as such.
+Row data makes up almost all of the traffic, and copying it costs as much as sending it. A piece of
+rows is therefore written into its message in one step and read in place. A `RowPiece` has the same
+bytes as a `ScanPiece` with only `arrow_ipc` set, so any protobuf implementation can send or read
+it.
 """
 
 from __future__ import annotations
@@ -18,30 +19,30 @@ from conveyor_control.scan.query_handler import ScanRequest
 from conveyor_control.wire import scan_pb2 as wire
 
 VERSION_TRAILER = "conveyor-assignment-version"
-"""Where a node that is at another assignment version than the wanted one says at which."""
+"""The trailer in which a node reports its assignment version if it differs from the request."""
 
 Piece = wire.ScanPiece | memoryview
-"""What a reader gets: a message, or the Arrow IPC bytes of rows."""
+"""A received piece: either a message or the Arrow IPC bytes of rows."""
 
 _METHOD = "/conveyor.control.v1.RemoteScan/Scan"
 _ROWS_TAG, _BEGUN_ROWS_TAG = 0x0A, 0x12
-"""`arrow_ipc` and `begun_arrow_ipc` as protobuf begins them."""
+"""The protobuf tags of `arrow_ipc` and `begun_arrow_ipc`."""
 
 
 class RowPiece(NamedTuple):
-    """A message of rows as it travels."""
+    """A serialised message that contains rows."""
 
     message: bytes
 
 
 class RowMessages:
-    """Puts rows into messages, one after the other, in the same memory if nobody keeps them."""
+    """Builds row messages, reusing one buffer unless the previous message is still in use."""
 
     def __init__(self) -> None:
         self._bytes = io.BytesIO()
 
     def piece(self, parts: Sequence[Part], *, begun: bool = False) -> RowPiece:
-        """Return the message for the Arrow IPC bytes of a batch; `begun`: for all but its last."""
+        """Wrap Arrow IPC bytes in a message. Set `begun` for all but a batch's last piece."""
         length, head = sum(map(len, parts)), bytearray([_BEGUN_ROWS_TAG if begun else _ROWS_TAG])
         while length > 0x7F:
             head.append(length & 0x7F | 0x80)
@@ -54,7 +55,7 @@ class RowMessages:
 
 
 def scan_method(service: Callable[..., Awaitable[None]]) -> grpc.GenericRpcHandler:
-    """Return what a server needs to offer scans."""
+    """Return the gRPC handler that serves scans."""
     method = grpc.unary_stream_rpc_method_handler(service, wire.ScanRequest.FromString, _serialized)
     _, name, method_name = _METHOD.split("/")
     return grpc.method_handlers_generic_handler(name, {method_name: method})
@@ -67,7 +68,7 @@ def _serialized(piece: wire.ScanPiece | RowPiece) -> bytes:
 def call_scan(
     channel: grpc.aio.Channel, request: ScanRequest
 ) -> grpc.aio.UnaryStreamCall[Any, Piece]:
-    """Ask a node; rows are views of the Arrow IPC bytes."""
+    """Start a scan call. Rows arrive as views of their Arrow IPC bytes."""
     method = channel.unary_stream(_METHOD, wire.ScanRequest.SerializeToString, _deserialized)
     return method(request_message(request))
 
@@ -81,13 +82,13 @@ def _deserialized(message: bytes) -> Piece:
         place += 1
         if message[place - 1] < 0x80:
             break
-    if len(message) != place + length:  # something of a newer release stands beside the rows
+    if len(message) != place + length:  # A newer release has added fields.
         return memoryview(wire.ScanPiece.FromString(message).arrow_ipc)
     return memoryview(message)[place:]
 
 
 def request_message(request: ScanRequest) -> wire.ScanRequest:
-    """Return a request as it travels."""
+    """Convert a request to its protobuf message."""
     message = wire.ScanRequest(
         table=request.table,
         filter=request.filter_sql,
@@ -106,7 +107,7 @@ def request_message(request: ScanRequest) -> wire.ScanRequest:
 
 
 def request_of(message: wire.ScanRequest) -> ScanRequest:
-    """Return a request as a handler takes it."""
+    """Convert a protobuf message to a request."""
     projection: list[int | str] | None = None
     if message.HasField("projection"):
         columns = message.projection.columns

@@ -1,8 +1,8 @@
-"""Who answers scans on a node: what a program implements, and where a server finds it.
+"""The interfaces that an application implements to serve scans.
 
-A `RemoteQueryHandler` returns a whole answer, which is enough for small tables. One that also has
-`open_scan` gives its batches as they are read, and never holds a table in memory for a scan.
-`ArrowTables` is both, for programs that have their rows as Arrow tables or readers.
+A `RemoteQueryHandler` returns the complete result, which is sufficient for small tables. A
+`StreamingQueryHandler` yields batches as they are read and never materialises the table.
+`ArrowTables` implements both for Arrow tables and readers.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 Projection = Sequence[int | str]
-"""Columns by place, from 0, or by name, in the wanted order. None at all: rows are only counted."""
+"""Columns by 0-based index or name, in output order. An empty projection only counts rows."""
 
 
 class ScanRequest(NamedTuple):
-    """What is wanted of a table. None means all columns, all rows, any version."""
+    """The parameters of a scan. None selects all columns, all rows, or any version."""
 
     table: str
     projection: Projection | None = None
@@ -27,47 +27,47 @@ class ScanRequest(NamedTuple):
     assignment_version: int | None = None
 
 
-class UnknownTable(LookupError):  # noqa: N818 - a sentence about the table
-    """This node has no such table; the message says which it has."""
+class UnknownTable(LookupError):  # noqa: N818 - named after the condition
+    """This node has no such table. The message lists the available tables."""
 
 
 class OpenScan(NamedTuple):
-    """An answer as it begins. The rows are those of this moment, whatever changes later."""
+    """A started scan. Its rows are a snapshot that later changes do not affect."""
 
     schema: pa.Schema
     batches: AsyncIterator[pa.RecordBatch]
-    """Closed when the reader leaves, if it is a generator."""
+    """The batches. A generator is closed when the reader disconnects."""
     assignment_version: int | None = None
-    """The version at which the node had these rows; None if its tables are not divided by one."""
+    """The assignment version of the rows, or None if the table is not partitioned by one."""
 
 
 class RemoteQueryHandler(Protocol):
-    """Answers scans from what this node has."""
+    """Serves scans by returning the complete result at once."""
 
     async def remote_scan(
         self, table: str, projection: Projection | None, filter_sql: str | None
     ) -> pa.RecordBatch | pa.Table:
-        """Return the rows that fit, with the wanted columns, the filter applied before these.
+        """Return the rows that match the filter, and then apply the projection.
 
         Raises:
-            UnknownTable: there is no such table.
-            FilterError: the filter or the projection is none for this table. The caller then
-                takes all rows, and looks for itself.
+            UnknownTable: There is no such table.
+            FilterError: This handler cannot apply the filter or projection. The client then
+                requests all rows and selects locally.
         """
         ...
 
 
 @runtime_checkable
 class StreamingQueryHandler(Protocol):
-    """A handler that answers while it still reads."""
+    """Serves scans by streaming batches as they are read."""
 
     async def open_scan(self, request: ScanRequest) -> OpenScan:
-        """Begin an answer; raise as `remote_scan` does."""
+        """Start a scan. Raises the same errors as `RemoteQueryHandler.remote_scan`."""
         ...
 
 
 class QueryHandlerSlot:
-    """Where a server looks for the handler at each scan, so either may be there first."""
+    """Holds the current handler, so that it can be set before or after the server starts."""
 
     def __init__(self, handler: RemoteQueryHandler | StreamingQueryHandler | None = None) -> None:
         self.handler = handler

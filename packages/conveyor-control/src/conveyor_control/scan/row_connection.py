@@ -1,14 +1,15 @@
-"""`RowConnection`: a TCP connection on which one scan's rows come, as Arrow IPC bytes.
+"""A dedicated TCP connection that carries the Arrow IPC bytes of one scan.
 
-What for: gRPC for Python copies a message three times before its reader has it. Here the kernel
-puts it where Arrow reads it, and takes it from where the sender's columns are.
+gRPC for Python copies each message three times before the reader gets it. On this connection, the
+kernel reads directly from the sender's column buffers and writes directly into the memory that
+Arrow reads.
 
-Rules kept:
+Invariants:
 
-* What waits for the network does so in a thread of this connection, so that a slow peer delays
-  nobody else in the process, and TLS is computed beside the event loop.
-* Whoever is cancelled while it waits ends the connection: part of a message is of no use.
-* Memory is taken as bytes arrive, not as they are announced.
+- Blocking I/O and TLS run in the connection's own thread, so a slow peer delays nothing else in the
+  process.
+- Cancelling a pending operation closes the connection, because a partial message is useless.
+- Memory is allocated as bytes arrive, not according to the announced size.
 """
 
 from __future__ import annotations
@@ -30,23 +31,22 @@ T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
 MESSAGE_BYTES_MAX = 1024 * 1024 * 1024
-"""A batch of a single row may be so large."""
+"""The maximum size of a message, which a batch with a single row may reach."""
 
 _LENGTH = struct.Struct(">Q")
 _JOINED_BYTES_MAX = 16 * 1024
-"""Shorter parts are sent together: a copy costs less than a call of the kernel."""
+"""Smaller parts are joined before sending, because a copy is cheaper than a system call."""
 _UNSEEN_BYTES_MAX = 16 * 1024 * 1024
-"""So much memory is taken for a message of which nothing has come."""
+"""The most memory allocated for a message before any of its bytes have arrived."""
 
 
 class RowConnection:
-    """One end of a connection. One task uses it at a time."""
+    """One end of a data connection. Only one task may use it at a time."""
 
     def __init__(self, connected: socket.socket, idle_seconds: float) -> None:
-        """Take over a connected socket.
+        """Take ownership of a connected socket.
 
-        After `idle_seconds` in which the peer has sent nothing that is waited for, or has taken
-        nothing, a call raises `TimeoutError`.
+        A call raises `TimeoutError` if the peer makes no progress for `idle_seconds`.
         """
         connected.settimeout(idle_seconds)
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -54,17 +54,17 @@ class RowConnection:
         self._thread = ThreadPoolExecutor(1, "scan")
 
     def set_idle_seconds(self, seconds: float) -> None:
-        """Change how long the peer may do nothing."""
+        """Change the idle timeout."""
         self._socket.settimeout(seconds)
 
     async def secure(self, context: ssl.SSLContext, server_name: str | None = None) -> bytes:
-        """Speak TLS from now on, as the server if no `server_name` is expected of the peer.
+        """Upgrade to TLS, as the client if `server_name` is given, otherwise as the server.
 
         Returns:
             The peer's certificate, in DER form.
 
         Raises:
-            OSError: there is no trust.
+            OSError: The handshake failed.
         """
         secured = context.wrap_socket(
             self._socket,
@@ -77,34 +77,34 @@ class RowConnection:
         return secured.getpeercert(binary_form=True) or b""
 
     async def send(self, parts: Iterable[Part]) -> None:
-        """Send one message, given in parts; return when the kernel has it.
+        """Send one message, given in parts. Return once the kernel has accepted it.
 
         Raises:
-            OSError: the connection is over.
+            OSError: The connection is closed or broken.
         """
         await self._in_thread(self._send, list(parts))
 
     async def send_ticket(self, ticket: bytes) -> None:
-        """Send what the peer expects first; raise as `send` does."""
+        """Send the ticket that opens the connection. Raises the same errors as `send`."""
         await self._in_thread(self._socket.sendall, ticket)
 
     async def receive(self) -> memoryview | None:
-        """Return the next message; None if no whole one comes any more.
+        """Return the next message, or None if the connection ends before it is complete.
 
         Raises:
-            TimeoutError: the peer is silent.
-            ValueError: a message of more than `MESSAGE_BYTES_MAX` is announced.
+            TimeoutError: The peer sent nothing within the idle timeout.
+            ValueError: The announced size exceeds `MESSAGE_BYTES_MAX`.
         """
         return await self._in_thread(self._receive)
 
     async def receive_ticket(self, size: int) -> bytes:
-        """Return the first bytes that the peer sends, fewer if it ends before."""
+        """Return the first `size` bytes from the peer, or fewer if the connection ends."""
         ticket = bytearray(size)
         return bytes(ticket[: await self._in_thread(self._fill, memoryview(ticket))])
 
     def close(self) -> None:
-        """End the connection; what was sent still arrives."""
-        self._shut()  # or a thread that waits for the peer would do so until it has been too long
+        """Close the connection. Data that was already sent is still delivered."""
+        self._shut()  # Wake a thread that would otherwise block until its timeout.
         self._socket.close()
         self._thread.shutdown(wait=False)
 
@@ -118,17 +118,17 @@ class RowConnection:
             raise
 
     def _shut(self) -> None:
-        with suppress(OSError):  # it has ended already
-            # Not that of an SSL socket, which first forgets its TLS under the thread's hands.
+        with suppress(OSError):  # The connection is already closed.
+            # Bypass `SSLSocket.shutdown`, which drops the TLS state while the thread uses it.
             socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
-    # ------------------------------------------------------------------ in the thread
+    # Blocking I/O, run in the thread
 
     def _send(self, parts: list[Part]) -> None:
         size = sum(map(len, parts))
         for run in _runs([_LENGTH.pack(size), *parts]):
             left = memoryview(run)
-            while left:  # sendall would count the time of the whole
+            while left:  # `sendall` would apply the timeout to the whole message.
                 left = left[self._socket.send(left) :]
 
     def _receive(self) -> memoryview | None:
@@ -137,7 +137,10 @@ class RowConnection:
             return None
         (size,) = _LENGTH.unpack(head)
         if size > MESSAGE_BYTES_MAX:
-            raise ValueError(f"{size} bytes are announced, and at most {MESSAGE_BYTES_MAX} taken")
+            raise ValueError(
+                f"the announced message size of {size} bytes exceeds the limit of "
+                f"{MESSAGE_BYTES_MAX}"
+            )
         message = memoryview(pa.allocate_buffer(min(size, _UNSEEN_BYTES_MAX)))
         filled = self._fill(message)
         while filled == len(message) < size:
@@ -147,14 +150,14 @@ class RowConnection:
         return message if filled == size else None
 
     def _fill(self, room: memoryview) -> int:
-        """Receive until there is no more room, or the connection is over; return how much."""
+        """Receive until the buffer is full or the connection ends. Return the byte count."""
         filled = 0
         while filled < len(room):
             try:
                 count = self._socket.recv_into(room[filled:])
             except TimeoutError:
                 raise
-            except OSError:  # it broke, which the call tells better
+            except OSError:  # The gRPC call reports a better error.
                 break
             if not count:
                 break
@@ -163,7 +166,7 @@ class RowConnection:
 
 
 def _runs(parts: Iterable[Part]) -> Iterator[Part]:
-    """Yield parts as they are if they are long, and short neighbours as one."""
+    """Yield large parts unchanged, and join adjacent small ones."""
     short: list[Part] = []
     for part in parts:
         if len(part) < _JOINED_BYTES_MAX:

@@ -1,9 +1,9 @@
-"""How the reader of a scan and the node come to a `RowConnection`, while rows go on by the call.
+"""Negotiate a `RowConnection` while rows continue to flow over the gRPC call.
 
-The node listens for this one reader, on the address at which it has reached the node, and tells it
-the port and a ticket by the call. So nothing has to be configured; where the port cannot be reached
-the rows simply stay on the call. Whoever comes without the ticket, or with TLS without the
-certificate of the node that calls, is sent away.
+The serving node listens for this one reader on the address that the reader connected to, and sends
+the port and a ticket over the call. Nothing needs to be configured: if the port is unreachable, the
+rows stay on the call. A connection is rejected if it lacks the ticket or, with TLS, the calling
+node's certificate.
 """
 
 from __future__ import annotations
@@ -27,32 +27,32 @@ from conveyor_control.wire import scan_pb2 as wire
 
 _TICKET_BYTES = 16
 _PATIENCE_SECONDS = 5.0
-"""For each step of the peer until both know each other."""
+"""The timeout of each handshake step."""
 
 
 class Meeting:
-    """A connection that comes about in the background, or does not."""
+    """A data connection that is being established in the background, and may fail."""
 
     def __init__(
         self, coming: Coroutine[Any, Any, RowConnection], then: Callable[[], None] | None = None
     ) -> None:
-        """Begin; `then` is called when there is a connection, or there will be none."""
+        """Start connecting. `then` is called when the attempt succeeds or fails."""
         self._task = asyncio.create_task(coming)
         if then is not None:
             self._task.add_done_callback(lambda _: then())
 
     @property
     def done(self) -> bool:
-        """Whether there is a connection."""
+        """Whether the connection is established."""
         task = self._task
         return task.done() and not task.cancelled() and task.exception() is None
 
     async def connection(self) -> RowConnection:
-        """Wait for the connection, which `aclose` ends; raise `OSError` if there is none."""
+        """Wait for the connection, or raise `OSError`. `aclose` closes it."""
         return await asyncio.shield(self._task)
 
     async def aclose(self) -> None:
-        """Wait no longer, and end the connection, also if this is cancelled meanwhile."""
+        """Cancel the attempt and close the connection, even if this call is cancelled."""
         self._task.cancel()
         if self._task.done():
             _close(self._task)
@@ -70,13 +70,13 @@ def offer_rows(reader: str, node: NodeId, tls: ClusterTls | None) -> tuple[wire.
     """Listen for the reader of a scan.
 
     Args:
-        reader: Where it calls from, in gRPC's words.
-        node: Who it is, if there is TLS.
-        tls: As whom this process speaks.
+        reader: The reader's peer address, as gRPC reports it.
+        node: The reader's node ID, which is verified if TLS is in use.
+        tls: This process's credentials.
 
     Raises:
-        OSError: it does not come over a network, or nothing can be listened on.
-        ValueError: where it calls from cannot be read.
+        OSError: The reader is not connected over IP, or no port can be bound.
+        ValueError: The peer address cannot be parsed.
     """
     family, host = _address_towards(reader)
     listener = socket.create_server((host, 0), family=family, backlog=8)
@@ -89,21 +89,21 @@ def offer_rows(reader: str, node: NodeId, tls: ClusterTls | None) -> tuple[wire.
 def take_offer(
     offer: wire.RowsOffer, address: str, node: NodeId, tls: ClusterTls | None, idle_seconds: float
 ) -> Meeting:
-    """Go to a node whose server is at `address`; `idle_seconds` are for the rows."""
+    """Connect to the offered port on the host of `address`, with an idle timeout."""
     return Meeting(_go_to(offer, address, node, tls, idle_seconds))
 
 
 def _address_towards(reader: str) -> tuple[socket.AddressFamily, str]:
-    """Return the address of this machine that a peer sees."""
+    """Return the local address that is used to reach a peer."""
     kind, _, place = unquote(reader).partition(":")
     if kind not in {"ipv4", "ipv6"}:
-        raise OSError(f"{reader} is not on a network")
+        raise OSError(f"{reader} is not an IP address")
     host, _, port = place.rpartition(":")
     there = ip_address(host.strip("[]"))
-    there = getattr(there, "ipv4_mapped", None) or there  # as a socket for both families says it
+    there = getattr(there, "ipv4_mapped", None) or there  # Dual-stack sockets map IPv4.
     family = socket.AF_INET if there.version == 4 else socket.AF_INET6
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        probe.connect((str(there), int(port)))  # sends nothing, and chooses the address
+        probe.connect((str(there), int(port)))  # Selects the local address; sends nothing.
         return family, probe.getsockname()[0]
 
 
@@ -116,7 +116,7 @@ async def _wait_for(
             if await _is_reader(connection, ticket, node, tls):
                 return connection
         except (OSError, ValueError):
-            pass  # a stranger, who is not told why
+            pass  # Do not tell an unknown client why it was rejected.
         except BaseException:
             connection.close()
             raise
@@ -124,7 +124,7 @@ async def _wait_for(
 
 
 async def _accepted(listener: socket.socket) -> socket.socket:
-    """Return the next socket; unlike `sock_accept` it loses none when it is cancelled."""
+    """Accept a connection. Unlike `sock_accept`, this leaks none when cancelled."""
     loop, somebody = asyncio.get_running_loop(), asyncio.Event()
     while True:
         loop.add_reader(listener, somebody.set)
@@ -133,7 +133,7 @@ async def _accepted(listener: socket.socket) -> socket.socket:
         finally:
             loop.remove_reader(listener)
         somebody.clear()
-        with suppress(BlockingIOError, ConnectionAbortedError):  # gone already
+        with suppress(BlockingIOError, ConnectionAbortedError):  # The client has already left.
             return listener.accept()[0]
 
 
@@ -167,9 +167,9 @@ async def _go_to(
 
 
 async def _connected(host: str, port: int) -> socket.socket:
-    """Return a socket to the first address of a host that answers."""
+    """Connect to the first reachable address of a host."""
     loop = asyncio.get_running_loop()
-    # gRPC takes both for localhost, whatever this machine says of the name.
+    # gRPC resolves localhost to both addresses, regardless of the system resolver.
     hosts = ("127.0.0.1", "::1") if host == "localhost" else (host,)
     places = [await loop.getaddrinfo(one, port, type=socket.SOCK_STREAM) for one in hosts]
     trouble = OSError(f"{host} has no address")

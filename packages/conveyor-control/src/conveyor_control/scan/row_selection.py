@@ -1,7 +1,6 @@
-"""`RowSelection`: what a scan wants of a table: some columns, the rows that fit, so many of them.
+"""Apply a scan's filter, projection and limit, always in that order.
 
-Rules kept: first the filter, then the columns, then the limit, whatever the order in which they are
-given. A projection without any column keeps the number of rows, which is all that counting needs.
+An empty projection preserves the number of rows, which is sufficient for counting.
 """
 
 from __future__ import annotations
@@ -13,11 +12,11 @@ from conveyor_control.scan.arrow_filter import ArrowFilter, check_column
 from conveyor_control.scan.query_handler import Projection
 
 _PLAIN = {pa.string_view(): pa.large_string(), pa.binary_view(): pa.large_binary()}
-"""Arrow can neither filter views, nor send a part of them without the whole."""
+"""Arrow cannot filter view types, or send a slice of one without its whole buffer."""
 
 
 class RowSelection:
-    """Picks rows and columns from the batches of one scan, which it is shown in their order."""
+    """Selects rows and columns from the consecutive batches of one scan."""
 
     def __init__(
         self,
@@ -26,10 +25,10 @@ class RowSelection:
         filter_sql: str | None = None,
         limit: int | None = None,
     ) -> None:
-        """See whether the wanted fits the table; None wants all columns, or all rows.
+        """Check the selection against `schema`. None selects all columns or all rows.
 
         Raises:
-            FilterError: a column does not exist, or the filter does not fit.
+            FilterError: A column does not exist, or the filter does not match the schema.
         """
         fields = [field.with_type(_PLAIN.get(field.type, field.type)) for field in schema]
         self._table = pa.schema(fields, schema.metadata)
@@ -42,11 +41,11 @@ class RowSelection:
 
     @property
     def full(self) -> bool:
-        """Whether the limit is reached, so that no batch can add anything."""
+        """Whether the row limit has been reached."""
         return self._left == 0
 
     def pick(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        """Return what is wanted of a batch."""
+        """Return the selected rows and columns of a batch."""
         if not self._plain:
             batch = batch.cast(self._table)
         if self._filter is not None:

@@ -1,8 +1,8 @@
-"""`RowSender`: sends the rows of one scan, by the call or on a connection of their own.
+"""Send the rows of one scan, over the gRPC call or a dedicated connection.
 
-Rules kept: few rows stay on the call, as meeting elsewhere takes longer than they do. When there
-are many, the reader is offered a connection; until it has come there, and for ever if it cannot,
-rows go on by the call.
+Small results stay on the call, because a new connection would take longer than sending them. For
+large results, the reader is offered a connection. Rows continue over the call until the reader has
+connected, or to the end if it cannot.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ from conveyor_control.scan.row_offer import Meeting
 from conveyor_control.wire import scan_pb2 as wire
 
 CALL_BATCH_BYTES = 1024 * 1024
-"""What batches are cut to for the call. Twice as much costs its reader more than it saves."""
+"""The batch size on the call. At twice this size, the reader loses more than it gains."""
 CONNECTION_BATCH_BYTES = 4 * 1024 * 1024
-"""The same for a connection of their own, where a batch costs two changes of threads."""
+"""The batch size on a dedicated connection, where each batch costs two thread switches."""
 PIECE_BYTES_MAX = 4 * 1024 * 1024
-"""A single row may have more, and then travels in several pieces of the call."""
+"""The maximum size of a piece on the call. A larger row is split across several pieces."""
 
 Context = grpc.aio.ServicerContext[wire.ScanRequest, wire.ScanPiece | RowPiece]
 
 
 class ReaderAwayError(Exception):
-    """A scan ends because nobody takes its rows; the text is for the reader, if it comes back."""
+    """The reader stopped consuming rows. The message is sent to it in case it resumes."""
 
 
 class RowSender:
-    """What a node says in answer to one scan; the batches are of one schema."""
+    """Sends the response to one scan. All batches must have the same schema."""
 
     def __init__(
         self,
@@ -43,14 +43,14 @@ class RowSender:
         idle_seconds: float,
         meet: Callable[[], tuple[wire.RowsOffer, Meeting]] | None,
     ) -> None:
-        """Begin to answer a call.
+        """Create a sender for one call.
 
         Args:
-            schema: Of the rows.
-            context: The call.
-            idle_seconds: How long the reader may take nothing.
-            meet: Begins to wait for the reader elsewhere, or raises `OSError` or `ValueError`.
-                None: it does not go there.
+            schema: The schema of the rows.
+            context: The gRPC call.
+            idle_seconds: How long the reader may consume nothing before the scan is aborted.
+            meet: Starts listening for a dedicated connection, or raises `OSError` or `ValueError`.
+                None if the reader does not accept offers.
         """
         self._writer = PieceWriter(schema)
         self._messages = RowMessages()
@@ -63,11 +63,11 @@ class RowSender:
 
     @property
     def batch_bytes(self) -> int:
-        """The best size of a batch at present."""
+        """The preferred batch size for the current transport."""
         return CALL_BATCH_BYTES if self._connection is None else CONNECTION_BATCH_BYTES
 
     async def write(self, piece: wire.ScanPiece | RowPiece) -> None:
-        """Send a piece by the call; raise `ReaderAwayError` if the reader does not take it."""
+        """Send a piece over the call. Raises `ReaderAwayError` on an idle timeout."""
         try:
             async with asyncio.timeout(self._idle_seconds):
                 await self._context.write(piece)
@@ -75,7 +75,7 @@ class RowSender:
             raise self._idle() from None
 
     async def send(self, batch: pa.RecordBatch) -> None:
-        """Send a batch; raise `ReaderAwayError` if the reader does not take it."""
+        """Send a batch. Raises `ReaderAwayError` if the reader does not consume it."""
         if self._connection is None:
             await self._see_whether_it_has_come()
         parts = self._writer.write(batch)
@@ -87,15 +87,15 @@ class RowSender:
         except TimeoutError:
             raise self._idle() from None
         except OSError as error:
-            raise ReaderAwayError(f"the connection for the rows broke: {error}") from error
+            raise ReaderAwayError(f"the data connection broke: {error}") from error
 
     async def aclose(self) -> None:
-        """End the connection for the rows, if there is one; what was sent still arrives."""
+        """Close the data connection, if any. Data that was already sent is still delivered."""
         if self._meeting is not None:
             await self._meeting.aclose()
 
     async def _send_by_call(self, parts: Sequence[Part]) -> None:
-        """Send a batch in one piece, or in several if a single row is that large."""
+        """Send a batch in one piece, or in several if a single row is too large."""
         size = sum(map(len, parts))
         self._sent_bytes += size
         if size > PIECE_BYTES_MAX:
@@ -108,7 +108,7 @@ class RowSender:
         await self.write(self._messages.piece(parts))
 
     async def _see_whether_it_has_come(self) -> None:
-        """Offer a connection when it is worth it, and use it as soon as the reader is there."""
+        """Offer a connection once the result is large, and switch when the reader connects."""
         if self._meeting is not None and self._meeting.done:
             self._connection = await self._meeting.connection()
             self._connection.set_idle_seconds(self._idle_seconds)
@@ -118,8 +118,8 @@ class RowSender:
             try:
                 offer, self._meeting = meet()
             except (OSError, ValueError):
-                return  # the call has to do
+                return  # Continue on the call.
             await self.write(wire.ScanPiece(offer=offer))
 
     def _idle(self) -> ReaderAwayError:
-        return ReaderAwayError(f"the reader took nothing for {self._idle_seconds:g} s")
+        return ReaderAwayError(f"the reader consumed nothing for {self._idle_seconds:g} s")

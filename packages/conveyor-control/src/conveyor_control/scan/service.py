@@ -1,11 +1,11 @@
-"""`RemoteScanService`: lets the other nodes of the cluster read this one's tables.
+"""The scan server, which lets other nodes read this node's tables.
 
-Rules kept:
+Invariants:
 
-* Only nodes of the cluster may ask, if the process has TLS.
-* Rows are read and sent at the pace of the reader. One that leaves ends the reading at once, and so
-  does one that takes nothing for `reader_idle_seconds`: a scan holds on to the rows that it reads.
-* An answer says at its end how many rows it had, so a part is never taken for the whole.
+- With TLS, only nodes of the cluster may scan.
+- Rows are read and sent at the reader's pace. A scan pins the rows that it reads, so it ends as
+  soon as the reader disconnects or consumes nothing for `reader_idle_seconds`.
+- A response ends with its row count, so a truncated result is never mistaken for a complete one.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from conveyor_control.wire import scan_pb2 as wire
 
 
 class RemoteScanService:
-    """Answers with what the handler in a slot gives."""
+    """The gRPC service that serves scans from the handler in a `QueryHandlerSlot`."""
 
     def __init__(
         self,
@@ -53,15 +53,16 @@ class RemoteScanService:
         self._reader_idle_seconds = reader_idle_seconds
 
     def add_to(self, server: grpc.aio.Server) -> None:
-        """Have a server offer it."""
+        """Add this service to a gRPC server."""
         server.add_generic_rpc_handlers((scan_method(self.scan),))
 
     async def scan(self, request: wire.ScanRequest, context: Context) -> None:
-        """Answer one scan."""
+        """Serve one scan."""
         node = await calling_node(context, self._tls)
         if not self._free:
             await context.abort(
-                grpc.StatusCode.RESOURCE_EXHAUSTED, "this node answers many scans already"
+                grpc.StatusCode.RESOURCE_EXHAUSTED,
+                "this node has reached its limit of concurrent scans",
             )
         self._free -= 1
         try:
@@ -72,13 +73,13 @@ class RemoteScanService:
             trouble = str(error)
         finally:
             self._free += 1
-        # It gets there when the reader goes on; nothing is kept for it until then.
+        # The reader gets this status when it resumes. No rows are retained until then.
         await context.abort(grpc.StatusCode.ABORTED, trouble)
 
     async def _open(self, request: ScanRequest, context: Context) -> OpenScan:
         handler = self._handlers.handler
         if handler is None:
-            await context.abort(grpc.StatusCode.UNAVAILABLE, "this node answers no scans yet")
+            await context.abort(grpc.StatusCode.UNAVAILABLE, "this node does not serve scans yet")
         try:
             answer = await _answer(handler, request)
         except UnknownTable as error:
@@ -90,14 +91,14 @@ class RemoteScanService:
             context.set_trailing_metadata(((VERSION_TRAILER, str(there)),))
             await context.abort(
                 grpc.StatusCode.FAILED_PRECONDITION,
-                f"this node's rows are those of assignment version {there}, not {wanted}",
+                f"this node's rows belong to assignment version {there}, not {wanted}",
             )
         return answer
 
     async def _send(
         self, answer: OpenScan, asked: wire.ScanRequest, node: NodeId, context: Context
     ) -> None:
-        """Send an answer, and see to it that its reading ends when this does."""
+        """Send a result, and close its batch source when sending ends."""
         begin = wire.ScanBegin(
             schema=answer.schema.serialize().to_pybytes(),
             assignment_version=answer.assignment_version,

@@ -1,1 +1,1 @@
-"""Where the control plane keeps its truth: one small interface, three backends."""
+"""The storage interface of the control plane, and its backends."""

@@ -1,20 +1,21 @@
-"""`ControlStore`: small objects that are written once. Everything in this package stands on it.
+"""The store of small write-once objects on which the rest of this package is built.
 
-What for: an object store whose only promise is *create if absent* can decide who leads, what was
-assigned and whether an epoch is committed, if each fact is an object of its own that is never
-written again. The same five calls are offered by memory, by a Raft group and by every object store,
-so each part of the control plane is written, simulated and tested once.
+*Create if absent* is enough to decide who leads, what is assigned and whether an epoch is
+committed, provided that each fact is a separate object that is never rewritten. Memory, a
+directory, a bucket and a Raft group all offer the same five methods, so each part of the control
+plane is written, simulated and tested once.
 
-Rules kept by every backend:
+Every backend guarantees:
 
-* `create` is atomic: of all that write one key, exactly one is told True, and readers see its
-  bytes whole or not at all.
-* `read` is never stale: it finds what was created before it was called.
-* `list` may be behind, and forget or still name what was created or deleted lately. Whoever needs
-  to be sure reads.
-* No key is the folder of another one: with `a/b` there is no `a`.
-* A call that fails says whether it may have taken effect: `StoreUnavailable` or `UnknownOutcome`.
-  `create` of the same bytes may be repeated after either.
+- `create` is atomic. Of all writers of one key, exactly one gets True, and readers see the object
+  completely or not at all.
+- `read` is never stale. It sees every object that was created before the call.
+- `list` may lag: it can omit recently created objects and include recently deleted ones. Use `read`
+  to be certain.
+- A failed call reports whether it may have taken effect: `StoreUnavailable` or `UnknownOutcome`.
+  After either, a `create` of the same bytes can be retried.
+
+No key may be a directory prefix of another: if `a/b` exists, `a` must not.
 """
 
 from __future__ import annotations
@@ -29,64 +30,74 @@ OBJECT_BYTES_MAX = 8 * 1024 * 1024
 
 @runtime_checkable
 class ControlStore(Protocol):
-    """Objects by their keys: texts like `control/leader-lease/v0000000000000001.json`."""
+    """A store of write-once objects, with keys such as `control/leader-lease/v1.json`.
+
+    Use `open_store` to create one from a URL.
+    """
 
     async def create(self, key: str, body: bytes) -> bool:
-        """Write an object, unless there is one. True: this call wrote it; False: one is there.
+        """Create an object if it is absent. Return True if this call created it.
 
         Raises:
-            StoreUnavailable: surely nothing was written.
-            UnknownOutcome: it may be there, or come yet; `read` tells whose it is.
-            ValueError: the key or the body is none that a store takes.
+            StoreUnavailable: Nothing was written.
+            UnknownOutcome: The object may have been written, or may still be. Use `read` to find
+                out.
+            ValueError: The key is invalid or the body is too large.
         """
         ...
 
     async def read(self, key: str) -> bytes | None:
-        """Return an object whole, or None if there is none.
+        """Return an object's contents, or None if it does not exist.
 
         Raises:
-            StoreUnavailable: the store did not answer; nothing is known.
+            StoreUnavailable: The store is unavailable.
         """
         ...
 
     async def list(self, prefix: str) -> Sequence[str]:
-        """Return the keys that begin with `prefix`, sorted. May be behind.
+        """Return the keys that start with `prefix`, sorted. The result may be stale.
 
         Raises:
-            StoreUnavailable: the store did not answer.
+            StoreUnavailable: The store is unavailable.
         """
         ...
 
     async def delete(self, keys: Iterable[str]) -> None:
-        """Remove objects; what is not there is no error.
+        """Delete objects, ignoring those that do not exist.
 
         Raises:
-            StoreUnavailable: some or all are still there.
+            StoreUnavailable: Some or all of the objects may still exist.
         """
         ...
 
     def watch(self, prefix: str) -> asyncio.Event | None:
-        """Return an event that is set whenever something below `prefix` has changed.
+        """Return an event that is set whenever an object under `prefix` changes.
 
-        It is watched as long as somebody refers to it. Clear it, read, then wait for it: so no
-        change is missed. None: this store cannot tell, and who wants to know reads now and then.
+        The watch lasts as long as the event is referenced. To miss no change, clear the event,
+        read, and then wait for it. Returns None if the store has no change notifications and must
+        be polled.
         """
         ...
 
 
 def check_object(key: str, body: bytes) -> None:
-    """Refuse what some backend would refuse, or store under another name.
+    """Reject an object that any backend would reject or store under another name.
 
     Raises:
-        ValueError: it names the rule.
+        ValueError: The key is invalid or the body is too large.
     """
     parts = key.split("/")
     if not key.isascii() or not key.isprintable() or any(part in {"", ".", ".."} for part in parts):
-        raise ValueError(f"{key!r:.100} is no key: ASCII names with single slashes between them")
+        raise ValueError(
+            f"{key!r:.100} is not a valid key: use printable ASCII names separated by single "
+            "slashes"
+        )
     if len(key) > KEY_BYTES_MAX:
-        raise ValueError(f"a key has at most {KEY_BYTES_MAX} bytes, {key!r:.60} has {len(key)}")
+        raise ValueError(
+            f"a key can have at most {KEY_BYTES_MAX} bytes, but {key!r:.60} has {len(key)}"
+        )
     if len(body) > OBJECT_BYTES_MAX:
         raise ValueError(
-            f"{key} has {len(body)} bytes; the control plane keeps objects of up to"
-            f" {OBJECT_BYTES_MAX}. Store the data itself elsewhere, and its name here"
+            f"{key} has {len(body)} bytes, but the limit for control objects is "
+            f"{OBJECT_BYTES_MAX}; store the data elsewhere and only its name here"
         )

@@ -1,19 +1,19 @@
-"""`BucketStore`: objects in a bucket, through obstore.
+"""A `ControlStore` in an object storage bucket, accessed through obstore.
 
-Rules kept:
+Implementation notes:
 
-* obstore must not repeat a call by itself. A put that took effect and whose answer was lost would
-  be repeated, find its own object, and report that somebody else has written it.
-* A failed put has surely changed nothing only if the server refused it, or could not be reached.
-  Every other failure is `UnknownOutcome`, a message of obstore that is not known here included.
-* A server that knows no conditions takes every put, and two would lead. So the first put is done
-  twice, and a server that takes both is refused.
-* S3 may answer a put with 409 while another call of the same key is under way, though there is no
-  object in the end; so of "there is one", the store makes sure.
-* A server may close an idle connection without notice, as MinIO does after it rejects a conditional
+- obstore must not retry calls itself. If a successful put lost its response, the retry would find
+  its own object and report that another writer had created it.
+- A failed put has certainly changed nothing only if the server rejected it or was unreachable.
+  Every other failure, including an unrecognised obstore message, is an `UnknownOutcome`.
+- A server that ignores conditional puts would allow two leaders. The first put is therefore sent
+  twice, and a server that accepts both is rejected.
+- S3 may respond to a put with 409 while another call on the same key is in flight, even if no
+  object results. "Already exists" is therefore verified with a read.
+- A server may close an idle connection without notice, as MinIO does after it rejects a conditional
   put. A read, list or delete that meets such a connection is retried at once.
-* A thread of obstore that has just brought an answer may still need the interpreter, and aborts the
-  process if that is gone. So a process that has used a bucket leaves it a moment before it ends.
+- An obstore thread that has just delivered a response may still need the interpreter, and aborts
+  the process if it is gone. A process that has used a bucket therefore sleeps briefly at exit.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from conveyor_control.errors import StoreError, StoreUnavailable, UnknownOutcome
 from conveyor_control.store.base import check_object
 
 _REFUSALS = (
-    FileNotFoundError,  # there is no such bucket
+    FileNotFoundError,  # The bucket does not exist.
     exceptions.InvalidPathError,
     exceptions.NotSupportedError,
     exceptions.PermissionDeniedError,
@@ -48,49 +48,49 @@ _LAST_MOMENT_S = 0.05
 
 T = TypeVar("T")
 
-# https://github.com/PyO3/pyo3-async-runtimes/issues/40: there is nothing that one could wait for.
+# There is no handle to wait on; see https://github.com/PyO3/pyo3-async-runtimes/issues/40.
 atexit.register(time.sleep, _LAST_MOMENT_S)
 
 
 class BucketStore:
-    """A `ControlStore` in whatever obstore can reach that has *create if absent*."""
+    """A `ControlStore` on any obstore backend that supports conditional puts."""
 
     def __init__(
         self, store: ObjectStore, *, timeout: float = 10.0, writer: ObjectStore | None = None
     ) -> None:
-        """Keep objects in `store`; no call waits longer than `timeout` seconds.
+        """Store objects in `store`, with a timeout of `timeout` seconds per call.
 
-        `writer` is a second client of the same objects, for puts.
+        `writer` is an optional second client for the same bucket, used for puts.
 
         Raises:
-            ValueError: the store repeats calls by itself.
+            ValueError: The client is configured to retry calls.
         """
         writer = store if writer is None else writer
         if hasattr(writer, "retry_config") and (writer.retry_config or {}).get("max_retries") != 0:
             raise ValueError(
-                'make the store with retry_config={"max_retries": 0}: a put that is repeated unseen'
-                " cannot say who has written an object"
+                'create the store with retry_config={"max_retries": 0}: after a hidden retry, a put'
+                " cannot tell who wrote the object"
             )
         self._store, self._writer = store, writer
         self._timeout = timeout
         self._knows_conditions = False
 
     async def create(self, key: str, body: bytes) -> bool:
-        """Write an object, unless there is one."""
+        """Create an object if it is absent. Return True if this call created it."""
         check_object(key, body)
         if not await self._put(key, body):
             if await self.read(key) is None:
-                raise StoreUnavailable(f"others are busy with {key}; try again")
+                raise StoreUnavailable(f"concurrent writes to {key} conflicted; retry")
             return False
         if not self._knows_conditions and await self._put(key, body):
             raise StoreUnavailable(
-                "this server overwrites objects that are to be created only if absent"
-                " (it ignores If-None-Match), so nothing can be decided there; use another one"
+                "this server ignores If-None-Match and overwrites existing objects, so it cannot "
+                "be used for coordination; use a server that supports conditional puts"
             )
         return True
 
     async def read(self, key: str) -> bytes | None:
-        """Return an object, or None."""
+        """Return an object's contents, or None if it does not exist."""
 
         async def get() -> bytes:
             response = await obstore.get_async(self._store, key)
@@ -106,7 +106,7 @@ class BucketStore:
             raise _told(error, key) from error
 
     async def list(self, prefix: str) -> builtins.list[str]:
-        """Return the keys that begin with `prefix`, sorted."""
+        """Return the keys that start with `prefix`, sorted."""
         folder = prefix.rpartition("/")[0]
         try:
             found = await self._idempotent(
@@ -117,21 +117,21 @@ class BucketStore:
         return sorted(one["path"] for one in found if one["path"].startswith(prefix))
 
     async def delete(self, keys: Iterable[str]) -> None:
-        """Remove objects."""
+        """Delete objects, ignoring those that do not exist."""
         names = builtins.list(keys)
         try:
             await self._idempotent(lambda: obstore.delete_async(self._store, names))
-        except FileNotFoundError:  # some stores stop at the first that is not there
+        except FileNotFoundError:  # Some backends stop at the first missing object.
             for name in names if len(names) > 1 else ():
                 await self.delete([name])
         except Exception as error:
             raise _told(error, "deleting objects") from error
 
     def watch(self, prefix: str) -> None:
-        """Return None: a bucket does not tell."""
+        """Return None: buckets have no change notifications."""
 
     async def _idempotent(self, request: Callable[[], Awaitable[T]]) -> T:
-        """Send a request that is safe to repeat, again if its connection turns out to be closed."""
+        """Send an idempotent request, retrying if its connection turns out to be closed."""
         async with asyncio.timeout(self._timeout):
             for _ in range(_CLOSED_CONNECTIONS_MAX):
                 try:
@@ -142,7 +142,7 @@ class BucketStore:
             return await request()
 
     async def _put(self, key: str, body: bytes) -> bool:
-        """Write an object if there is none; return whether the server says so."""
+        """Send a conditional put, and return whether the server accepted it."""
         try:
             async with asyncio.timeout(self._timeout):
                 await obstore.put_async(
@@ -157,8 +157,8 @@ class BucketStore:
 
 
 def _told(error: Exception, key: str, *, writes: bool = False) -> StoreError:
-    """Return what a failure of obstore means for the caller."""
-    text = "no answer in time" if isinstance(error, TimeoutError) else str(error)
+    """Convert an obstore failure to a `StoreError`."""
+    text = "the request timed out" if isinstance(error, TimeoutError) else str(error)
     reason = f"{key}: {text.partition('Debug source:')[0].strip():.500}"
     if writes and not _surely_refused(error, text):
         return UnknownOutcome(reason)
@@ -166,7 +166,7 @@ def _told(error: Exception, key: str, *, writes: bool = False) -> StoreError:
 
 
 def _surely_refused(error: Exception, text: str) -> bool:
-    """Whether a write has surely changed nothing; obstore tells most failures by their text."""
+    """Return whether a failed write certainly had no effect, mostly by its message."""
     if isinstance(error, _REFUSALS):
         return True
     status = _STATUS.search(text)

@@ -1,8 +1,8 @@
-"""`Changes`: when to look at a part of a store again.
+"""Decide when to poll a prefix of a store again.
 
-What for: whoever follows a store looks at what is there, never at what has happened. Where the
-store tells of changes that is at once, elsewhere every so often; and now and then in any case,
-because a signal can be lost.
+Followers always read the current state, never a log of events. They poll immediately when the store
+reports a change, and periodically otherwise. Stores with notifications are also polled
+occasionally, because a notification can be lost.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from contextlib import suppress
 
 from conveyor_control.store.base import ControlStore
 
-_LOOKS_TOLD = 10  # so many times rarer are looks at a store that tells of changes
+_LOOKS_TOLD = 10  # A store with notifications is polled this many times less often.
 
 
 class Changes:
-    """For each round: `clear`, look, then `wait`. So no change is missed."""
+    """A change notifier. To miss no change, call `clear`, read, and then `wait`."""
 
     def __init__(self, store: ControlStore, prefix: str, look_seconds: float) -> None:
         self._told = store.watch(prefix)
@@ -24,11 +24,11 @@ class Changes:
         self._changed = self._told or asyncio.Event()
 
     def clear(self) -> None:
-        """Begin a round."""
+        """Forget earlier notifications. Call this before reading."""
         self._changed.clear()
 
     async def wait(self, at_most: float | None = None) -> None:
-        """Wait until it is worth while to look again."""
+        """Wait for a change, the polling interval, or `at_most` seconds."""
         with suppress(TimeoutError):
             async with asyncio.timeout(min(self._seconds, at_most or self._seconds)):
                 await self._changed.wait()

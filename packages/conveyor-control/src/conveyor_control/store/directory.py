@@ -1,12 +1,11 @@
-"""`DirectoryStore`: objects as files of one directory, for all processes that share it.
+"""A `ControlStore` in a directory that several processes share.
 
-Rules kept: an object is written aside, flushed to the disk, and then linked to its name, which is
-atomic and fails if the name is taken; so no reader finds half an object, and after a power failure
-what was acknowledged is there, whole. (obstore's own local store does not flush: after a power
-failure an object can be there and empty.) A writer that is killed leaves a draft behind, which
-somebody deletes later.
+An object is written to a draft file, flushed to disk, and then hard-linked to its name. Linking is
+atomic and fails if the name exists, so readers never see a partial object, and an acknowledged
+object survives a power failure. (obstore's local store does not flush, so it can leave an empty
+object after a power failure.) The draft of a killed writer is removed by a later `delete`.
 
-It needs a file system with hard links; over NFS, readers may see the lists of some seconds ago.
+The file system must support hard links. Over NFS, listings may lag by a few seconds.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from conveyor_control.store.base import check_object
 T = TypeVar("T")
 
 _UNCLEAR = {errno.EIO, errno.ETIMEDOUT}
-"""What a disk or a file server says that may have done it."""
+"""The errors after which a disk or file server may still have carried out the call."""
 _DRAFTS = ".drafts"
 _DRAFT_SECONDS = 3_600.0
 _THREADS_MAX = 32
@@ -41,40 +40,40 @@ os.register_at_fork(after_in_child=_EXECUTORS.clear)
 
 
 class DirectoryStore:
-    """A `ControlStore` in a directory, which is made if it is not there."""
+    """A `ControlStore` in a directory, which is created if it does not exist."""
 
     def __init__(self, directory: str | os.PathLike[str], *, timeout: float = 10.0) -> None:
-        """Keep objects below `directory`; no call waits longer than `timeout` seconds."""
+        """Store objects under `directory`, with a timeout of `timeout` seconds per call."""
         self.directory = Path(directory).absolute()
         self._drafts = self.directory / _DRAFTS
         self._timeout = timeout
 
     async def create(self, key: str, body: bytes) -> bool:
-        """Write an object, unless there is one."""
+        """Create an object if it is absent. Return True if this call created it."""
         check_object(key, body)
         return await self._call(UnknownOutcome, key, lambda: self._create(key, bytes(body)))
 
     async def read(self, key: str) -> bytes | None:
-        """Return an object, or None."""
+        """Return an object's contents, or None if it does not exist."""
         check_object(key, b"")
         return await self._call(StoreUnavailable, key, lambda: self._read(key))
 
     async def list(self, prefix: str) -> builtins.list[str]:
-        """Return the keys that begin with `prefix`, sorted."""
+        """Return the keys that start with `prefix`, sorted."""
         return await self._call(StoreUnavailable, prefix, lambda: self._list(prefix))
 
     async def delete(self, keys: Iterable[str]) -> None:
-        """Remove objects."""
+        """Delete objects, ignoring those that do not exist."""
         names = builtins.list(keys)
         for key in names:
             check_object(key, b"")
         await self._call(StoreUnavailable, "", lambda: self._delete(names))
 
     def watch(self, prefix: str) -> None:
-        """Return None: a directory does not tell."""
+        """Return None: directories have no change notifications."""
 
     async def _call(self, late: type[StoreError], key: str, function: Callable[[], T]) -> T:
-        """Do something in a thread; raise `late` if it takes too long, for it goes on."""
+        """Run a function in a thread. On timeout, raise `late`; the thread keeps running."""
         if self not in _EXECUTORS:
             _EXECUTORS[self] = ThreadPoolExecutor(_THREADS_MAX, "directory store")
         try:
@@ -82,7 +81,7 @@ class DirectoryStore:
                 return await asyncio.get_running_loop().run_in_executor(_EXECUTORS[self], function)
         except TimeoutError:
             where = self.directory / key
-            raise late(f"the disk did not answer within {self._timeout:g} s at {where}") from None
+            raise late(f"the disk did not respond within {self._timeout:g} s at {where}") from None
         except OSError as error:
             raise StoreUnavailable(f"{self.directory} cannot be used: {error}") from error
 
@@ -98,17 +97,17 @@ class DirectoryStore:
             try:
                 path.hardlink_to(draft)
             except FileExistsError:
-                # NFS repeats a call whose answer was lost, and then finds its own link.
+                # NFS retries a call whose response was lost, and then finds its own link.
                 if draft.stat().st_nlink == 1:
                     return False
             except OSError as error:
                 if error.errno in _UNCLEAR:
-                    raise UnknownOutcome(f"{path} may be there: {error}") from error
+                    raise UnknownOutcome(f"{path} may have been written: {error}") from error
                 raise
             try:
                 _flush(path.parent)
             except OSError as error:
-                raise UnknownOutcome(f"{path} may not outlast a power failure: {error}") from error
+                raise UnknownOutcome(f"{path} may not survive a power failure: {error}") from error
             return True
         finally:
             with suppress(OSError):
@@ -143,12 +142,12 @@ class DirectoryStore:
 
 
 def _open_itself(path: str, flags: int) -> int:
-    """Open a file, and not what a symlink in its place leads to."""
+    """Open a file without following a symbolic link."""
     return os.open(path, flags | os.O_NOFOLLOW)
 
 
 def _flush(folder: Path) -> None:
-    """Have the names in a directory outlast a power failure."""
+    """Flush a directory, so that its entries survive a power failure."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         os.fsync(descriptor)
@@ -157,6 +156,6 @@ def _flush(folder: Path) -> None:
 
 
 def _raise(error: OSError) -> None:
-    """Tell of a directory that cannot be listed, unless there is none."""
+    """Raise a listing error, unless the directory does not exist."""
     if not isinstance(error, FileNotFoundError | NotADirectoryError):
         raise error

@@ -1,4 +1,4 @@
-"""`MemoryStore`: a store for one process, and the reference for what the others do."""
+"""An in-memory `ControlStore`, which is also the reference for the other backends."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from conveyor_control.store.base import check_object
 
 
 class MemoryStore:
-    """Keeps objects as long as the process lives. Its calls take effect at once and in order."""
+    """A `ControlStore` for one process. Calls take effect immediately and in order."""
 
     def __init__(self) -> None:
         self._objects: dict[str, bytes] = {}
         self._watching: WeakKeyDictionary[asyncio.Event, str] = WeakKeyDictionary()
 
     async def create(self, key: str, body: bytes) -> bool:
-        """Write an object, unless there is one."""
+        """Create an object if it is absent. Return True if this call created it."""
         check_object(key, body)
         if key in self._objects:
             return False
@@ -27,21 +27,21 @@ class MemoryStore:
         return True
 
     async def read(self, key: str) -> bytes | None:
-        """Return an object, or None."""
+        """Return an object's contents, or None if it does not exist."""
         return self._objects.get(key)
 
     async def list(self, prefix: str) -> builtins.list[str]:
-        """Return the keys that begin with `prefix`, sorted."""
+        """Return the keys that start with `prefix`, sorted."""
         return sorted(key for key in self._objects if key.startswith(prefix))
 
     async def delete(self, keys: Iterable[str]) -> None:
-        """Remove objects."""
+        """Delete objects, ignoring those that do not exist."""
         for key in keys:
             if self._objects.pop(key, None) is not None:
                 self._tell(key)
 
     def watch(self, prefix: str) -> asyncio.Event:
-        """Return an event that is set at each change below `prefix`."""
+        """Return an event that is set at each change under `prefix`."""
         event = asyncio.Event()
         self._watching[event] = prefix
         return event

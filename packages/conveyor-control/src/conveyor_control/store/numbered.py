@@ -1,22 +1,22 @@
-"""`NumberedObjects`: a row of objects, each written once, of which the newest one counts.
+"""Compare-and-set on top of create-if-absent, as a sequence of numbered objects.
 
-What for: a lease, an assignment, a register all need *replace what I have read, unless somebody was
-faster*. Object stores promise no such thing everywhere; *create if absent* they do. So what comes
-next has the next number, and of two writers one finds it taken.
+Leases, assignments and registers all need to replace a value only if it is unchanged since it was
+read. Not every object store offers that, but all offer create-if-absent. Each new version therefore
+takes the next number, and of two concurrent writers one finds the number taken.
 
-Old objects have to go some day, and then *create if absent* would succeed at a number that was
-used before. Three rules keep that from harm, none of which compares the clocks of two machines:
+Old objects must eventually be deleted, after which create-if-absent would succeed on a used number.
+Three rules make this safe without comparing the clocks of two machines:
 
-1. The first object of a row is never deleted. A store that shows an empty row although there is a
-   first object is behind, and nobody begins anew.
-2. An object is deleted only when its successor has been there for `keep_seconds`, by the clock of
-   the one who deletes, and never one of the newest `keep_newest`.
-3. Who reads or writes does so within `write_seconds`, by its own clock, or does not believe what it
-   saw, and looks again. A process that was frozen for an hour therefore never takes a number that
-   was deleted for a new one, nor an old object for the newest.
+1. The first object of a sequence is never deleted. If a listing is empty but the first object
+exists, the listing is stale, and no writer restarts the sequence.
+2. An object is deleted only after its successor has existed for `keep_seconds` on the deleting
+process's clock. The newest `keep_newest` objects are never deleted.
+3. A read or write must complete within `write_seconds` on its own clock, or its result is discarded
+and checked again. A process that was frozen for an hour therefore never mistakes a deleted number
+for a new one, or an old object for the newest.
 
-So a store's lists may be behind by almost `keep_seconds`. What does not belong to the row is left
-alone.
+A store's listings may therefore lag by almost `keep_seconds`. Objects that do not belong to the
+sequence are ignored.
 """
 
 from __future__ import annotations
@@ -39,17 +39,18 @@ _PRUNE_TIMEOUT = 10.0
 
 
 class NumberedObject(NamedTuple):
-    """An object and its number in the row, from 1."""
+    """An object and its number in the sequence, starting at 1."""
 
     number: int
     body: bytes
 
 
 class NumberedObjects:
-    """One row in a store, at `PREFIX/v0000000000000001.json` and so on.
+    """A sequence of write-once objects, stored as `PREFIX/v0000000000000001.json` and so on.
 
-    Bodies must differ from writer to writer (a token, a name, a random word): after an unclear
-    outcome that is how a writer knows its own.
+    The newest object is the current value, and `append` is a compare-and-set. Bodies must be unique
+    to their writer, for example by including a token or random string, so that a writer can
+    recognise its own object after an unknown outcome.
     """
 
     def __init__(
@@ -63,12 +64,14 @@ class NumberedObjects:
         write_seconds: float = 30.0,
         auto_prune: bool = False,
     ) -> None:
-        """Look at a row; `keep_seconds` must be far longer than `write_seconds`.
+        """Open a sequence. `keep_seconds` should be much longer than `write_seconds`.
 
-        With `auto_prune`, `append` also prunes, at most four times in `keep_seconds`.
+        With `auto_prune`, `append` also prunes, at most four times per `keep_seconds`.
         """
         if keep_newest < 2 or keep_seconds < 2 * write_seconds:
-            raise ValueError("keep_newest is at least 2, keep_seconds at least twice write_seconds")
+            raise ValueError(
+                "keep_newest must be at least 2, and keep_seconds at least twice write_seconds"
+            )
         self.store = store
         self.prefix = prefix.rstrip("/")
         self._clock = clock
@@ -76,25 +79,25 @@ class NumberedObjects:
         self._keep_seconds = keep_seconds
         self._write_seconds = write_seconds
         self._name = re.compile(re.escape(self.prefix) + r"/v(\d{1,16})\.json")
-        self._known_since: dict[int, float] = {}  # what is listed → when this process saw it first
+        self._known_since: dict[int, float] = {}  # When each listed number was first seen.
         self._auto_prune = auto_prune
         self._pruned_at = clock.elapsed()
         self._last = 0
-        self._free_at = 0.0  # when the number after `_last` was surely free
+        self._free_at = 0.0  # When the number after `_last` was last known to be free.
 
     def key(self, number: int) -> str:
-        """Return where an object is."""
+        """Return the key of the object with this number."""
         return f"{self.prefix}/v{number:016}.json"
 
     async def read(self, number: int) -> bytes | None:
-        """Return one object; None if it was never written, or is deleted."""
+        """Return an object's contents, or None if it was never written or has been pruned."""
         return await self.store.read(self.key(number))
 
     async def newest(self) -> NumberedObject | None:
-        """Return the newest object, or None if the row has never begun.
+        """Return the newest object, or None if the sequence is empty.
 
         Raises:
-            StoreUnavailable: the store does not answer, or what it lists is behind what it holds.
+            StoreUnavailable: The store is unavailable, or its listing is too stale.
         """
         for _ in range(_LOOKS):
             began = self._clock.elapsed()
@@ -104,21 +107,22 @@ class NumberedObjects:
                 newest = await self._last_from(NumberedObject(numbers[-1], body))
                 if self._clock.elapsed() - began < self._write_seconds:
                     return newest
-                self._last = 0  # what came after it may have been deleted meanwhile
+                self._last = 0  # Its successor may have been pruned in the meantime.
             if not numbers and body is None:
                 self._last, self._free_at = 0, self._clock.elapsed()
                 return None
-        raise StoreUnavailable(f"the store's list of {self.prefix} is behind; try again later")
+        raise StoreUnavailable(f"the store's listing of {self.prefix} is stale; retry later")
 
     async def append(self, after: int, body: bytes) -> NumberedObject | None:
-        """Write the object after number `after`, which is the newest that the writer has acted on.
+        """Write object number `after + 1`, if `after` is still the newest.
 
-        Returns None when it is written, else the newest object, which the writer has to look at
-        first: somebody was faster, or `after` was not the newest any more.
+        Returns:
+            None if the object was written, otherwise the newest object.
 
         Raises:
-            StoreUnavailable: surely nothing was written.
-            UnknownOutcome: the body may be in force, or may have been; read the newest object.
+            StoreUnavailable: Nothing was written.
+            UnknownOutcome: The body may be, or may have been, the current value. Read the newest
+                object.
         """
         if self._auto_prune and after > self._keep_newest:
             await self._prune_if_due()  # First, so that it never delays the result of a write.
@@ -127,7 +131,9 @@ class NumberedObjects:
             if newest is not None and newest.number != after:
                 return newest
             if newest is None and after:
-                raise StoreUnavailable(f"{self.prefix} has lost its objects; restore the store")
+                raise StoreUnavailable(
+                    f"the objects in {self.prefix} have disappeared; restore the store"
+                )
         free_at, began = self._free_at, self._clock.elapsed()
         written = await self._create(after + 1, body)
         if written and (not after or self._clock.elapsed() - free_at < self._write_seconds):
@@ -135,14 +141,16 @@ class NumberedObjects:
             return None
         newest = await self.newest()
         if written and newest != NumberedObject(after + 1, body):
-            raise UnknownOutcome(f"writing {self.key(after + 1)} took too long, and others went on")
+            raise UnknownOutcome(
+                f"writing {self.key(after + 1)} took too long, and newer objects exist"
+            )
         return None if written else newest
 
     async def prune(self, before: int = NUMBER_MAX) -> int:
-        """Delete objects below `before` that nobody can need, and return how many went.
+        """Delete the unneeded objects below number `before`, and return their count.
 
         Raises:
-            StoreUnavailable: some may be left; the next call takes them.
+            StoreUnavailable: Pruning is incomplete. The next call deletes the rest.
         """
         numbers, now = await self._numbers(), self._clock.elapsed()
         old = [
@@ -162,10 +170,10 @@ class NumberedObjects:
             async with asyncio.timeout(_PRUNE_TIMEOUT):
                 await self.prune()
         except (StoreError, TimeoutError) as error:
-            _log.warning("Cannot delete old objects in %s, will retry: %r", self.prefix, error)
+            _log.warning("cannot delete old objects in %s, will retry: %r", self.prefix, error)
 
     async def _create(self, number: int, body: bytes) -> bool:
-        """Create an object, or find out who did."""
+        """Create an object, resolving unknown outcomes. Return whether this writer won."""
         key = self.key(number)
         for attempt in range(_LOOKS):
             try:
@@ -177,11 +185,11 @@ class NumberedObjects:
             except StoreUnavailable as error:
                 if not attempt:
                     raise
-                raise UnknownOutcome(f"{key} may be written; read it later") from error
-        raise UnknownOutcome(f"the store does not say whether {key} is written; read it later")
+                raise UnknownOutcome(f"{key} may have been written; read it later") from error
+        raise UnknownOutcome(f"cannot determine whether {key} was written; read it later")
 
     async def _numbers(self) -> list[int]:
-        """Return the numbers that the store lists, and remember since when they are known."""
+        """Return the listed numbers, and record when each was first seen."""
         matches = map(self._name.fullmatch, await self.store.list(f"{self.prefix}/"))
         numbers = sorted(int(match[1]) for match in matches if match)
         now = self._clock.elapsed()
@@ -189,7 +197,7 @@ class NumberedObjects:
         return numbers
 
     async def _last_from(self, found: NumberedObject) -> NumberedObject:
-        """Go on from the last object that the store lists, which may be behind, to the newest."""
+        """Read forward from the last listed object, which may be stale, to the newest."""
         while True:
             began = self._clock.elapsed()
             body = await self.read(found.number + 1)

@@ -1,8 +1,8 @@
-"""`RaftStore`: objects that a Raft group agrees upon, each a key of its key-value state machine.
+"""A `ControlStore` replicated by a Raft group, with one key-value entry per object.
 
-Rules kept: a create is a compare-and-set from *absent*, so repeating one never overwrites anything;
-every read and list is linearizable, on followers too, so nothing here is ever behind; what the node
-may have appended and not committed is an `UnknownOutcome`, and only the caller tries that again.
+`create` is a compare-and-set from *absent*, so retrying it never overwrites anything. Reads and
+listings are linearizable, on followers too, so they are never stale. A write that may have been
+appended but is not known to be committed raises `UnknownOutcome`, and only the caller retries it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _PAUSE_SECONDS = 0.02
 
 
 class RaftStore:
-    """A `ControlStore` over a node of a Raft group; the node belongs to the caller."""
+    """A `ControlStore` on a Raft node with a `KeyValueStateMachine`. The caller owns the node."""
 
     def __init__(
         self,
@@ -39,18 +39,18 @@ class RaftStore:
         leader_store: Callable[[Member], ControlStore | None] | None = None,
         timeout: float = 10.0,
     ) -> None:
-        """Keep objects in the state of `node`; no call waits longer than `timeout` seconds.
+        """Store objects in `node`, with a timeout of `timeout` seconds per call.
 
-        Only the group's leader writes. On other nodes a write goes through `leader_store(leader)`,
-        which is a way to the `RaftStore` of that node, such as `RemoteStore.led_by`, and waits as
-        long as that does. Without one it is refused with `NotTheLeader`.
+        Only the leader can write. On a follower, a write is forwarded to the store that
+        `leader_store(leader)` returns, such as `RemoteStore.led_by`, and that store's timeout
+        applies. Without `leader_store`, the write raises `NotTheLeader`.
         """
         self._node = node
         self._leader_store = leader_store
         self._timeout = timeout
 
     async def create(self, key: str, body: bytes) -> bool:
-        """Write an object, unless there is one."""
+        """Create an object if it is absent. Return True if this call created it."""
         check_object(key, body)
         command = KeyValueCommand.compare_and_set(key, None, bytes(body))
         deadline = asyncio.get_running_loop().time() + self._timeout
@@ -66,15 +66,15 @@ class RaftStore:
                 raise UnknownOutcome(f"{key}: {error}") from error
 
     async def read(self, key: str) -> bytes | None:
-        """Return an object, or None."""
+        """Return an object's contents, or None if it does not exist."""
         return await self._read(lambda state: state.get(key))
 
     async def list(self, prefix: str) -> builtins.list[str]:
-        """Return the keys that begin with `prefix`, sorted; never behind."""
+        """Return the keys that start with `prefix`, sorted. The result is never stale."""
         return await self._read(lambda state: [key for key, _ in state.prefix(prefix)])
 
     async def delete(self, keys: Iterable[str]) -> None:
-        """Remove objects."""
+        """Delete objects, ignoring those that do not exist."""
         names = builtins.list(keys)
         deadline = asyncio.get_running_loop().time() + self._timeout
         commands = [KeyValueCommand.delete(key) for key in names]
@@ -89,10 +89,10 @@ class RaftStore:
             except errors.RaftError as error:
                 raise StoreUnavailable(f"deleting objects: {error}") from error
         if failed := [outcome for outcome in outcomes if isinstance(outcome, errors.RaftError)]:
-            raise StoreUnavailable(f"{len(failed)} objects may still be there: {failed[0]}")
+            raise StoreUnavailable(f"{len(failed)} objects may not have been deleted: {failed[0]}")
 
     def watch(self, prefix: str) -> asyncio.Event:
-        """Return an event that is set at each change below `prefix` that this node learns of."""
+        """Return an event that is set whenever this node applies a change under `prefix`."""
         machine: KeyValueStateMachine = self._node.machine
         return machine.signal_prefix(prefix)
 
@@ -107,10 +107,10 @@ class RaftStore:
             await asyncio.sleep(_PAUSE_SECONDS)
 
     async def _elsewhere(self, error: errors.RejectedError, deadline: float) -> ControlStore | None:
-        """After a write that surely had no effect: return where to write, or None to try again.
+        """After a rejected write, return the leader's store, or None to retry locally.
 
         Raises:
-            StoreUnavailable: there is no way, or no time left.
+            StoreUnavailable: The write cannot be forwarded, or the timeout has expired.
         """
         leader = self._node.leader_member if isinstance(error, errors.NotLeader) else None
         if leader is not None and leader.node_id != self._node.node_id:

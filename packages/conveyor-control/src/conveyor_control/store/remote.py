@@ -1,13 +1,11 @@
-"""`RemoteStore`: the store of a Raft group, for processes that are none of its nodes, or followers.
+"""A gRPC client for the store of a Raft group, for followers and external processes.
 
-    store = RemoteStore({1: "10.0.0.1:7100", 2: "10.0.0.2:7100", 3: "10.0.0.3:7100"})
+Invariants:
 
-Rules kept:
-
-* A call goes to one node after the other until one answers, and writes to the one that leads.
-* What may have reached a node is never written or deleted again: the caller is told that the
-  outcome is unknown. Only what surely changed nothing is tried again.
-* Whoever calls after `watch` is told of every change since: calls wait until a node is watching.
+- A call tries the nodes in turn until one responds. Writes follow redirects to the leader.
+- A write or delete that may have reached a node is never resent; the caller gets an error instead.
+  Only calls that certainly changed nothing are retried.
+- After `watch`, calls wait until the watch is established on a node, so no later change is missed.
 """
 
 from __future__ import annotations
@@ -42,9 +40,14 @@ _KEYS_AT_ONCE = 10_000
 
 
 class RemoteStore:
-    """A `ControlStore` over the nodes that offer a `RemoteStoreService`.
+    """A `ControlStore` client for nodes that run a `RemoteStoreService`.
 
-    `async with`, or `close`, ends its connections.
+    Close it with `async with` or `close`.
+
+    ```python
+    async with RemoteStore({1: "10.0.0.1:7100", 2: "10.0.0.2:7100"}) as store:
+        await store.create("runs/000001", b"any bytes")
+    ```
     """
 
     def __init__(
@@ -54,13 +57,14 @@ class RemoteStore:
         *,
         timeout: float = 12.0,
     ) -> None:
-        """Use the store of a group; no call waits longer than `timeout` seconds.
+        """Create a client.
 
         Args:
-            nodes: Where nodes answer, as `host:port`, by their ids. Some will do: a leader that is
-                not among them is called at the `client_address` that it has told the group.
-            channels: Connections that are shared, and closed by the caller.
-            timeout: Longer than that of the served stores, so that what they say is heard.
+            nodes: The `host:port` of each node, by node ID. A subset is enough: a leader that is
+                not listed is called at its published `client_address`.
+            channels: A shared channel pool, which the caller closes.
+            timeout: Seconds per call. Keep it above the timeout of the served stores, so that their
+                errors reach the client.
         """
         self._given = {NodeId(node): address for node, address in nodes.items()}
         self._nodes = dict(self._given)
@@ -72,12 +76,12 @@ class RemoteStore:
         self._beginning: set[asyncio.Future[None]] = set()
 
     def led_by(self, leader: Member) -> Self:
-        """Begin with this leader: `RaftStore(node, leader_store=remote.led_by)` on each node."""
+        """Try this leader first. Use as `RaftStore(node, leader_store=remote.led_by)`."""
         self._lead(NodeId(leader.node_id), leader.client_address)
         return self
 
     async def close(self) -> None:
-        """End all connections that are this store's own, and what it watches."""
+        """Cancel all watches and close the connections that this store owns."""
         watches = list(self._watches)
         for watch in watches:
             watch.cancel()
@@ -96,23 +100,23 @@ class RemoteStore:
     ) -> None:
         await self.close()
 
-    # ------------------------------------------------------------------ the store
+    # The `ControlStore` interface
 
     async def create(self, key: str, body: bytes) -> bool:
-        """Write an object, unless there is one."""
+        """Create an object if it is absent. Return True if this call created it."""
         check_object(key, body)
         request = wire.CreateObjectRequest(key=key, body=bytes(body))
         answer = await self._write(lambda node, left: node.Create(request, timeout=left))
         return answer.created
 
     async def read(self, key: str) -> bytes | None:
-        """Return an object, or None."""
+        """Return an object's contents, or None if it does not exist."""
         request = wire.ReadObjectRequest(key=key)
         answer = await self._read(lambda node, left: node.Read(request, timeout=left))
         return answer.body if answer.HasField("body") else None
 
     async def list(self, prefix: str) -> builtins.list[str]:
-        """Return the keys that begin with `prefix`, sorted; never behind."""
+        """Return the keys that start with `prefix`, sorted. The result is never stale."""
 
         async def keys(node: ObjectStoreAsyncStub, left: float) -> builtins.list[str]:
             pages = node.List(wire.ListObjectsRequest(prefix=prefix), timeout=left)
@@ -121,7 +125,7 @@ class RemoteStore:
         return await self._read(keys)
 
     async def delete(self, keys: Iterable[str]) -> None:
-        """Remove objects."""
+        """Delete objects, ignoring those that do not exist."""
         names = builtins.list(keys)
         for start in range(0, len(names), _KEYS_AT_ONCE):
             await self._delete(names[start : start + _KEYS_AT_ONCE])
@@ -131,10 +135,10 @@ class RemoteStore:
         try:
             await self._write(lambda node, left: node.Delete(request, timeout=left))
         except UnknownOutcome as error:
-            raise StoreUnavailable(f"some objects may still be there: {error}") from error
+            raise StoreUnavailable(f"some objects may not have been deleted: {error}") from error
 
     def watch(self, prefix: str) -> asyncio.Event:
-        """Return an event that is set at each change below `prefix`, and when one may be missed."""
+        """Return an event that is set at each change under `prefix`, and after a reconnect."""
         loop, event = asyncio.get_running_loop(), asyncio.Event()
         begun: asyncio.Future[None] = loop.create_future()
         self._beginning.add(begun)
@@ -148,7 +152,7 @@ class RemoteStore:
     async def _watch(
         self, prefix: str, watched: weakref.ref[asyncio.Event], begun: asyncio.Future[None]
     ) -> None:
-        """Have a node tell of changes, and another one when it leaves."""
+        """Stream change notifications from a node, failing over to the next one."""
         try:
             while True:
                 node = self._node
@@ -168,7 +172,7 @@ class RemoteStore:
         finally:
             begun.cancel()
 
-    # ------------------------------------------------------------------ one node after the other
+    # Failover between nodes
 
     async def _read(self, call: Callable[[ObjectStoreAsyncStub, float], Awaitable[T]]) -> T:
         try:
@@ -182,7 +186,7 @@ class RemoteStore:
     async def _ask(
         self, call: Callable[[ObjectStoreAsyncStub, float], Awaitable[T]], again: type[StoreError]
     ) -> T:
-        """Call nodes until one answers, or fails in another way than `again`."""
+        """Try the nodes in turn until one responds. Retry only errors of the type `again`."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._timeout
         if self._beginning:
@@ -195,7 +199,7 @@ class RemoteStore:
                 if not isinstance(error, NotTheLeader):
                     self._leave(node)
                 elif not self._lead(NodeId(error.leader_id), error.leader_address):
-                    raise  # nobody has said where that node answers
+                    raise  # The leader's address is unknown.
                 if not isinstance(error, again) or deadline - loop.time() <= _PAUSE_SECONDS:
                     raise
             await asyncio.sleep(_PAUSE_SECONDS)
@@ -217,10 +221,10 @@ class RemoteStore:
     async def _connected(
         self, node: NodeId | None, seconds: float
     ) -> AsyncIterator[ObjectStoreAsyncStub]:
-        """Reach a node, so that what is sent then is surely not sent if this fails.
+        """Connect before sending, so that a failure here means that nothing was sent.
 
         Raises:
-            StoreUnavailable: it cannot be reached now.
+            StoreUnavailable: The node is unreachable.
         """
         if node is None:
             raise StoreUnavailable("no node of the group is known")
@@ -234,11 +238,11 @@ class RemoteStore:
                         await channel.wait_for_state_change(state)
                         state = channel.get_state(try_to_connect=True)
             except TimeoutError:
-                raise StoreUnavailable(f"{self._name(node)} does not answer") from None
+                raise StoreUnavailable(f"{self._name(node)} is not responding") from None
             yield ObjectStoreStub(channel)
 
     def _lead(self, leader: NodeId, address: str) -> bool:
-        """Call this node from now on; return False if it is not known where it is."""
+        """Direct further calls to this leader. Return False if its address is unknown."""
         if address and leader not in self._given:
             self._nodes[leader] = address
         if leader not in self._nodes:
@@ -247,7 +251,7 @@ class RemoteStore:
         return True
 
     def _leave(self, node: NodeId | None) -> None:
-        """Call the next node from now on, unless somebody has seen to that."""
+        """Fail over from `node` to the next one, unless another call already has."""
         if node is not None and node == self._node:
             nodes = list(self._nodes)
             self._node = nodes[(nodes.index(node) + 1) % len(nodes)]
@@ -257,6 +261,6 @@ class RemoteStore:
 
 
 def _cancel(loop: asyncio.AbstractEventLoop, watch: asyncio.Task[None]) -> None:
-    """End a watch whose event is forgotten, in whatever thread that is noticed."""
+    """Cancel a watch whose event was garbage-collected. Safe to call from any thread."""
     if not loop.is_closed():
         loop.call_soon_threadsafe(watch.cancel)

@@ -1,7 +1,7 @@
-"""What became of a call to the store of another node, as gRPC statuses and back.
+"""Map store errors to gRPC statuses and back.
 
-Rules kept: a status that says *nothing was changed* is one that gRPC never makes up by itself. So a
-connection that breaks, a proxy or a deadline can never pass for a refusal.
+The statuses that mean "nothing was changed" are ones that gRPC never generates itself, so a broken
+connection, a proxy or a deadline cannot be mistaken for a rejection.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _NOTHING_DONE = {
 async def refuse(
     context: grpc.aio.ServicerContext[Any, Any], error: StoreError | ValueError
 ) -> NoReturn:
-    """End a call with what the store said."""
+    """Abort a call with the status for a store error."""
     code = grpc.StatusCode.DATA_LOSS
     if isinstance(error, NotTheLeader):
         code = grpc.StatusCode.FAILED_PRECONDITION
@@ -41,7 +41,7 @@ async def refuse(
 
 
 def said(node: str, error: grpc.aio.AioRpcError) -> StoreError | ValueError:
-    """Return what a failed call to a node means; `UnknownOutcome` if it may have been done."""
+    """Convert a gRPC error to a store error: `UnknownOutcome` if it may have had an effect."""
     details = error.details() or error.code().name
     if error.code() is grpc.StatusCode.INVALID_ARGUMENT:
         return ValueError(details)

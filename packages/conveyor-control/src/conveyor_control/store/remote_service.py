@@ -1,4 +1,4 @@
-"""`RemoteStoreService`: lets other nodes and clients use the store of this node."""
+"""The gRPC service that exposes this node's store to other nodes and clients."""
 
 from __future__ import annotations
 
@@ -23,27 +23,27 @@ Context = grpc.aio.ServicerContext[Any, Any]
 
 
 class RemoteStoreService(ObjectStoreServicer):
-    """Answers every `RemoteStore`. Only nodes of the cluster may ask, if the process has TLS."""
+    """The server side of `RemoteStore`. With TLS, only nodes of the cluster may call it."""
 
     def __init__(
         self, store: ControlStore, tls: ClusterTls | None = None, *, watches_max: int = 1_024
     ) -> None:
-        """Serve `store`, a `RaftStore` without a way to the leader: callers find it themselves.
+        """Serve `store`, normally a `RaftStore` without `leader_store`.
 
-        Any other store will do that tells of changes.
+        Clients find the leader themselves. Any other store with change notifications also works.
         """
         self._store = store
         self._tls = tls
         self._free = watches_max
 
     def add_to(self, server: grpc.aio.Server) -> None:
-        """Have a server offer it."""
+        """Add this service to a gRPC server."""
         add_ObjectStoreServicer_to_server(self, server)
 
     async def Create(  # noqa: N802 - gRPC's name
         self, request: wire.CreateObjectRequest, context: Context
     ) -> wire.CreateObjectResponse:
-        """Write an object, unless there is one."""
+        """Create an object if it is absent."""
         await calling_node(context, self._tls)
         try:
             created = await self._store.create(request.key, request.body)
@@ -54,7 +54,7 @@ class RemoteStoreService(ObjectStoreServicer):
     async def Read(  # noqa: N802 - gRPC's name
         self, request: wire.ReadObjectRequest, context: Context
     ) -> wire.ReadObjectResponse:
-        """Return an object, or none."""
+        """Return an object's contents, if it exists."""
         await calling_node(context, self._tls)
         try:
             return wire.ReadObjectResponse(body=await self._store.read(request.key))
@@ -64,7 +64,7 @@ class RemoteStoreService(ObjectStoreServicer):
     async def List(  # noqa: N802 - gRPC's name
         self, request: wire.ListObjectsRequest, context: Context
     ) -> AsyncIterator[wire.ListObjectsResponse]:
-        """Yield the keys, some at a time."""
+        """Stream the matching keys in pages."""
         await calling_node(context, self._tls)
         try:
             keys = await self._store.list(request.prefix)
@@ -76,29 +76,30 @@ class RemoteStoreService(ObjectStoreServicer):
     async def Delete(  # noqa: N802 - gRPC's name
         self, request: wire.DeleteObjectsRequest, context: Context
     ) -> wire.DeleteObjectsResponse:
-        """Remove objects."""
+        """Delete objects."""
         await calling_node(context, self._tls)
         try:
             await self._store.delete(request.keys)
         except NotTheLeader as error:
             await refuse(context, error)
-        except StoreUnavailable as error:  # some objects may be gone, and must not go twice
+        except StoreUnavailable as error:  # A partial delete must not be retried.
             await refuse(context, UnknownOutcome(str(error)))
         return wire.DeleteObjectsResponse()
 
     async def Watch(  # noqa: N802 - gRPC's name
         self, request: wire.WatchObjectsRequest, context: Context
     ) -> AsyncIterator[wire.WatchObjectsResponse]:
-        """Tell of changes until the caller leaves."""
+        """Stream change notifications until the client disconnects."""
         await calling_node(context, self._tls)
         if not self._free:
             await context.abort(
-                grpc.StatusCode.RESOURCE_EXHAUSTED, "this node tells many of changes already"
+                grpc.StatusCode.RESOURCE_EXHAUSTED,
+                "this node has reached its limit of concurrent watches",
             )
         changed = self._store.watch(request.prefix)
         if changed is None:
             await context.abort(
-                grpc.StatusCode.UNIMPLEMENTED, "the store of this node does not tell of changes"
+                grpc.StatusCode.UNIMPLEMENTED, "this node's store has no change notifications"
             )
         self._free -= 1
         try:

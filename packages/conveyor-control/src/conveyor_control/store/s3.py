@@ -1,4 +1,4 @@
-"""`s3_store`: a bucket of S3 or an S3-compatible server, from a URL and the AWS configuration."""
+"""Open an S3 or S3-compatible bucket from a URL and the AWS configuration."""
 
 from __future__ import annotations
 
