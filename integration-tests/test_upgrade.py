@@ -1,6 +1,6 @@
 """A cluster of the first release becomes one of today, and goes back, while records flow.
 
-Router by router, then sidecar by sidecar, as `docs/operate.md` says. Of the services two have the
+Router by router, then sidecar by sidecar, as `docs/upgrades.md` says. Of the services two have the
 SDK of that release to the end: an upgrade of the cluster asks nothing of those who wrote them.
 """
 

@@ -185,13 +185,11 @@ def test_alarms_are_about_metrics_that_exist() -> None:
 
 
 def test_settings_of_raft_have_the_names_that_routers_give_them() -> None:
-    """And their defaults, in the table of the page about routers."""
-    page = (ROOT / "docs" / "operate.md").read_text()
-    table = page.partition("## What is called otherwise")[2].partition("\n## ")[0]
+    """Both columns of the table name settings that exist."""
+    page = (ROOT / "docs" / "configuration.md").read_text()
+    table = page.partition("## Raft settings of a router")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| (`.+`) \| (.+) \|$", table, re.MULTILINE)
     said = {name for left, _ in rows for name in re.findall(r"`(\w+)`", left)}
     assert said - {"peers"} <= RaftConfig.model_fields.keys()
     cluster = RouterSettings(node_id=1).cluster
-    defaults = re.findall(r"`cluster\.(\w+)`[^:|]*: (\d+)", table)
-    assert len(defaults) == 3
-    assert [(name, str(getattr(cluster, name))) for name, _ in defaults] == defaults
+    assert set(re.findall(r"`cluster\.(\w+)`", table)) == type(cluster).model_fields.keys()
