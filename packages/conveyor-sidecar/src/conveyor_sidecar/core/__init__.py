@@ -1,4 +1,4 @@
-"""The pure delivery engine: events in, effects out.
+"""The pure delivery engine: it takes events and returns effects.
 
-It holds no socket, no clock, no file and no chance of its own.
+It has no sockets, clocks, files or randomness of its own.
 """

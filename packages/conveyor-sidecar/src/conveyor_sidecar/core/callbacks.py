@@ -1,4 +1,4 @@
-"""Whom the engine wakes, and whom it tells what came of what they wanted."""
+"""The protocols through which the engine calls back into its parts."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ from conveyor_sidecar.core.events import (
 
 
 class Part(Protocol):
-    """Something that settles after a change."""
+    """A part of the engine that must be settled after its state changes."""
 
     def settle(self) -> None:
-        """Work out the consequences of what has changed."""
+        """Act on the changes since the last call."""
         ...
 
 
 class Spiller(Protocol):
-    """Who asked for something to be done with a spilled frame (`overflow.Overflow`)."""
+    """The requester of an operation on a spilled frame (`overflow.Overflow`)."""
 
     def answered(self, event: FrameSpilled | SpillFailed | SpilledRead) -> None:
-        """It was done, or not."""
+        """Handle the operation's result."""
         ...
 
 
 class Caller(Protocol):
-    """Who has called a service (`runner.Runner`)."""
+    """The caller of a service (`runner.Runner`)."""
 
     def finished(self, event: CallFinished) -> None:
-        """The service answered."""
+        """Handle the service's response."""
         ...
 
     def failed(self, event: CallFailed) -> None:
-        """There is no usable answer."""
+        """Handle a call that has no usable response."""
         ...

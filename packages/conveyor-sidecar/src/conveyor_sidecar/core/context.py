@@ -1,13 +1,12 @@
-"""What all parts of one engine share: numbers, the present, and where effects go.
+"""The state shared by all parts of an engine: counters, the time, and pending effects.
 
-The parts change their own state when something happens and `touch` themselves; the engine then
-settles every part that was touched, until nothing is left to do. So each consequence (calls to
-start, frames to send, credit to renew, acknowledgements to flush) is worked out at one place, in
-`settle`, however it came about.
+When an event changes a part's state, the part calls `touch` on itself. The engine then settles
+every touched part until no work is left. All consequences (starting calls, sending frames, renewing
+credit, flushing acknowledgements) are thus computed in one place, `settle`, whatever caused them.
 
-Words for peers are gathered per link and leave as one bundle at the end of the turn, or with the
-records that leave before it (`EngineContext.records_first`); those for the sidecar's own lanes are
-handled within the turn.
+Messages for peers are collected per link and sent as one bundle at the end of the turn, or together
+with records that are sent earlier (`EngineContext.records_first`). Messages on the sidecar's own
+lanes are handled within the turn.
 """
 
 from __future__ import annotations
@@ -40,28 +39,28 @@ from conveyor_sidecar.core.timers import Timers
 K = TypeVar("K")
 
 LOCAL = "local"
-"""The link of lanes that begin and end on this sidecar."""
+"""The link of lanes whose producer and consumer are both on this sidecar."""
 
 BUNDLE_BYTES = 1024 * 1024
-"""Bytes of bodies after which a bundle leaves before the end of the turn."""
+"""A bundle with this many body bytes is sent before the end of the turn."""
 
 _LINGER_TIMES = 8
-"""Where the processor is short something that is not full waits so many times as long."""
+"""The factor by which the linger time grows when the process is CPU-bound."""
 
 FORMER_MAX = 256
-"""Stages, edges and processes that are there no more and are remembered, of each kind."""
+"""How many removed stages, edges and processes are still tracked, of each kind."""
 
 
 class FastPathMismatchError(AssertionError):
-    """A record has left by `fast_path` on a way that the engine has not chosen: a mistake of ours.
+    """The fast path sent a record somewhere that the engine did not choose, which is a bug.
 
-    Nobody may go on from there. What is under way is still with its senders.
+    The process must exit. Senders still retain the records in flight.
     """
 
     def __init__(self, problem: str) -> None:
         super().__init__(
-            f"{problem}. This is a mistake of Conveyor: please report it. If it comes again, set"
-            " CONVEYOR_DATA_PLANE__FAST_PATH=false"
+            f"{problem}. This is a bug in Conveyor; please report it. If it recurs, set "
+            "CONVEYOR_DATA_PLANE__FAST_PATH=false"
         )
 
 
@@ -73,12 +72,12 @@ class EngineContext:
         self.chance = chance
         self.now_ms = 0
         self.reads_no_more = False
-        """Sources have stopped; what others send is taken as ever."""
+        """Whether sources have stopped. Records from other sidecars are still accepted."""
         self.draining = False
         self.closing = False
-        """No call begins any more."""
+        """Whether starting new calls is forbidden."""
         self.processor_is_short = False
-        """This process wants most of a processor, so that everybody may have to wait for it."""
+        """Whether this process needs most of a CPU core, and so is probably the bottleneck."""
         self.timers = Timers()
         self.budget = Budget(
             options.records_max, options.retained_bytes_max, options.backpressure_threshold
@@ -90,7 +89,7 @@ class EngineContext:
         self.numbers = count(1)
         self.lane_numbers = count(1)
         self.callers: dict[int, Caller] = {}
-        """Who waits for which call."""
+        """The caller of each call in flight, by call ID."""
         self.spills: dict[int, Spiller] = {}
         self.spills_refused: dict[tuple[InstanceKey, str], str] = {}
         self.touched: dict[Part, None] = {}
@@ -106,36 +105,38 @@ class EngineContext:
         """See `Engine.perform_now`."""
         self._records_leave = False
         self.left_early: CallService | SendLaneMessage | None = None
-        """What has left and is still to be wanted in this turn, see `fast_path`."""
+        """The effect that `fast_path` performed early and that the engine must produce in this
+        turn.
+        """
 
     def linger_ms(self, open_records: int) -> int:
-        """How long a frame or a call that is not full waits for more records, after the last one.
+        """Return how long after the previous one a partial frame or call waits for records.
 
         Args:
-            open_records: How many are under way there.
+            open_records: The number of records in flight to that destination.
         """
         linger_ms = self.options.linger_ms
         return linger_ms * _LINGER_TIMES if self.saves_turns(open_records) else linger_ms
 
     def saves_turns(self, open_records: int) -> bool:
-        """Whether fewer and larger messages are worth a wait, even for somebody who has nothing.
+        """Return whether to wait for larger messages even if the destination is idle.
 
-        They are where much is under way and the processor is short.
+        That pays off when many records are in flight and the process is CPU-bound.
 
         Args:
-            open_records: How many are under way there.
+            open_records: The number of records in flight to that destination.
         """
         return self.processor_is_short and open_records >= self.options.busy_records
 
     def records_max(self, stage: Stage) -> int:
-        """How many records may be un-ended at one instance of a stage."""
+        """Return the limit on unacknowledged records at one instance of a stage."""
         options = self.options
         if stage.spills:
             return max(options.stage_records_max, options.records_max // 2)
         return options.stage_records_max
 
     def counters(self, instance: InstanceKey) -> StageCounters:
-        """The counters of an instance's stage."""
+        """Return the counters of an instance's stage."""
         place = instance.pipeline, instance.stage
         found = self.stages.get(place)
         if found is None:
@@ -143,29 +144,29 @@ class EngineContext:
         return found
 
     def edge_account(self, pipeline: str, edge: str) -> EdgeAccount:
-        """What the ended lanes of an edge come to."""
+        """Return the totals of an edge's closed lanes."""
         return self.edges.setdefault((pipeline, edge), EdgeAccount())
 
     def process(self, name: str) -> Process:
-        """The service process of this name."""
+        """Return the state of the service process with this name."""
         found = self.processes.get(name)
         if found is None:
             found = self.processes[name] = Process(self.touch)
         return found
 
     def forget_pipelines(self, present: Container[str]) -> None:
-        """Keep few counts of pipelines that are not among these; the oldest go first."""
+        """Drop the oldest counters of absent pipelines, keeping `FORMER_MAX`."""
         _forget(self.stages, lambda place: place[0] in present)
         _forget(self.edges, lambda place: place[0] in present)
 
     def forget_partitions(self, owned: Mapping[PartitionKey, int]) -> None:
-        """Forget where partitions were left off that can never be read on under the same term."""
+        """Drop the resume points of partitions that are no longer owned under that term."""
         self.left_off = {
             key: left for key, left in self.left_off.items() if owned.get(key) == left.term
         }
 
     def forget_processes(self, present: Container[str]) -> None:
-        """Keep few processes that are not among these; the oldest go first."""
+        """Drop the oldest absent processes, keeping `FORMER_MAX`."""
         _forget(self.processes, lambda name: name in present)
 
     def touch(self, part: Part) -> None:
@@ -173,34 +174,34 @@ class EngineContext:
         self.touched[part] = None
 
     def touch_later(self, part: Part) -> None:
-        """Settle `part` before this turn ends, and after what this sidecar says to itself."""
+        """Settle `part` in this turn, after the messages on local lanes have been handled."""
         self.touched_later[part] = None
 
     def emit(self, effect: Effect) -> None:
-        """Have something done."""
+        """Queue an effect."""
         self._effects.append(effect)
 
     @property
     def may_leave_early(self) -> bool:
-        """Whether nothing else is to be done or said before what comes now."""
+        """Whether the fast path may be used, which requires that no other work is pending."""
         ready = self.options.fast_path and self.perform_now is not None
         return ready and not (self.touched or self._bundles)
 
     def leave_early(self, effect: CallService | SendLaneMessage) -> None:
-        """Have the only record of this turn leave, before the engine finds out that it has to."""
+        """Send this turn's only record now, before the engine has computed that effect."""
         assert self.perform_now is not None
         self.left_early = effect
         self.perform_now([effect])
 
     def call_number(self, instance: InstanceKey) -> int:
-        """The number of the next call of an instance."""
+        """Return the ID of an instance's next call."""
         early = self.left_early
         if isinstance(early, CallService) and early.instance == instance:
             return early.call_id
         return next(self.numbers)
 
     def call(self, effect: CallService) -> None:
-        """Have a service called."""
+        """Queue a service call, unless the fast path has already made it."""
         early = self.left_early
         if isinstance(early, CallService) and early.instance == effect.instance:
             self._compare(early, effect)
@@ -209,7 +210,7 @@ class EngineContext:
         self._records_leave = True
 
     def note(self, text: str, problem: bool = True, **fields: str | int) -> None:
-        """Leave a word for an operator."""
+        """Queue a log message for the operator."""
         self._effects.append(Note(problem, text, fields))
 
     def end_push(self, push: int, dead_lettered: tuple[int, ...], outcome_unknown: bool) -> None:
@@ -217,22 +218,22 @@ class EngineContext:
         self._effects.append(PushEnded(push, dead_lettered, outcome_unknown))
 
     def return_pushes(self, pushes: Iterable[int]) -> None:
-        """Say that pushed batches are not in custody here any more."""
+        """Return pushed batches that the engine no longer holds."""
         self._effects.extend([PushReturned(push) for push in pushes])
 
     def bundle(self, link: str) -> LaneMessage:
-        """The bundle that will leave on `link`."""
+        """Return the pending bundle for `link`, creating it if necessary."""
         found = self._bundles.get(link)
         if found is None:
             found = self._bundles[link] = LaneMessage()
         return found
 
     def has_bundle(self, link: str) -> bool:
-        """Whether something leaves on `link` in this turn anyway."""
+        """Return whether this turn already has a bundle for `link`."""
         return link in self._bundles
 
     def send_frame(self, link: str, frame: Frame) -> None:
-        """Put a frame into the bundle of `link`; a large bundle leaves at once."""
+        """Add a frame to the bundle for `link`, and send the bundle if it is large."""
         early = self.left_early
         if isinstance(early, SendLaneMessage) and (link, frame.lane) == (
             early.link,
@@ -249,10 +250,10 @@ class EngineContext:
         self._bundle_bytes[link] = size
 
     def records_first(self) -> None:
-        """Have the records leave that this turn sends or calls with, before it goes on.
+        """Perform this turn's pending sends and calls now, before the turn continues.
 
-        What follows keeps accounts, which nobody waits for. Where the processor is short all leaves
-        together, in fewer messages.
+        The rest of the turn is bookkeeping that the records need not wait for. A CPU-bound process
+        skips this and sends everything together, in fewer messages.
         """
         if not self._records_leave:
             return
@@ -268,20 +269,22 @@ class EngineContext:
     def _compare(self, early: object, wanted: CallService | SendLaneMessage) -> None:
         self.left_early = None
         if early != wanted:
-            raise FastPathMismatchError(f"{early} has left early, and was to be {wanted}")
+            raise FastPathMismatchError(
+                f"the fast path performed {early}, but the engine chose {wanted}"
+            )
 
     def take_local(self) -> LaneMessage | None:
-        """Take what was said on the sidecar's own lanes."""
+        """Take the pending bundle of the sidecar's own lanes."""
         self._bundle_bytes.pop(LOCAL, None)
         return self._bundles.pop(LOCAL, None)
 
     def drop_bundle(self, link: str) -> None:
-        """The link is gone: what was to leave on it goes nowhere."""
+        """Discard the pending bundle of a link that has closed."""
         self._bundles.pop(link, None)
         self._bundle_bytes.pop(link, None)
 
     def take_effects(self) -> list[Effect]:
-        """Take the effects of this turn, the bundles last."""
+        """Take this turn's effects, with the bundles last."""
         effects, self._effects = self._effects, []
         for link, message in self._bundles.items():
             effects.append(SendLaneMessage(link, message))

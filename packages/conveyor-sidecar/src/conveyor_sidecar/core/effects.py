@@ -1,8 +1,8 @@
-"""What the engine wants done, in the order in which it wants it done.
+"""The effects that the engine asks the surrounding process (the shell) to perform.
 
-The shell performs the effects of one `handle` in their order and reports back what came of them
-as events. No effect waits for another; every one that can fail has an event for it. Effects are
-slotted dataclasses that nobody changes after they were made.
+The shell performs the effects of each `handle` call in order and reports their results as events.
+No effect waits for another, and every effect that can fail has a failure event. Effects are slotted
+dataclasses and are never modified after creation.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from conveyor_sidecar.core.table import InstanceKey, PartitionKey, StageKind
 
 @dataclass(slots=True)
 class OpenLink:
-    """Connect to a peer; this side is the producer of all lanes on it.
+    """Connect to a peer. This side is the producer of all lanes on the link.
 
-    Answered by `LinkUp` or `LinkDown`.
+    Results in `LinkUp` or `LinkDown`.
     """
 
     link: str
@@ -31,9 +31,9 @@ class OpenLink:
 
 @dataclass(slots=True)
 class CloseLink:
-    """Let a link go, whoever opened it; messages still on it are of no interest.
+    """Close a link, whichever side opened it, and ignore messages still in transit.
 
-    No event answers.
+    Produces no event.
     """
 
     link: str
@@ -44,7 +44,7 @@ class CloseLink:
 class SendLaneMessage:
     """Send a bundle.
 
-    Either it arrives, in order, or the link breaks (`LinkDown`); losing it is harmless.
+    It either arrives in order, or the link breaks (`LinkDown`). Losing it is harmless.
     """
 
     link: str
@@ -53,24 +53,25 @@ class SendLaneMessage:
 
 @dataclass(slots=True)
 class CallService:
-    """Hand records to a local service: Process for a transform, Write for a sink.
+    """Pass records to a local service: `Process` for a transform, `Write` for a sink.
 
     Attributes:
-        call_id: Number for the answer, `CallFinished` or `CallFailed`.
-        instance: The instance that calls.
+        call_id: Identifies the resulting `CallFinished` or `CallFailed`.
+        instance: The calling instance.
         term: Its assignment term.
-        service_id: Which service.
+        service_id: The service to call.
         kind: Transform or sink.
-        frame: The records; lineage comes from its index.
+        frame: The records; their IDs come from its index.
         attempt: 1 for the first delivery of these records to the stage.
-        timeout_ms: Of the stage: so long one record may take.
-        config: The stage's strings.
-        watermark_us: Of the instance, in event time; None: not known.
-        deadline_ms: The engine gives up after it (`CancelCall`); the shell sets it on the call
-            as well.
-        stable: For a transactional service, for each origin of the frame the offset below which
-            it ignores all records, or 0; else empty.
-        commit_marks: For a service that reads them; else None. With them `frame` may be empty.
+        timeout_ms: The stage's timeout for one record.
+        config: The stage's configuration.
+        watermark_us: The instance's event-time watermark, or None if unknown.
+        deadline_ms: The time after which the engine cancels the call (`CancelCall`). The shell also
+            sets it on the call.
+        stable: For a transactional service, the offset below which it ignores all records, or 0,
+            for each origin of the frame. Empty for other services.
+        commit_marks: The marks for a service that supports them, or else None. With them, `frame`
+            may be empty.
     """
 
     call_id: int
@@ -90,11 +91,11 @@ class CallService:
 
 @dataclass(slots=True)
 class CancelCall:
-    """Nobody waits for this call any more. No event answers; a late one is ignored.
+    """Cancel a call. Produces no event, and a late result is ignored.
 
     Attributes:
-        call_id: Of the call.
-        reason: What the service is to blame for, if it is.
+        call_id: The call's ID.
+        reason: The service's fault, if it caused the cancellation.
     """
 
     call_id: int
@@ -103,9 +104,9 @@ class CancelCall:
 
 @dataclass(slots=True)
 class OpenSource:
-    """Open a stream to a source service; partitions and credit follow as effects of their own.
+    """Open a stream to a source service. Partitions and credit follow as separate effects.
 
-    The shell may queue those until the stream stands. Answered by `SourceOpened` or `SourceFailed`.
+    The shell may queue those until the stream is open. Results in `SourceOpened` or `SourceFailed`.
     """
 
     source: InstanceKey
@@ -117,7 +118,7 @@ class OpenSource:
 
 @dataclass(slots=True)
 class CloseSource:
-    """Close a source stream. No event answers; late ones are ignored."""
+    """Close a source stream. Produces no event, and late events are ignored."""
 
     source: InstanceKey
     stream: int
@@ -125,7 +126,7 @@ class CloseSource:
 
 @dataclass(slots=True)
 class OpenPartition:
-    """Let the source read a partition from `resume`, or from its beginning."""
+    """Tell the source to read a partition from `resume`, or from its beginning."""
 
     source: InstanceKey
     stream: int
@@ -137,9 +138,7 @@ class OpenPartition:
 
 @dataclass(slots=True)
 class RevokePartition:
-    """Tell the source to stop reading a partition; it answers `SourceRevoked` after its last
-    batch.
-    """
+    """Tell the source to stop reading a partition. `SourceRevoked` follows its last batch."""
 
     source: InstanceKey
     stream: int
@@ -148,7 +147,7 @@ class RevokePartition:
 
 @dataclass(slots=True)
 class GrantSourceCredit:
-    """Absolute totals since the source stream began."""
+    """Grant credit to a source, as cumulative totals since its stream opened."""
 
     source: InstanceKey
     stream: int
@@ -158,7 +157,7 @@ class GrantSourceCredit:
 
 @dataclass(slots=True)
 class EndedUpTo:
-    """Everything up to the position has ended and is committed: the source may forget it."""
+    """Tell the source that a position is committed, so that it may discard older data."""
 
     source: InstanceKey
     stream: int
@@ -168,12 +167,12 @@ class EndedUpTo:
 
 @dataclass(slots=True)
 class PushEnded:
-    """All records of a pushed batch have ended: whoever pushed it may forget it.
+    """Acknowledge a pushed batch, which its client may then discard.
 
     Attributes:
-        push: Number of the batch.
-        dead_lettered: Places in it of the records that led to a dead letter, at any stage.
-        outcome_unknown: The others may not have been written either.
+        push: The batch's number.
+        dead_lettered: The indexes of its records that led to a dead letter at any stage.
+        outcome_unknown: Whether the other records may not have been written either.
     """
 
     push: int
@@ -183,27 +182,27 @@ class PushEnded:
 
 @dataclass(slots=True)
 class PushReturned:
-    """A pushed batch is not in custody here, or not any more: it has to be pushed again."""
+    """Return a pushed batch that the engine does not hold; it must be offered again."""
 
     push: int
 
 
 @dataclass(slots=True)
 class StoreDeadLetter:
-    """Put records that will never be delivered on disk, with the reason. Answered by
-    `DeadLetterStored` or `-Failed`.
+    """Store undeliverable records on disk with the reason.
+
+    Results in `DeadLetterStored` or `DeadLetterFailed`.
 
     Attributes:
-        letter_id: Number for the answer. The same letter is stored again after a failure, under
-            the same number.
-        instance: The stage instance that gave the records up.
+        letter_id: Identifies the result. A retry after a failure uses the same ID.
+        instance: The stage instance at which the records failed.
         term: Its assignment term.
-        service_id: The service that refused them; empty where none was asked.
-        frame: The records with their index; without records for a tombstone.
-        failures: One per record, `index` being the place in `frame`.
-        attempts: Deliveries to the stage, busy ones not counted.
-        tombstone: The record that its source only named.
-        keeps_ids: The records may be redriven under their IDs.
+        service_id: The service that rejected them, or an empty string if none was called.
+        frame: The records with their index; it has no records for a tombstone.
+        failures: One per record, where `index` is the record's index in `frame`.
+        attempts: The number of deliveries to the stage, excluding busy responses.
+        tombstone: A record that the source reported but could not send.
+        keeps_ids: Whether the records may be redriven under their original IDs.
     """
 
     letter_id: int
@@ -219,9 +218,9 @@ class StoreDeadLetter:
 
 @dataclass(slots=True)
 class SpillFrame:
-    """Put a frame on disk until it is asked for or forgotten; it need not survive a restart.
+    """Write a frame to disk until it is read or deleted. It need not survive a restart.
 
-    Answered by `FrameSpilled` or `SpillFailed`.
+    Results in `FrameSpilled` or `SpillFailed`.
     """
 
     number: int
@@ -230,24 +229,23 @@ class SpillFrame:
 
 @dataclass(slots=True)
 class ReadSpilled:
-    """Read a spilled frame. Answered by `SpilledRead`; if it cannot be read, the process ends."""
+    """Read a spilled frame. Results in `SpilledRead`; on failure the process exits."""
 
     number: int
 
 
 @dataclass(slots=True)
 class ForgetSpilled:
-    """A spilled frame is of no more use, even if it is still being written. No event answers."""
+    """Delete a spilled frame, even if it is still being written. Produces no event."""
 
     number: int
 
 
 @dataclass(slots=True)
 class QuarantineRecord:
-    """Let the whole cluster know a record that kills the service of a stage.
+    """Report a record that crashes a stage's service to the whole cluster.
 
-    No event answers: the next table that names it is the answer, and if it never comes the record
-    is found out again.
+    Produces no event. A later table lists the record; if none does, the record is isolated again.
     """
 
     pipeline: str
@@ -259,8 +257,9 @@ class QuarantineRecord:
 
 @dataclass(slots=True)
 class Redelivered:
-    """Answers `Redeliver`: the records have ended, or, with a reason, they have not and may come
-    again.
+    """The result of `Redeliver`.
+
+    Without a reason the records are acknowledged. With one they are not, and may be sent again.
     """
 
     request_id: int
@@ -269,14 +268,14 @@ class Redelivered:
 
 @dataclass(slots=True)
 class PositionCommit:
-    """Where a partition resumes: everything before it has ended.
+    """A partition's resume position; all records before it are acknowledged.
 
     Attributes:
-        partition: Which partition.
-        term: The owner's; an older one than the recorded is refused.
-        ordinal: Monotone number of the position: the next ordinal to give out.
-        position: Opaque; empty while nothing was read.
-        finished: The partition has no further records.
+        partition: The partition.
+        term: The owner's term. A commit with an older term than the recorded one is rejected.
+        ordinal: The position's monotonic number, which is the next ordinal to assign.
+        position: The source's opaque position; empty if nothing has been read.
+        finished: Whether the partition has no further records.
     """
 
     partition: PartitionKey
@@ -288,9 +287,9 @@ class PositionCommit:
 
 @dataclass(slots=True)
 class CommitPositions:
-    """Record positions through the routers, as one batch. At most one is outstanding.
+    """Commit a batch of positions through the routers. At most one is outstanding.
 
-    Answered by `PositionsCommitted` or `PositionsFailed`. The shell bounds the wait.
+    Results in `PositionsCommitted` or `PositionsFailed`. The shell enforces a timeout.
     """
 
     request_id: int
@@ -299,9 +298,7 @@ class CommitPositions:
 
 @dataclass(slots=True)
 class Note:
-    """Something that an operator should be able to read later; `problem` says that it is not
-    routine.
-    """
+    """A log message for the operator. `problem` makes it a warning."""
 
     problem: bool
     text: str
@@ -310,15 +307,16 @@ class Note:
 
 @dataclass(slots=True)
 class PartitionCompleted:
-    """A bounded partition is finished, everything in it has ended, and that is recorded."""
+    """A bounded partition is finished, fully acknowledged and committed."""
 
     partition: PartitionKey
 
 
 @dataclass(slots=True)
 class PartitionReleased:
-    """A partition that drains is read no more, all that was read has ended, and that is recorded:
-    another owner can go on without reading anything twice.
+    """A draining partition has stopped, and all that was read is acknowledged and committed.
+
+    Another owner can resume it without rereading any record.
     """
 
     partition: PartitionKey
@@ -326,8 +324,9 @@ class PartitionReleased:
 
 @dataclass(slots=True)
 class InstanceReleased:
-    """An instance that leaves begins no call any more, and all that it has begun has ended:
-    another one can go on with what waits here.
+    """A leaving instance starts no more calls, and all its started work is acknowledged.
+
+    Another instance can take over its queued records.
     """
 
     instance: InstanceKey
@@ -335,7 +334,7 @@ class InstanceReleased:
 
 @dataclass(slots=True)
 class Drained:
-    """After `Drain`: nothing is open and every position is committed."""
+    """The result of `Drain`: no records are in flight and all positions are committed."""
 
 
 Effect = (

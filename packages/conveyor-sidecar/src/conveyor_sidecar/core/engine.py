@@ -1,25 +1,27 @@
-"""The engine of one sidecar: `handle` takes what happened and answers what to do.
+"""The delivery engine of one sidecar: `handle` takes an event and returns effects.
 
-The engine moves record frames from local sources and incoming lanes to local services and on to
-outgoing lanes, and keeps the rules of the data plane:
+The engine moves frames from local sources and incoming lanes to local services, and from there to
+outgoing lanes. It enforces the data plane's invariants:
 
-* R1 custody: what was sent is kept until it is done (`custody`, `lane`);
-* R2 the root is the source: positions move over gap-free runs of ended records (`partition`);
-* R3 two acks: credit and done never mean each other (`credit`, `incoming_lanes`);
-* R4, R5 repeated frames and records are recognised exactly (`lane`, `deduplication`);
-* R6 every identity has a term; an older one is fenced at every durable point;
-* R8 nothing waits for the routers but commits and changes of owners;
-* R10 every way out of a stage is counted (`statistics`).
+- R1: A sender retains records until they are acknowledged (`ack_tracking`, `lane`).
+- R2: A source position advances only over gap-free runs of acknowledged records (`partition`).
+- R3: Credit and acknowledgements never imply each other (`credit`, `incoming_lanes`).
+- R4, R5: Duplicate frames and records are recognized exactly (`lane`, `deduplication`).
+- R6: Every owner has a term, and an older term is fenced wherever an effect would be durable.
+- R8: Only commits and ownership changes wait for the routers.
+- R10: Every way out of a stage is counted (`statistics`).
 
-It is pure: events and the time come in, effects go out, nothing else. Two engines that are given
-the same events at the same times with the same chance do the same.
+The engine is pure: its only inputs are events, the time and a random source, and its only outputs
+are effects. Two engines with the same inputs behave identically.
 
-How a turn goes. Timers that are due run first, then the event changes the state of the parts that
-it concerns; every part that was touched settles; words for the sidecar's own lanes are handled at
-once; when nothing is left, the effects are returned. Records may leave before that, because what
-follows only keeps accounts (`Engine.perform_now`). A table is compared with the one in force and
-changes the runtime in one step: an assignment with another term, and everything of a pipeline whose
-new version has other stages or edges, is dropped and begun anew, which custody makes safe.
+Handling one event is a *turn*. Due timers run first, and then the event updates the affected parts.
+Every touched part settles, and messages on the sidecar's own lanes are handled immediately. When no
+work is left, the effects are returned. Records may be sent before that, because the rest of the
+turn is bookkeeping (`Engine.perform_now`).
+
+A new table is compared with the current one and applied in one step. An assignment with a new term
+is closed and recreated, as is every instance of a pipeline whose new version has different stages
+or edges. That is safe because senders retain all unacknowledged records.
 """
 
 from __future__ import annotations
@@ -56,8 +58,8 @@ class Engine:
     """Delivers records from local sources and incoming lanes to services and outgoing lanes.
 
     Args:
-        options: Bounds and identity.
-        chance: Jitter comes from it.
+        options: The limits and the sidecar's identity.
+        chance: The random source for jitter.
     """
 
     def __init__(self, options: EngineOptions, chance: RandomSource) -> None:
@@ -85,7 +87,7 @@ class Engine:
 
     @property
     def processor_is_short(self) -> bool:
-        """See `EngineContext.processor_is_short`; whoever drives the engine says it."""
+        """See `EngineContext.processor_is_short`. The engine's driver sets it."""
         return self._context.processor_is_short
 
     @processor_is_short.setter
@@ -94,10 +96,10 @@ class Engine:
 
     @property
     def perform_now(self) -> Callable[[list[Effect]], None] | None:
-        """Performs effects while a turn goes on, so that records need not wait for its end.
+        """A callback that performs effects during a turn, so that records need not wait.
 
-        None, as at first: `handle` returns all of them. What is performed so comes before what
-        `handle` returns, in the order in which it is wanted, and must not enter the engine.
+        With the default of None, `handle` returns all effects. Effects passed to the callback are
+        in order and precede those that `handle` returns. The callback must not re-enter the engine.
         """
         return self._context.perform_now
 
@@ -107,17 +109,17 @@ class Engine:
 
     @property
     def next_deadline(self) -> int | None:
-        """When a `Tick` is due, in the milliseconds of `now_ms`; None: only on an event."""
+        """When the next `Tick` is due on the clock of `now_ms`, or None if none is."""
         return self._context.timers.next_due_ms
 
     def handle(self, event: Event, now_ms: int) -> list[Effect]:
-        """Take one event and return the effects of it, to be performed in their order.
+        """Handle one event and return the effects to perform, in order.
 
-        Some may have been given to `perform_now` before.
+        Earlier effects may already have been passed to `perform_now`.
 
         Args:
-            event: What happened.
-            now_ms: A clock that never goes back, in milliseconds; its zero means nothing.
+            event: The event.
+            now_ms: The time on a monotonic clock with an arbitrary origin, in milliseconds.
         """
         context = self._context
         context.now_ms = max(context.now_ms, now_ms)
@@ -132,12 +134,12 @@ class Engine:
         self._settle()
         if context.left_early is not None:
             raise FastPathMismatchError(
-                f"{context.left_early} has left early, and was not to leave"
+                f"the fast path performed {context.left_early}, but the engine did not choose it"
             )
         return context.take_effects()
 
     def statistics(self, now_ms: int = 0) -> EngineStatistics:
-        """Return the counters and the present of everything, at `now_ms` if time has passed."""
+        """Return a snapshot of the counters and state, advancing the clock to `now_ms`."""
         self._context.now_ms = max(self._context.now_ms, now_ms)
         budget = self._context.budget
         return EngineStatistics(
@@ -164,16 +166,16 @@ class Engine:
         )
 
     def service_in_use(self, service_id: str) -> bool:
-        """Whether a service has calls, or what came of its calls is still held here."""
+        """Return whether a service has calls in flight or outputs still retained here."""
         return any(part.in_use for part in self._parts() if part.service_id == service_id)
 
     def pipelines_held(self) -> set[str]:
-        """The pipelines of which records have not ended here, or whose end is not committed."""
+        """Return the pipelines with unacknowledged or uncommitted records on this sidecar."""
         held = ((part.key.pipeline, part.open) for part in self._parts())
         return {pipeline for pipeline, one in held if one.records or one.uncommitted}
 
     def answers_of(self, service_id: str) -> int:
-        """How many calls the process of a service has answered; 0 while it is not connected."""
+        """Return how many calls a service's process has responded to; 0 if it is down."""
         service = self._services.get(service_id)
         return (
             0 if service is None else self._context.process(service.process or service_id).answers
@@ -193,7 +195,7 @@ class Engine:
         return found
 
     def _settle(self) -> None:
-        """Let every touched part settle, and the sidecar's own lanes talk, until all is quiet."""
+        """Settle touched parts and deliver local lane messages until no work is left."""
         context = self._context
         asked: dict[Part, None] = {}
         while True:
@@ -215,10 +217,10 @@ class Engine:
             context.emit(Drained())
 
     def _asks_again(self, asked: dict[Part, None]) -> bool:
-        """Let one ask again whose credit was refused for want of room in the process.
+        """Let one part retry whose credit was denied because the budget was exhausted.
 
-        Each of them has one chance in a turn, and none after one that was refused anew: they may be
-        many, and the next turn begins with another one.
+        There may be many such parts. Each gets one try per turn, and the tries stop after the first
+        that is denied again. The next turn starts with another part.
         """
         context = self._context
         part = next(iter(context.starved))
@@ -235,7 +237,7 @@ class Engine:
 
     @property
     def sources_ended(self) -> bool:
-        """Whether all that was read here has ended, wherever it went, and is committed."""
+        """Whether all records read here are acknowledged by all stages and committed."""
         return self._commits.empty and all(
             reader.empty and reader.out_edges.empty for reader in self._readers.values()
         )
@@ -249,7 +251,7 @@ class Engine:
             and all(runner.done_here for runner in self._runners.values())
         )
 
-    # The table
+    # The routing table.
 
     def _table_changed(self, event: events.TableChanged) -> None:
         table = event.table
@@ -265,7 +267,7 @@ class Engine:
             if present is None:
                 self._close_instances(here.pop(name, ()), "the pipeline is no longer assigned here")
             elif present.version != pipeline.version and not present.continues(pipeline):
-                reason = "records take other ways in its new version"
+                reason = "the pipeline's new version has different stages or edges"
                 self._close_instances(here.pop(name, ()), reason)
         for name, pipeline in table.pipelines.items():
             if pipeline is not old.pipelines.get(name):
@@ -275,7 +277,7 @@ class Engine:
         self._links.rehello()
 
     def _update_pipeline(self, pipeline: Pipeline, here: Iterable[InstanceKey]) -> None:
-        """Run what a changed pipeline has for this sidecar; `here` runs already."""
+        """Reconcile the running instances, `here`, with a changed pipeline's assignments."""
         mine = {
             InstanceKey(pipeline.name, instance.stage, instance.index): instance
             for instance in pipeline.instances
@@ -285,7 +287,7 @@ class Engine:
             instance = mine.get(key)
             present = self._runners.get(key) or self._readers.get(key)
             if present is not None and (instance is None or instance.term != present.term):
-                self._close_instance(key, "the instance was assigned anew")
+                self._close_instance(key, "the instance was reassigned")
         for key, instance in mine.items():
             if instance.term <= self._superseded.get(key, -1):
                 continue
@@ -322,13 +324,13 @@ class Engine:
             self._context.starved.pop(part, None)
 
     def _fence(self, key: InstanceKey, newer_term: int) -> None:
-        """A peer knows a newer owner of an instance of ours."""
+        """Close a local instance because a peer knows of a newer owner."""
         part = self._runners.get(key) or self._readers.get(key)
         if part is None or part.term >= newer_term:
             return
         self._superseded[key] = newer_term - 1
         self._context.note(
-            "an instance has a newer owner; it is dropped here",
+            "an instance has a newer owner; stopping it on this sidecar",
             pipeline=key.pipeline,
             stage=key.stage,
             instance=key.number,
@@ -337,7 +339,7 @@ class Engine:
         )
         self._close_instance(key, "the instance has a newer owner")
 
-    # Services and their calls
+    # Services and their calls.
 
     def _service_up(self, event: ServiceUp) -> None:
         self._services[event.service_id] = event
@@ -365,7 +367,7 @@ class Engine:
         if caller is not None:
             caller.failed(event)
 
-    # Links and lanes
+    # Links and lanes.
 
     def _link_down(self, event: events.LinkDown) -> None:
         self._context.drop_bundle(event.link)
@@ -373,7 +375,7 @@ class Engine:
         self._lane_acceptor.on_down(event.link)
 
     def _lane_message(self, link: str, message: LaneMessage) -> None:
-        """Handle a bundle, part by part, in the order that its producer relies on."""
+        """Handle a bundle's parts in the order that its sender relies on."""
         if message.hello is not None:
             self._lane_acceptor.on_hello(link, message.hello)
         if message.hello_ack is not None:
@@ -396,7 +398,7 @@ class Engine:
         for end in message.ends:
             self._lane_acceptor.on_end(link, end)
 
-    # Sources and positions
+    # Sources and positions.
 
     def _source_opened(self, event: events.SourceOpened) -> None:
         if (reader := self._readers.get(event.source)) is not None:
@@ -429,7 +431,7 @@ class Engine:
             reader.committed(partition, commit)
         elif (runner := self._runners.get(partition.instance)) is not None:
             runner.take_commit_mark(partition.commit_mark())
-            self._context.touch(runner)  # it may leave when that was all
+            self._context.touch(runner)  # A leaving instance may have waited only for this.
 
     def _send_barrier(self, instance: InstanceKey, barrier: Barrier) -> None:
         if (reader := self._readers.get(instance)) is not None:
@@ -439,7 +441,7 @@ class Engine:
 
     def _position_refused(self, partition: Partition, newer_term: int) -> None:
         self._context.note(
-            "a partition has a newer owner; it is dropped here",
+            "a partition has a newer owner; stopping it on this sidecar",
             pipeline=partition.key.pipeline,
             stage=partition.key.stage,
             partition=partition.key.partition,
@@ -456,10 +458,10 @@ class Engine:
         known = reader is not None and reader.partitions.get(partition.key.partition) is partition
         return reader if known else None
 
-    # The rest
+    # Limits, spills and shutdown.
 
     def _bounds_changed(self, event: events.BoundsChanged) -> None:
-        """Who waits for room looks again; what is held already stays until it has ended."""
+        """Apply a new byte limit. Records already retained stay until acknowledged."""
         self._context.budget.bytes_max = event.retained_bytes_max
         for part in self._parts():
             self._context.touch(part)
@@ -512,5 +514,5 @@ _HANDLERS: dict[type[Event], _Handler] = {
     events.PositionsFailed: lambda engine, e: engine._commits.on_failed(e.request_id),
     events.StopReading: Engine._stop_reading,
     events.Drain: Engine._drain,
-    events.Tick: lambda engine, e: None,  # `handle` has run the timers
+    events.Tick: lambda engine, e: None,  # `handle` has already run the timers.
 }

@@ -1,1 +1,1 @@
-"""What the engine counts: the ledger of lanes, the counters of stages, what is in memory."""
+"""The engine's accounting: the lane ledger, stage counters and the memory budget."""

@@ -1,22 +1,21 @@
-"""The process's bound: how much may be in custody, and how much was promised to be taken.
+"""The process-wide limit on retained records and granted credit.
 
-Credit is a promise that cannot be taken back, because a sender may use it at any time. The budget
-therefore counts what is held *and* what was promised, and grants come out of what is left. Two
-things may go beyond it, both bounded: the one frame that every lane may always have under way
-(else a full buffer could wait for itself), and outputs of a transform that are larger than its
-inputs.
+Credit cannot be revoked, because a sender may use it at any time. The budget therefore counts both
+what is retained and what was promised, and new grants come out of the remainder. Two bounded
+amounts may exceed it: the one frame that every lane may always have in flight, without which a full
+buffer could deadlock, and transform outputs that are larger than their inputs.
 """
 
 from __future__ import annotations
 
 
 class Budget:
-    """Counts records and bytes that are held or promised.
+    """Counts the records and bytes that are retained or promised as credit.
 
     Args:
-        records_max: Bound of un-ended records.
-        bytes_max: Bound of retained bytes.
-        threshold: Share of a bound above which new credit is halved.
+        records_max: The limit on unacknowledged records.
+        bytes_max: The limit on retained bytes.
+        threshold: The fraction of a limit above which new credit is halved.
     """
 
     def __init__(self, records_max: int, bytes_max: int, threshold: float) -> None:
@@ -30,17 +29,17 @@ class Budget:
 
     @property
     def free_records(self) -> int:
-        """Records that may still be promised."""
+        """The number of records that can still be granted."""
         return self.records_max - self.records - self.promised_records
 
     @property
     def free_bytes(self) -> int:
-        """Bytes that may still be promised."""
+        """The number of bytes that can still be granted."""
         return self.bytes_max - self.bytes - self.promised_bytes
 
     @property
     def tight(self) -> bool:
-        """Above the threshold in either unit."""
+        """Whether records or bytes are above the threshold."""
         return (
             self.free_records < (1 - self.threshold) * self.records_max
             or self.free_bytes < (1 - self.threshold) * self.bytes_max
@@ -48,5 +47,5 @@ class Budget:
 
     @property
     def exhausted(self) -> bool:
-        """Nothing more can be promised."""
+        """Whether no more credit can be granted."""
         return self.free_records <= 0 or self.free_bytes <= 0

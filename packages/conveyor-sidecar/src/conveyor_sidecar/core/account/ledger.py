@@ -1,49 +1,47 @@
-"""The ledger: proof, lane by lane, that what was sent is what was received.
+"""The ledger: verifies for each lane that the records received are the records sent.
 
-What for. Custody (`custody`) loses nothing as long as everybody keeps the rules. The ledger does
-not believe that they do. Both ends of a lane keep an account of the frames that passed, and the
-accounts must agree; where they do not, an edge has lost, invented, doubled or exchanged a record,
-and it is named.
+Retention until acknowledgement (`ack_tracking`) loses nothing as long as every component follows
+the protocol. The ledger does not assume that they do. Both ends of a lane keep an account of its
+frames, and the accounts must agree. If they differ, the edge has lost, invented, duplicated or
+swapped a record, and it is reported.
 
-Why accounts of lanes and not of times. To compare two accounts both ends must mean the same
-records. "Those of the last minute" they never do: frames are under way, are sent again after a
-broken link, are framed anew for another consumer. But on one incarnation of a lane sequence 7 is
-the same frame for ever. So an `Account` says: the frames 1 to n of this lane had so many records
-in all, with this digest; and two accounts are compared at the same n only.
+**Accounts cover sequences, not time windows.** Two ends never mean the same records by "the last
+minute", because frames are in flight, resent after a broken link, or reframed for another consumer.
+Within one incarnation of a lane, however, a sequence number always denotes the same frame. An
+`Account` gives the record count and digest of frames 1 to n, and two accounts are compared only at
+the same n.
 
-Who compares, and when. The consumer says its account whenever it says DONE, and within a second in
-any case, however slow its service is. The producer, which keeps its own at every sequence that its
-consumer may still speak of, compares *before* it believes a DONE. If they agree, all up to n is
-`confirmed`. If they do not, the records are still in the producer's custody: it gives the lane up,
-tells an operator, and sends what it kept on a new one. A lossy path is therefore not only named but
-overcome, as far as anything passes; a record that was received is recognised by the sinks when it
-comes again. None of this needs a router. Heartbeats carry the sums of each edge to the leader, who
-keeps their history (`conveyor audit`).
+**The producer compares before it accepts a DONE.** The consumer sends its account with every DONE,
+and within a second in any case, however slow its service is. The producer keeps its own account for
+every sequence that the consumer may still report. If they agree, everything up to n is `confirmed`.
+If not, the producer still retains the records: it closes the lane, logs the mismatch, and resends
+them on a new lane. A lossy path is thus repaired as well as reported, provided that some frames get
+through, and sinks recognize records that they had already received. No router is involved.
+Heartbeats carry each edge's totals to the leader, which keeps their history (`conveyor audit`).
 
-A frame that vanishes behind all others leaves both accounts in agreement, at different sequences.
-So a producer that has waited for a confirmation for two seconds, though consumers speak each
-second, asks where the lane stands; words on a link keep their order, and what the consumer still
-wants then was lost.
+If the last frames of a lane are lost, both accounts still agree, at different sequences. Consumers
+report every second, so a producer that has waited two seconds for a confirmation asks for the
+lane's state. Messages on a link are ordered, so any frame that the consumer still expects at that
+point was lost.
 
-What cannot be compared is called so, never balanced:
+Records that cannot be compared are reported as such, never as balanced:
 
-* a lane that ends (its consumer died, was moved, forgot) leaves records that nobody confirmed. What
-  is still kept is `returned` and travels again, under a new account; what a slow edge had given up
-  by then is `given_up`, and its end is counted by the stage;
-* DONE without an account, from a peer that keeps none or through something that swallowed it,
-  leaves records `unproven`;
-* a producer that dies takes its accounts with it. Its successor reads again all that was not
-  committed; the leader sees another boot and calls the interval unverified.
+- A lane that ends, because its consumer died, moved or lost its state, leaves unconfirmed records.
+  Those still retained are `returned` and resent under a new account. Those that the edge's
+  slow-consumer policy had already removed are `given_up`, and the stage counts their outcome.
+- A DONE without an account, from a peer that keeps none or over a path that dropped it, leaves
+  records `unproven`.
+- A producer's accounts are lost when it dies. Its successor rereads everything uncommitted, and the
+  leader sees a new boot ID and marks the interval as unverified.
 
-A consumer that begins in the middle of a lane, because it was made anew or because the producer
-sent the missing frames elsewhere meanwhile, takes the producer's word for what lies before, from
-its HELLO. Lanes inside one sidecar hand over the very objects and confirm themselves.
+A consumer can start in the middle of a lane, because it was recreated or because the producer has
+sent the missing frames elsewhere. It then takes the account of the earlier frames from the
+producer's HELLO. Lanes within one sidecar pass the frame objects directly and confirm themselves.
 
-The digest is a CRC-32 over the columns that make up the records' identity and length, carried on
-from frame to frame: both ends see the same bytes, so nothing is worked out per record. The order
-counts: a lane has one, and records that changed places did not arrive as they were sent. It finds
-mistakes, not malice, and does not look into the records; TLS does both. Measured for frames of
-500 records: 9 µs at each end, and 1 µs for a frame of one.
+The digest is a running CRC-32 over the columns that hold the records' IDs and lengths. Both ends
+see the same bytes, so there is no per-record work. It is order-sensitive, because a lane is
+ordered. It detects bugs, not attacks, and does not cover record contents; TLS does both. It takes 9
+µs at each end for a frame of 500 records, and 1 µs for a frame of one.
 """
 
 from __future__ import annotations
@@ -56,12 +54,12 @@ from conveyor_sdk.carrier.frame import Frame
 
 
 class Account(NamedTuple):
-    """What passed on a lane up to a sequence.
+    """The totals of a lane's frames up to a sequence.
 
     Attributes:
-        sequence: The last frame that is counted; 0: none.
-        records: In all frames up to it.
-        digest: Of their identities, in their order.
+        sequence: The last frame counted, or 0 for none.
+        records: The number of records in those frames.
+        digest: The digest of their record IDs, in order.
     """
 
     sequence: int = 0
@@ -69,7 +67,7 @@ class Account(NamedTuple):
     digest: int = 0
 
     def after(self, frame: Frame) -> Account:
-        """The account with the next frame in it."""
+        """Return the account that also includes the next frame."""
         digest = crc32(frame.lengths_column, self.digest)
         digest = crc32(frame.offsets_column, digest)
         digest = crc32(frame.paths_column, digest)
@@ -80,26 +78,27 @@ class Account(NamedTuple):
 
 
 NOTHING = Account()
-"""Where every lane begins."""
+"""The initial account of every lane."""
 
 
 @dataclass(slots=True)
 class EdgeAccount:
-    """What an edge's lanes out of this process come to, in records since it began.
+    """The totals of an edge's outgoing lanes, in records since this process started.
 
-    ``sent = confirmed + returned + given_up + unproven + what is under way``.
+    `sent = confirmed + returned + given_up + unproven + in flight`.
 
     Attributes:
-        sent: Put on lanes; what travels again counts again.
-        confirmed: Accounts of producer and consumer agree on them.
-        returned: On lanes that ended before that; kept, and sent again.
-        given_up: On such lanes, too, but ended by a slow edge: they do not travel again.
-        unproven: Done, though their consumer never gave an account that covers them.
-        missing: Sent and not received, as accounts that disagree say; sent again.
-        surplus: Received and never sent, likewise.
-        disagreements: How often accounts did not agree.
-        problem: The latest disagreement, in words.
-        since_ms: When the first record that is under way was sent; None: there is none.
+        sent: Records sent on lanes, including resends.
+        confirmed: Records on which the producer's and consumer's accounts agree.
+        returned: Records whose lane ended before confirmation; they are retained and resent.
+        given_up: Records whose lane ended before confirmation, and that the slow-consumer policy
+            had removed; they are not resent.
+        unproven: Records that were acknowledged but never covered by a consumer's account.
+        missing: Records sent but not received, according to mismatched accounts; they are resent.
+        surplus: Records received but never sent, according to mismatched accounts.
+        disagreements: The number of mismatches.
+        problem: A description of the latest mismatch.
+        since_ms: When the oldest record in flight was sent, or None if there is none.
     """
 
     sent: int = 0
@@ -114,7 +113,7 @@ class EdgeAccount:
     given_up: int = 0
 
     def add(self, other: EdgeAccount) -> None:
-        """Count another account in."""
+        """Add another account to this one."""
         self.sent += other.sent
         self.confirmed += other.confirmed
         self.returned += other.returned
@@ -132,12 +131,12 @@ class ProducerAccount:
     """The producer's account of one lane.
 
     Args:
-        local: The consumer is in this process and gets the frames themselves.
+        local: Whether the consumer is in this process and gets the frame objects directly.
 
     Attributes:
-        edge: What the lane adds to its edge's account, what is under way apart.
-        last: The account of all that was sent.
-        asked: What was sent when the consumer was asked where the lane stands; None: it was not.
+        edge: The lane's contribution to its edge's account, excluding records in flight.
+        last: The account of all frames sent.
+        asked: The account at the time the consumer was asked for the lane's state, or None.
     """
 
     __slots__ = ("_agreed", "_entries", "_given_up", "_local", "_unproven", "asked", "edge", "last")
@@ -154,20 +153,20 @@ class ProducerAccount:
 
     @property
     def since_ms(self) -> int | None:
-        """When the first frame was sent that is not confirmed; None: all are."""
+        """When the oldest unconfirmed frame was sent, or None if all are confirmed."""
         if self._agreed is self.last:
             return None
         return self._entries[max(self._agreed.sequence + 1, next(iter(self._entries)))][1]
 
     @property
     def total(self) -> EdgeAccount:
-        """What the lane adds to its edge's account at this moment."""
+        """The lane's current contribution to its edge's account."""
         total = EdgeAccount(unproven=self._unproven, since_ms=self.since_ms)
         total.add(self.edge)
         return total
 
     def enter(self, frame: Frame, now_ms: int) -> None:
-        """A frame takes the next sequence."""
+        """Record a frame under the next sequence."""
         self.edge.sent += frame.count
         if self._local:
             self.edge.confirmed += frame.count
@@ -176,17 +175,17 @@ class ProducerAccount:
         self._entries[self.last.sequence] = (self.last, now_ms)
 
     def before(self, first_open: int) -> Account:
-        """The account of all that a consumer need not have seen; older ones are forgotten."""
+        """Return the account of the frames before `first_open`, dropping older entries."""
         entries = self._entries
         while (oldest := next(iter(entries))) < first_open - 1 and len(entries) > 1:
             del entries[oldest]
         return entries[oldest][0]
 
     def compare(self, said: Account) -> str:
-        """Take the consumer's account; return what is wrong with it, if anything."""
+        """Check the consumer's account. Return the mismatch, or an empty string."""
         own, _ = self._entries.get(said.sequence, (None, 0))
         if own is None and said.sequence <= self.last.sequence:
-            return ""  # it has said that more than this is done
+            return ""  # The consumer has already acknowledged later frames.
         if own == said:
             if own.sequence > self._agreed.sequence:
                 self.edge.confirmed += own.records - self._agreed.records
@@ -204,18 +203,25 @@ class ProducerAccount:
 
     def _difference(self, own: Account | None, said: Account) -> str:
         if own is None:
-            return f"{self.last.sequence} frames were sent, and the consumer has {said.sequence}"
+            return f"{self.last.sequence} frames were sent, but the consumer counts {said.sequence}"
         self.edge.missing += max(0, own.records - said.records)
         self.edge.surplus += max(0, said.records - own.records)
         agreed = self._agreed
         sent, received = own.records - agreed.records, said.records - agreed.records
         between = f"in frames {agreed.sequence + 1} to {said.sequence}"
         if sent == received:
-            return f"{between} {sent} records were sent, and as many others received"
+            return (
+                f"{between} {sent} records were sent, and as many were received, but with "
+                "different IDs"
+            )
         return f"{between} {sent} records were sent and {received} received"
 
     def answered(self, next_wanted: int) -> str:
-        """The consumer says which frame it wants next; return what is wrong, if it was asked."""
+        """Check the next sequence that the consumer expects, if it was asked for it.
+
+        Returns:
+            A description of the loss, or an empty string.
+        """
         asked, self.asked = self.asked, None
         if asked is None:
             return ""
@@ -229,17 +235,17 @@ class ProducerAccount:
         return self.edge.problem
 
     def done(self, frame: Frame) -> None:
-        """The consumer says that a frame has ended."""
+        """Note that the consumer has acknowledged a frame."""
         if frame.sequence > self._agreed.sequence and not self._local:
             self._unproven += frame.count
 
     def give_up(self, frame: Frame) -> None:
-        """A frame has ended here, whether or not its consumer will ever confirm it."""
+        """Note that the producer has completed a frame, which may never be confirmed."""
         if frame.sequence > self._agreed.sequence and not self._local:
             self._given_up[frame.sequence] = frame.count
 
     def settle(self) -> None:
-        """What is not done goes elsewhere: nobody will confirm it on this lane."""
+        """Close the account for the unconfirmed frames, which this lane will never confirm."""
         given_up = sum(self._given_up.values())
         self._given_up.clear()
         self.edge.given_up += given_up

@@ -1,4 +1,4 @@
-"""What the engine counts: every way in and every way out of a stage has its own number (R10)."""
+"""The engine's statistics. Every way into and out of a stage has a counter (R10)."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from conveyor_sidecar.core.event_time.watermark import Watermark
 
 @dataclass(slots=True)
 class StageCounters:
-    """Totals of one stage of one pipeline in this process, in records unless said otherwise.
+    """The totals of one stage in this process, in records unless stated otherwise.
 
     Attributes:
-        read: From the source.
-        received: On lanes, repeated frames not counted.
-        called: Handed to the service, retries included.
-        emitted: Given to out-edges; a record for two edges counts twice.
+        read: Read from the source.
+        received: Received on lanes, excluding duplicate frames.
+        called: Passed to the service, including retries.
+        emitted: Emitted to outgoing edges; a record for two edges counts twice.
         written: Accepted by the sink.
-        passed: Inputs of a transform that have outputs.
-        filtered: Inputs of a transform that ended without an output.
-        rejected: Given up after all attempts, or at once; they become dead letters.
-        abandoned: Not worked on, as nobody waits for them any more: their sender has them.
+        passed: Inputs of a transform that produced outputs.
+        filtered: Inputs of a transform that produced no output.
+        rejected: Failed permanently or on their last attempt; they become dead letters.
+        abandoned: Discarded unprocessed because no lane awaits them; their sender retains them.
         dead: Stored as dead letters.
-        dropped: Ended on an out-edge with `slow: drop`.
-        spilled: Put on disk because an out-edge had no room.
-        unrouted: Outputs that no out-edge took.
-        retried: Deliveries that were put off: retries and refusals.
-        duplicates: Recognised at the sink as already written or under way.
-        superseded: Of an older owner of their partition; the newer one reads them again.
-        calls_failed: Calls without a usable answer.
-        calls_late: Those of them that were given up because no answer came in time.
-        credit_wait_ms: Time for which records were ready and no consumer had credit for them.
+        dropped: Dropped by an outgoing edge with `slow: drop`.
+        spilled: Spilled to disk because an outgoing edge was full.
+        unrouted: Outputs that matched no outgoing edge.
+        retried: Deliveries that were postponed, after a failure or a busy response.
+        duplicates: Recognized at the sink as already written or in flight.
+        superseded: From a previous owner of their partition; the new owner rereads them.
+        calls_failed: The number of calls without a usable response.
+        calls_late: The number of those calls that timed out.
+        credit_wait_ms: The time for which records were ready but no consumer had granted credit.
     """
 
     read: int = 0
@@ -57,10 +57,10 @@ class StageCounters:
 
     @property
     def settled(self) -> int:
-        """Received records of which it is known what became of them.
+        """The number of received records whose outcome is known.
 
-        The rest is in the hands of the stage: ``received = settled + OpenRecords.in_hand``, at the
-        end of every turn of the engine.
+        The stage still holds the rest: `received = settled + OpenRecords.in_hand` at the end of
+        every turn of the engine.
         """
         return (
             self.written
@@ -75,24 +75,24 @@ class StageCounters:
 
 @dataclass(slots=True)
 class OpenRecords:
-    """What a stage, or one instance of it, has in its custody at this moment.
+    """A snapshot of the records that a stage, or one of its instances, currently holds.
 
     Attributes:
-        records: Read or received, and not done.
-        bytes: Of their bodies.
-        since_ms: Since when the first of them; None if there is none.
-        uncommitted: Of a source: ended, and their position is not known to be committed.
-        in_hand: Received records that wait for the service or are with it.
-        put_off: Those that wait to be tried again.
-        refused: Those whose dead letter could not be stored yet.
-        calls: To the service, under way.
-        call_since_ms: Since when the first of them.
-        stalled_since_ms: Since when the service is called without one record succeeding.
-        deserted: Instances that have records and no service.
-        released: Source partitions that others may have: they drain, and nothing of them is left.
-            Of other stages the numbers of instances that leave and have nothing under way.
-        unread: Source partitions that their service cannot read at present.
-        problem: Why one of them cannot be read.
+        records: Records read or received, and not yet acknowledged.
+        bytes: The size of their bodies.
+        since_ms: When the oldest of them arrived, or None if there is none.
+        uncommitted: A source's acknowledged records whose position is not known to be committed.
+        in_hand: Received records that are queued for the service or in a call.
+        put_off: Records waiting for a retry.
+        refused: Records whose dead letter could not be stored yet.
+        calls: Service calls in flight.
+        call_since_ms: When the oldest of those calls started.
+        stalled_since_ms: Since when the service has been called without any record succeeding.
+        deserted: The number of instances that have records but no service.
+        released: For a source, the draining partitions that have nothing left and can be
+            reassigned. For other stages, the numbers of leaving instances with nothing in flight.
+        unread: The number of source partitions that the service currently cannot read.
+        problem: Why one of those partitions cannot be read.
     """
 
     records: int = 0
@@ -111,7 +111,7 @@ class OpenRecords:
     stalled_since_ms: int | None = None
 
     def add(self, other: OpenRecords) -> None:
-        """Count another instance's in."""
+        """Add another instance's values to these."""
         self.records += other.records
         self.bytes += other.bytes
         self.since_ms = earliest([self.since_ms, other.since_ms])
@@ -134,32 +134,32 @@ class Backlog:
 
     Attributes:
         records: Their number.
-        since_ms: When the oldest was put on the edge; None if there is none.
+        since_ms: When the oldest was put on the edge, or None if there is none.
     """
 
     records: int = 0
     since_ms: int | None = None
 
     def add(self, records: int, since_ms: int | None) -> None:
-        """Count in records, of which the oldest was put on the edge at `since_ms`."""
+        """Add records, of which the oldest was put on the edge at `since_ms`."""
         if records:
             self.records += records
             self.since_ms = earliest([self.since_ms, since_ms])
 
 
 def earliest(moments: Iterable[int | None]) -> int | None:
-    """The first of the moments that are any."""
+    """Return the earliest time that is not None, or None if there is none."""
     return min([moment for moment in moments if moment is not None], default=None)
 
 
 @dataclass(slots=True)
 class StageWatermark:
-    """How far a stage has come in event time.
+    """A stage's progress in event time.
 
     Attributes:
-        watermark: Of all its instances here together.
-        holder: Of a source: the partition that is waited for; empty: none.
-        quiet_ms: For how long that one has had no record.
+        watermark: The combined watermark of its local instances.
+        holder: For a source, the partition that holds the watermark back, if any.
+        quiet_ms: How long that partition has had no record.
     """
 
     watermark: Watermark
@@ -169,10 +169,10 @@ class StageWatermark:
 
 @dataclass(slots=True)
 class LaneStatistics:
-    """The present of one outgoing lane.
+    """The current state of one outgoing lane.
 
-    `ready` says whether its consumer has accepted it and answers, `set_aside` why that one gets
-    single records only; empty: it gets its share.
+    `ready` means that the consumer has accepted the lane and is responding. `set_aside` is the
+    reason why the consumer is ejected and gets only probe records, or an empty string.
     """
 
     pipeline: str
@@ -189,26 +189,26 @@ class LaneStatistics:
 
 @dataclass(slots=True)
 class EngineStatistics:
-    """A moment of one engine.
+    """A snapshot of one engine.
 
     Attributes:
-        table_revision: Of the table it runs on.
-        now_ms: The moment, on the engine's clock.
-        records: Un-ended records, those ended above a low mark included.
+        table_revision: The revision of its routing table.
+        now_ms: The time of the snapshot on the engine's clock.
+        records: Unacknowledged records, plus acknowledged ones above a low mark.
         bytes: Retained bytes.
-        promised_records: Records that others may still send.
+        promised_records: Unused credit that producers hold, in records.
         promised_bytes: The same in bytes.
         calls: Calls in flight.
-        waiting_records: Received records that wait for a service.
-        uncommitted: Ended records whose position is not committed.
-        dead_letters_pending: Dead letters on their way to the disk.
+        waiting_records: Received records that are queued for a service.
+        uncommitted: Acknowledged records whose position is not committed.
+        dead_letters_pending: Dead letters waiting to be written to disk.
         lanes: The outgoing lanes.
         edges: The ledger, by (pipeline, edge).
-        stages: Counters by (pipeline, stage).
-        open: What is in custody, by (pipeline, stage).
-        watermarks: By (pipeline, stage).
+        stages: The counters, by (pipeline, stage).
+        open: The records held, by (pipeline, stage).
+        watermarks: The watermarks, by (pipeline, stage).
         spills_refused: Why edges cannot spill, by (pipeline, edge).
-        backlogs: By (pipeline, edge).
+        backlogs: The backlogs, by (pipeline, edge).
     """
 
     table_revision: int = 0

@@ -1,1 +1,1 @@
-"""The sending end of an instance: what each edge takes, what waits for it, and how long."""
+"""The sending side of an instance: routing to edges, queueing, and slow consumers."""

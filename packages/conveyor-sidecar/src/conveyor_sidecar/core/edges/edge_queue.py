@@ -1,4 +1,4 @@
-"""Records that wait for a lane."""
+"""The queues of records that are waiting for a lane."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from conveyor_sidecar.core.options import EngineOptions
 
 
 class EdgeQueue:
-    """Tracked frames in the order in which they leave, with their totals.
+    """A FIFO queue of tracked frames, with totals.
 
     Attributes:
-        tracked_frames: What waits.
-        records: Their number.
-        bytes: Of their bodies.
-        since_ms: Since when the first of them waits.
+        tracked_frames: The queued frames.
+        records: The number of their records.
+        bytes: The size of their bodies.
+        since_ms: Since when the first of them has been waiting.
     """
 
     __slots__ = ("bytes", "records", "since_ms", "tracked_frames")
@@ -28,7 +28,7 @@ class EdgeQueue:
         self.since_ms = 0
 
     def append(self, tracked: TrackedFrame, now_ms: int) -> None:
-        """Let a tracked frame wait behind all others."""
+        """Add a frame at the end."""
         if not self.tracked_frames:
             self.since_ms = now_ms
         tracked.since_ms = now_ms
@@ -37,7 +37,7 @@ class EdgeQueue:
         self.bytes += len(tracked.frame.body)
 
     def append_left(self, tracked: TrackedFrame) -> None:
-        """Let a tracked frame go before all others: it has waited before."""
+        """Put a frame that was queued before back at the front."""
         self.tracked_frames.appendleft(tracked)
         self.records += tracked.frame.count
         self.bytes += len(tracked.frame.body)
@@ -48,13 +48,13 @@ class EdgeQueue:
             backlog.add(self.records, self.tracked_frames[0].since_ms)
 
     def cut_first(self, records: int) -> None:
-        """Have the first tracked frame come to so many records; the rest of it waits behind it."""
+        """Split the first frame after `records` records, keeping the rest next in line."""
         self.tracked_frames.extendleft(
             reversed(cut_tracked(self.tracked_frames.popleft(), records))
         )
 
     def pop(self) -> TrackedFrame:
-        """Take the first."""
+        """Remove and return the first frame."""
         tracked = self.tracked_frames.popleft()
         self.records -= tracked.frame.count
         self.bytes -= len(tracked.frame.body)
@@ -62,18 +62,18 @@ class EdgeQueue:
 
 
 class EdgeQueues(defaultdict[int, EdgeQueue]):
-    """The lines of one edge: one for all its consumers, or one for each."""
+    """The queues of one edge: one shared by all consumers, or one per consumer."""
 
     def __init__(self) -> None:
         super().__init__(EdgeQueue)
 
     @property
     def occupied(self) -> bool:
-        """Anything waits."""
+        """Whether any frame is queued."""
         return any(line.tracked_frames for line in self.values())
 
     def take_all(self) -> list[TrackedFrame]:
-        """Take everything, line by line."""
+        """Remove and return all frames, queue by queue."""
         tracked_frames: list[TrackedFrame] = []
         for line in self.values():
             while line.tracked_frames:
@@ -81,7 +81,7 @@ class EdgeQueues(defaultdict[int, EdgeQueue]):
         return tracked_frames
 
     def full(self, options: EngineOptions, share: float = 1) -> bool:
-        """Whether they hold this share of what may wait for an edge in memory."""
+        """Return whether the queues hold this fraction of an edge's in-memory limit."""
         records = size = 0
         for line in self.values():
             records += line.records

@@ -1,15 +1,15 @@
-"""The sending end of an edge: records that wait for a lane, and the lanes.
+"""The sending end of an edge: its queued records and its lanes.
 
-Records wait per edge and not per lane, so that whichever instance has credit gets the next ones; on
-an ordered edge they wait per consuming instance, because their turns decide (`order`). What waits
-is merged into frames up to the limits of a frame; a frame that is not full leaves at once on an
-idle lane and lingers on a busy one.
+Records are queued per edge and not per lane, so that whichever instance has credit gets the next
+ones. On an ordered edge they are queued per consumer instance, because their turns determine the
+instance (`order`). Queued records are merged into frames up to the frame limits. A partial frame is
+sent immediately on an idle lane and lingers on a busy one.
 
-When a consumer is gone (the table moved it, its process lost its memory, its link cannot be
-resumed while another instance can take over), what its lane kept returns to the head of the
-queue, with the same lineage. On an ordered edge nothing is left out, and keys move only when the
-number of consumers changes or one is broken (`key_routing`). Records of a key that has moved wait
-until the earlier ones are acknowledged where they were sent.
+A consumer is gone when the table has moved it, its process has lost its state, or its link cannot
+be resumed and another instance can take over. The records retained on its lane then return to the
+head of the queue with the same record IDs. On an ordered edge no record is skipped, and keys move
+only when the number of consumers changes or one is broken (`key_routing`). Records of a moved key
+wait until that key's earlier records are acknowledged by their original consumer.
 """
 
 from __future__ import annotations
@@ -45,38 +45,38 @@ from conveyor_sidecar.core.timers import Timer
 
 _ANYONE = -1
 _ANOTHER = -2
-"""The queue of records that an instance has given back."""
+"""The queue of records that an instance has returned after a failure."""
 
 
 class LaneTransport(Protocol):
-    """What a sender needs of the links (`links.Links`)."""
+    """The part of `links.Links` that a sender uses."""
 
     def attach(self, lane: LaneProducer, sender: EdgeSender, later: bool = False) -> None:
-        """Open the lane as soon as its link stands; `later`: after a wait."""
+        """Open the lane once its link is up; with `later`, only after a delay."""
         ...
 
     def detach(self, lane: LaneProducer, reason: str) -> None:
-        """Give the lane up."""
+        """Close the lane."""
         ...
 
     def link_of(self, lane: LaneProducer) -> str:
-        """The link that an accepted lane is on."""
+        """Return the link that carries an accepted lane."""
         ...
 
 
 class EdgeSender:
-    """One edge's sending end at one producing instance.
+    """The sending end of one edge at one producer instance.
 
     Args:
-        context: The engine's.
+        context: The engine's context.
         carrier: The links.
-        owner: Settled when something changes here.
-        edge: The arrow.
-        version: The pipeline's.
-        producer: The instance that sends.
+        owner: The part to settle when this sender changes.
+        edge: The edge.
+        version: The pipeline's version.
+        producer: The sending instance.
         term: Its assignment term.
-        slow_policy: Ends what consumers do not take, where the edge asks for it.
-        overflow: Holds what finds no room, where the edge asks for it.
+        slow_policy: Drops or dead-letters records that wait too long, if the edge is configured to.
+        overflow: Spills records that do not fit in memory, if the edge is configured to.
     """
 
     def __init__(
@@ -115,16 +115,16 @@ class EdgeSender:
         self._outliers = Outliers()
         self._keys = KeyRouting(self._outliers, self._say_ejected)
         self._recalls: dict[int, Recall] = {}
-        """By instance; their lanes are paused."""
+        """The recalls in progress, by instance. Their lanes are paused."""
 
     @property
     def empty(self) -> bool:
-        """Nothing waits and nothing is kept."""
+        """Whether no records are queued or retained."""
         return not self._waiting and not any(lane.retained for lane in self.lanes.values())
 
     @property
     def set_aside(self) -> Mapping[int, str]:
-        """Consumers that get single records only, by instance, each with the reason."""
+        """The ejected consumers, which get only probe records, with the reasons."""
         return self._outliers.set_aside
 
     @property
@@ -134,21 +134,21 @@ class EdgeSender:
 
     @property
     def blocked(self) -> bool:
-        """So much waits that the stage should make no more of it."""
+        """Whether the queues are so full that the stage must stop producing."""
         if self._overflow is not None:
             return self._overflow.blocked
         full = self._queues.full(self._context.options)
         return full and (self._slow_policy is None or self._slow_policy.blocks)
 
     def go_on_in(self, version: int) -> None:
-        """The pipeline has another version, and its lanes go on in it."""
+        """Carry the lanes over to a new version of the pipeline."""
         self._version = version
         for lane in self.lanes.values():
             if lane.name.version != version:
                 lane.name = replace(lane.name, version=version)
 
     def update(self, consumers: Sequence[Instance]) -> None:
-        """Have one lane to each of `consumers`; what was kept for others is sent to these."""
+        """Keep one lane to each of `consumers`, and requeue the records of other lanes."""
         wanted = {instance.index: instance for instance in consumers}
         returned: list[TrackedFrame] = []
         for index, lane in list(self.lanes.items()):
@@ -164,7 +164,7 @@ class EdgeSender:
         self._context.touch(self._owner)
 
     def add(self, tracked: TrackedFrame) -> None:
-        """Send these records; they are counted as retained from now on."""
+        """Queue records for sending; from now on they count as retained."""
         self._context.budget.bytes += len(tracked.frame.body)
         self._context.touch(self._owner)
         if self._overflow is not None and self._overflow.takes(self._queues):
@@ -184,7 +184,7 @@ class EdgeSender:
                 self._queues[index].append(waiting, self._context.now_ms)
 
     def raise_stable(self, origin: Origin, below: int) -> None:
-        """Have the consumers know that everything of `origin` below `below` has ended."""
+        """Tell the consumers that all records of `origin` below `below` are acknowledged."""
         place = (origin.stage, origin.partition, origin.replay_id)
         known, mark = self._stable.get(place, (origin, -1))
         if known.term > origin.term or (known == origin and mark >= below):
@@ -206,7 +206,7 @@ class EdgeSender:
                     self._send_mark(lane, mark)
 
     def send_barrier(self, barrier: Barrier) -> None:
-        """Hold a barrier until the consumers that can be reached have sent it back."""
+        """Hold a barrier until all reachable consumers have sent it back."""
         for lane in self.lanes.values():
             if lane.ready and not lane.consumer_is_old:
                 number = next(self._context.numbers)
@@ -219,7 +219,7 @@ class EdgeSender:
         bundle.commit_marks.append(LaneCommitMark(lane.number, mark))
 
     def pump(self) -> None:
-        """Send what may be sent."""
+        """Send as many queued records as credit and ordering allow."""
         for lane in self.lanes.values():
             if lane.expired and lane.retained:
                 self._reclaim(lane)
@@ -246,7 +246,7 @@ class EdgeSender:
         self._starved_since_ms = self._context.now_ms if starved else None
 
     def lane_at_once(self, frame: Frame) -> LaneProducer | None:
-        """The lane on which a record leaves alone if it is added now; None: in doubt."""
+        """Predict the lane on which a single new record is sent now; None if uncertain."""
         context, lanes = self._context, self.lanes
         if (
             self.ordered
@@ -270,7 +270,7 @@ class EdgeSender:
         return found if due <= context.now_ms else None
 
     def _refill(self, overflow: Overflow) -> bool:
-        """Let what waits elsewhere come nearer, as far as there is room; return whether any did."""
+        """Move records from the overflow to the queues. Return whether any moved."""
         moved = False
         while (tracked := overflow.take(self._queues)) is not None:
             self._enqueue(tracked)
@@ -279,7 +279,7 @@ class EdgeSender:
         return moved
 
     def count_into(self, backlog: Backlog) -> None:
-        """Add the records that are not acknowledged yet to a backlog."""
+        """Add the unacknowledged records to a backlog."""
         for queue in self._queues.values():
             queue.count_into(backlog)
         if self._overflow is not None:
@@ -293,18 +293,18 @@ class EdgeSender:
                 backlog.add(lane.outstanding_records - settled, oldest)
 
     def account_waiting(self) -> None:
-        """Count the time since when nobody had credit for what waits here."""
+        """Add the time spent waiting for credit to the stage's counter."""
         if self._starved_since_ms is not None:
             now_ms = self._context.now_ms
             self._counters.credit_wait_ms += now_ms - self._starved_since_ms
             self._starved_since_ms = now_ms
 
     def done(self, lane: LaneProducer, done: Done) -> None:
-        """Frames of a lane have ended."""
+        """Handle a consumer's acknowledgement of frames."""
         given_back = lane.given_back
         tracked_frames = lane.take_done(done, in_order=self.ordered)
         given_back -= lane.given_back
-        # What a lane says while it is resumed is no news.
+        # An acknowledgement repeated while a lane resumes does not show that it has caught up.
         if self._slow_policy is not None and lane.ready and not self._waiting:
             self._slow_policy.caught_up()
         if len(self.lanes) > 1:
@@ -318,13 +318,13 @@ class EdgeSender:
             return
         for tracked in tracked_frames:
             self._forget(tracked)
-        # Returned records are not acknowledged with their frames: others keep waiting for them.
+        # Returned records are not acknowledged with their frames, so others still wait for them.
         if self.ordered and lane.target.index not in self._recalls:
             self._rebalance_gate.over(tracked_frames)
         self._context.touch(self._owner)
 
     def given_back(self, lane: LaneProducer, nack: Nack) -> None:
-        """Records have failed at their consumer: another one gets them, if there is any."""
+        """Handle a nack: requeue the failed records for another consumer, if there is one."""
         tracked = lane.take_nack(nack)
         if tracked is None:
             return
@@ -341,14 +341,14 @@ class EdgeSender:
             self._say_ejected(index, nack.reason)
 
     def granted(self) -> None:
-        """A lane may send more."""
+        """Note that a lane has received more credit."""
         self._context.touch(self._owner)
 
     def accepted(self, lane: LaneProducer, next_wanted: int) -> None:
-        """The lane stands: send again what the consumer does not hold."""
+        """Handle a lane's acceptance by resending the frames that the consumer lacks."""
         missing = lane.to_resend(next_wanted)
         if missing is None:
-            self.replace(lane, "the consumer has forgotten frames of it")
+            self.replace(lane, "the consumer has lost frames of this lane")
             return
         lane.ready = True
         lane.expired = False
@@ -360,7 +360,7 @@ class EdgeSender:
         self._context.touch(self._owner)
 
     def replace(self, lane: LaneProducer, reason: str, later: bool = False) -> None:
-        """Begin a newer incarnation of a lane whose consumer has no true memory of it."""
+        """Replace a lane with a new incarnation, because the consumer's state is invalid."""
         target = lane.target
         returned = self._retire(lane, reason)
         self._open(target, later)
@@ -368,12 +368,12 @@ class EdgeSender:
         self._context.touch(self._owner)
 
     def expired(self, lane: LaneProducer) -> None:
-        """The lane's link has been down for too long."""
+        """Note that a lane's link has been down for too long."""
         lane.expired = True
         self._context.touch(self._owner)
 
     def close(self, reason: str) -> None:
-        """Give up all lanes and all records: the instance is gone."""
+        """Close all lanes and discard all records, because the instance is gone."""
         tracked_frames: list[TrackedFrame] = []
         for lane in list(self.lanes.values()):
             tracked_frames += self._retire(lane, reason)
@@ -411,7 +411,7 @@ class EdgeSender:
         return tracked_frames
 
     def _take_back(self, lane: LaneProducer) -> list[TrackedFrame]:
-        """Take what a lane keeps, without the records that its consumer has ended."""
+        """Take a lane's retained records, except those that its consumer acknowledged."""
         ended, tracked_frames = lane.elsewhere, lane.take_retained()
         if self.ordered:
             self._rebalance_gate.over(tracked_frames)
@@ -433,13 +433,13 @@ class EdgeSender:
         return returned
 
     def _reclaim(self, lane: LaneProducer) -> None:
-        """Send elsewhere what an unreachable consumer has not ended, if there is an elsewhere."""
+        """Reroute an unreachable consumer's unacknowledged records, if another is ready."""
         if self.ordered or not any(other.ready for other in self.lanes.values()):
             return
         self._return(self._take_back(lane))
 
     def _relieve(self, slow_policy: SlowConsumerPolicy) -> None:
-        """End what no consumer takes, and look again when more of it is too old."""
+        """Apply the slow-consumer policy, and schedule its next check."""
         tracked_frames = slow_policy.take(self.lanes.values(), self._queues)
         for tracked in tracked_frames:
             slow_policy.end(tracked)
@@ -451,7 +451,7 @@ class EdgeSender:
     def _send_again(self, returned: list[TrackedFrame]) -> None:
         """Queue the records of closed lanes, ahead of all others."""
         gate = self._rebalance_gate
-        # A closed gate may wait for a recall that has ended with its lane.
+        # A closed gate may be waiting for a recall that ended with its lane.
         if self.ordered and (self._keys.refresh(self.lanes, self._context.now_ms) or gate.closed):
             self._reroute(returned)
         else:
@@ -476,7 +476,7 @@ class EdgeSender:
         return self._keys.probe(index, heads)
 
     def _reroute(self, returned: list[TrackedFrame]) -> None:
-        """Queue `returned`, and then all that waits, by the present routes."""
+        """Requeue `returned`, followed by all queued records, under the current routes."""
         assert self.ordered
         self._return(returned + self._queues.take_all())
         in_flight = {index: [*lane.retained.values()] for index, lane in self.lanes.items()}
@@ -496,7 +496,7 @@ class EdgeSender:
         )
 
     def _return(self, tracked_frames: Iterable[TrackedFrame]) -> None:
-        """Put tracked frames, in their order, at the head of the queues they belong to now."""
+        """Put frames, in order, at the head of the queues that they now belong to."""
         heads: defaultdict[int, list[TrackedFrame]] = defaultdict(list)
         for tracked in tracked_frames:
             if tracked.abandoned and not self.ordered:
@@ -512,7 +512,7 @@ class EdgeSender:
                 queue.append_left(part)
 
     def _by_consumer(self, tracked: TrackedFrame) -> list[tuple[int, TrackedFrame]]:
-        """On an ordered edge cut a tracked frame by consuming instance."""
+        """Split a frame by consumer instance if the edge is ordered."""
         if not self.ordered or not self.lanes:
             return [(_ANYONE, tracked)]
         if tracked.tried:
@@ -527,13 +527,14 @@ class EdgeSender:
         return parts
 
     def _choose(self, index: int, tracked: TrackedFrame) -> LaneProducer | None:
-        """The lane that the head of a queue takes: below its credit, with the least outstanding."""
+        """Choose the lane for the head of a queue: the least loaded one that has credit."""
         if index >= 0:
             lane = self.lanes.get(index)
             return None if lane is None or index in self._recalls or not lane.may_send else lane
         if not (tracked.tried or (len(self.lanes) > 1 and self._outliers.set_aside)):
             return least_loaded(self.lanes.values())
-        # A record on trial waits for a lane that is being opened, rather than use up its attempts.
+        # A record on trial waits for a lane that is being opened, rather than using up its
+        # attempts.
         waits = self.ordered
         ready = {
             n: one for n, one in self.lanes.items() if one.ready or (waits and not one.expired)
@@ -543,7 +544,7 @@ class EdgeSender:
         return least_loaded([usable[number] for number in chosen if number not in self._recalls])
 
     def _probe(self) -> None:
-        """Let an instance that was set aside have one record, if it is time."""
+        """Send one record to an ejected instance if its probe is due."""
         queue = self._queues[_ANYONE]
         index = self._outliers.probe(self._context.now_ms) if queue.tracked_frames else None
         lane = None if index is None else self.lanes.get(index)
@@ -584,7 +585,7 @@ class EdgeSender:
             if tracked_frames and (full or frame.attempt != tracked_frames[0].frame.attempt):
                 break
             if tracked_frames and self.ordered and tracked_frames[0].tried:
-                break  # a record on trial travels alone
+                break  # A record on trial is sent alone.
             tracked = queue.pop()
             if tracked.abandoned and not self.ordered:
                 self._forget(tracked)

@@ -1,16 +1,16 @@
-"""Which instance gets a key of an ordered edge, when instances may be broken.
+"""Routes the keys of an ordered edge to instances, working around broken ones.
 
-"Key" stands for the turn of `order`, so it may be a partition. Every key has a home instance. A
-record that its instance returns after a failure (`recall`) gets a *trial* on another instance,
-alone; later records of its key are parked here meanwhile, and then go home as before. So a poison
-record moves no other record.
+"Key" here means the turn defined in `order`, so it may be a partition. Every key has a home
+instance. A record that its instance returns after a failure (`recall`) gets a *trial*: it is sent
+alone to another instance. Later records of its key are parked here until the trial ends, and then
+go to their home instance as before. A poison record therefore moves no other record.
 
-Only a trial that succeeds counts against the instance that failed. After `STRIKES_MAX` of them
-without a success of its own the instance is ejected (`outliers`), and its keys are spread over the
-others. Now and then one key is sent home as a probe; when a record succeeds there, all return.
+Only a successful trial counts against the instance that failed. After `STRIKES_MAX` of them without
+a success of its own, the instance is ejected (`outliers`) and its keys are spread over the others.
+One key is periodically sent to it as a probe; when a record succeeds there, all its keys return.
 
-Routes change in `refresh` only. The sender then queues all waiting records again, and
-`rebalance_gate` holds a key back until its records in flight elsewhere are acknowledged.
+Routes change only in `refresh`. The sender then requeues all waiting records, and `rebalance_gate`
+holds a key back until its records in flight elsewhere are acknowledged.
 """
 
 from __future__ import annotations
@@ -24,15 +24,16 @@ from conveyor_sidecar.core.edges.outliers import Outliers
 from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
 
 PARKED = -3
-"""In the place of an instance: the key waits for a trial."""
+"""A pseudo-instance for keys that are waiting for a trial."""
 STRIKES_MAX = 3
 
 
 class _Trial(PendingAck):
-    """One record that is retried on other instances.
+    """One record that is being retried on other instances.
 
     Attributes:
-        failures: By instance, its error and how many records it had handled until then.
+        failures: For each instance where it failed, the error and how many records that instance
+            had handled by then.
     """
 
     __slots__ = ("_finished", "failures", "turn")
@@ -44,7 +45,7 @@ class _Trial(PendingAck):
         self._finished = finished
 
     def on_end(self) -> None:
-        """The record is acknowledged."""
+        """Finish the trial, because the record is acknowledged."""
         self._finished.append(self)
 
 
@@ -52,11 +53,12 @@ class KeyRouting:
     """The routes of one producer on one ordered edge.
 
     Args:
-        outliers: Knows which instances are ejected, and when they are probed.
-        on_ejected: Called with an instance and its error.
+        outliers: Tracks which instances are ejected and when to probe them.
+        on_ejected: Called with an ejected instance and its error.
 
     Attributes:
-        is_active: A trial is in flight or an instance is ejected, so routes may change at any time.
+        is_active: Whether a trial is in flight or an instance is ejected, so that routes may change
+            at any time.
     """
 
     def __init__(self, outliers: Outliers, on_ejected: Callable[[int, str], None]) -> None:
@@ -69,13 +71,13 @@ class KeyRouting:
         self._trials: dict[int, _Trial] = {}
         self._finished: list[_Trial] = []
         self._probes: dict[int, int] = {}
-        """By ejected instance, the key that it gets."""
+        """The probe key of each ejected instance."""
         self._handled: Counter[int] = Counter()
         self._dead: Counter[int] = Counter()
         self._strikes: Counter[int] = Counter()
 
     def places(self, frame: Frame) -> dict[int, list[int]]:
-        """Return which instances get which records of a frame."""
+        """Return the indexes of a frame's records, by the instance that gets them."""
         if not (self._trials or self._ejected):
             return by_instance(frame, self._indexes)
         places: defaultdict[int, list[int]] = defaultdict(list)
@@ -123,7 +125,7 @@ class KeyRouting:
         return handled
 
     def replaced(self, instance: int) -> None:
-        """Another process may be behind this number: earlier failures do not count against it."""
+        """Clear an instance's failures, because its process may have been replaced."""
         self._handled[instance] += 1
         self._strikes.pop(instance, None)
         self._dead.pop(instance, None)
@@ -131,7 +133,7 @@ class KeyRouting:
     def returned(
         self, instance: int, records: Iterable[tuple[TrackedFrame, str]], now_ms: int
     ) -> list[TrackedFrame]:
-        """Take the records of a recall, and start a trial where the first of a key has failed."""
+        """Take a recall's records, and start a trial for each key whose first one failed."""
         tracked_frames: list[TrackedFrame] = []
         earlier: set[int] = set()
         for tracked, reason in records:
@@ -146,7 +148,7 @@ class KeyRouting:
         return tracked_frames
 
     def probe(self, instance: int, waiting: Iterable[TrackedFrame]) -> bool:
-        """Route one key of these records to its ejected home; False if none of them has it."""
+        """Route a waiting key to its ejected home instance. Return False if there is none."""
         if instance not in self._ejected:
             return False
         for tracked in waiting:
@@ -168,7 +170,7 @@ class KeyRouting:
         return self._healthy[turn % KEY_GROUPS // len(self._indexes) % len(self._healthy)]
 
     def _try_elsewhere(self, tracked: TrackedFrame, turn: int, instance: int, reason: str) -> None:
-        """Mark a record as on trial, which `tracked.tried` does from now on."""
+        """Put a record on trial, which a non-empty `tracked.tried` indicates."""
         if not tracked.tried:
             self.is_active = True
             self._trials[turn] = _Trial(turn, self._finished)
@@ -179,7 +181,7 @@ class KeyRouting:
         self._trials[turn].failures[instance] = reason, self._handled[instance]
 
     def _judge(self, trial: _Trial, instances: Collection[int], now_ms: int) -> None:
-        """A record has succeeded: it counts against instances that have handled none since."""
+        """Count a successful trial against the failed instances with no success since."""
         for instance, (reason, handled) in trial.failures.items():
             if instance not in instances or self._handled[instance] != handled:
                 continue

@@ -1,14 +1,15 @@
-"""What an edge keeps in order, said by the frames themselves.
+"""The ordering of edges, which is encoded in the frames themselves.
 
-An edge keeps no order, that of records with one key, or that of a source partition's records. The
-engine knows one mechanism for both: a frame on an ordered edge carries a number per record, its
-*turn* (the column `key_hashes`), and records with equal turns go to one instance, which handles
-them one after another. On an edge ordered by key the turn is the hash of the key; on one ordered by
-partition it stands for the record's origin. Frames on other edges carry none, so whoever receives a
-frame sees from it alone what it owes the sender.
+An edge is unordered, ordered by key, or ordered by source partition. One mechanism implements both
+orders. A frame on an ordered edge carries a number for each record, its *turn* (the `key_hashes`
+column). Records with the same turn go to one instance, which processes them sequentially. The turn
+is the key's hash on an edge ordered by key, and is derived from the record's origin on an edge
+ordered by partition. Frames on unordered edges have no turns, so a receiver can tell from the frame
+alone which order it must preserve.
 
-The order is that in which the producing instance emitted the records. That of a source therefore
-reaches a sink over ordered edges only, and an order by partition only over edges that keep it.
+The preserved order is the one in which the producer instance emitted the records. A source's order
+therefore reaches a sink only over ordered edges, and partition order only over edges that preserve
+it.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ from conveyor_sidecar.core.events import Failure, FailureKind, Outputs
 from conveyor_sidecar.core.table import Order
 
 KEY_GROUPS = 65_536
-"""Into how many groups turns fall; a group goes to one instance, and there may be a thousand."""
+"""The number of groups that turns fall into. Each goes to one of up to a thousand instances."""
 
 
 def in_order(frame: Frame, order: Order) -> Frame:
-    """Return the frame as it travels on an edge that keeps `order`."""
+    """Return the frame with the turns that an edge with this `order` requires."""
     if order is Order.PARTITION:
         turns = [turn_of(origin) for origin in frame.origins]
         if len(turns) == 1:
@@ -42,7 +43,7 @@ def in_order(frame: Frame, order: Order) -> Frame:
 
 
 def by_instance(frame: Frame, indexes: Sequence[int]) -> dict[int, list[int]]:
-    """Return which of the instances `indexes`, ascending, get which of the frame's records."""
+    """Assign a frame's records to the instances `indexes`, which must be ascending."""
     places: defaultdict[int, list[int]] = defaultdict(list)
     for place, turn in enumerate(frame.key_hashes or ()):
         places[indexes[turn % KEY_GROUPS % len(indexes)]].append(place)
@@ -50,15 +51,15 @@ def by_instance(frame: Frame, indexes: Sequence[int]) -> dict[int, list[int]]:
 
 
 def overtakers(frame: Frame, failures: Sequence[Failure], last_attempt: bool) -> set[int]:
-    """Return the places of records that a call handled before an earlier one of their turn.
+    """Return the indexes of records that follow a failed record of the same turn.
 
-    The earlier one failed and is delivered again; so are these, after it. Otherwise the older
-    record would have the last word, wherever the newer one has taken effect already.
+    The failed record will be redelivered, so these are redelivered after it. Otherwise the older
+    record would overwrite the effect of a newer one.
 
     Args:
         frame: The records of the call.
-        failures: Those that failed.
-        last_attempt: A record that asks for another delivery gets none.
+        failures: The records that failed.
+        last_attempt: Whether a record that asks for a retry has no attempts left.
     """
     turns = frame.key_hashes
     if turns is None or not failures:
@@ -75,7 +76,7 @@ def overtakers(frame: Frame, failures: Sequence[Failure], last_attempt: bool) ->
 
 
 def without_records(outputs: Outputs, parents: set[int]) -> Outputs:
-    """Return the outputs but those that come from the inputs at `parents`."""
+    """Return the outputs except those derived from the inputs at `parents`."""
     kept = [place for place, parent in enumerate(outputs.parents) if parent not in parents]
     if len(kept) == len(outputs.parents):
         return outputs
@@ -100,13 +101,13 @@ def without_records(outputs: Outputs, parents: set[int]) -> Outputs:
 
 
 def turn_of(origin: Origin) -> int:
-    """Return the turn of a partition's records; it is the same under every owner."""
+    """Return the turn of a partition's records, which is the same for every owner."""
     return _turn(f"{origin.stage}/{origin.replay_id}/", origin.partition)
 
 
 @lru_cache(maxsize=4_096)
 def _turn(source: str, partition: str) -> int:
-    """Numbered partitions follow each other, so that they spread evenly over the instances."""
+    """Give numbered partitions consecutive turns, so that they spread evenly."""
     if partition.isdecimal() and len(partition) < 10:
         return key_hash(source.encode()) // 2 + int(partition)
     return key_hash(f"{source}{partition}".encode())

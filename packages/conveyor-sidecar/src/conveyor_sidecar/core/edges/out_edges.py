@@ -1,8 +1,9 @@
-"""The sending end of an instance: its out-edges together.
+"""The outgoing edges of an instance.
 
-A frame of new records goes to every edge that takes it: DONE for what it came from waits for all
-of them (fan-out). Records above the limit never travel; they become dead letters of the stage that
-made them. Records that no edge takes have ended, and are counted.
+New records go to every edge that selects them (fan-out), and their input is acknowledged only after
+all those edges have acknowledged them. Records above the size limit are never sent; they become
+dead letters of the stage that produced them. Records that match no edge are acknowledged and
+counted.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from conveyor_sidecar.core.table import Edge, Order, Pipeline, Slow
 
 
 class OutEdgeOwner(DeadLetterOwner, Protocol):
-    """Whose out-edges these are."""
+    """The instance that owns the outgoing edges."""
 
     def settle(self) -> None:
         """See `callbacks.Part`."""
@@ -37,12 +38,12 @@ class OutEdgeOwner(DeadLetterOwner, Protocol):
 
 
 class OutEdges:
-    """The out-edges of one instance.
+    """The outgoing edges of one instance.
 
     Args:
-        context: The engine's.
+        context: The engine's context.
         carrier: The links.
-        letters: Dead letters on their way to the disk.
+        letters: The dead letters waiting to be stored.
         owner: The instance.
     """
 
@@ -63,12 +64,12 @@ class OutEdges:
 
     @property
     def empty(self) -> bool:
-        """Nothing waits and nothing is kept."""
+        """Whether no records are queued or retained."""
         return all(sender.empty for sender in self._senders)
 
     @property
     def blocked(self) -> bool:
-        """So much waits that the stage should make no more of it."""
+        """Whether any edge is so full that the stage must stop producing."""
         for sender in self._senders:  # noqa: SIM110 - see `TrackedFrame.abandoned`
             if sender.blocked:
                 return True
@@ -80,7 +81,7 @@ class OutEdges:
         return [lane for sender in self._senders for lane in sender.lanes.values()]
 
     def update(self, pipeline: Pipeline) -> None:
-        """Have the edges and the consuming instances of this version's table."""
+        """Match the edges and consumer instances to this version of the pipeline."""
         edges = pipeline.edges_from(self._owner.key.stage)
         known = {sender.edge.name: sender for sender in self._senders}
         self._senders = []
@@ -112,17 +113,17 @@ class OutEdges:
         self.consumers = frozenset(edge.consumer for edge in edges)
 
     def close(self, reason: str) -> None:
-        """Give up all that is kept and all lanes."""
+        """Close all lanes and discard the retained records."""
         for sender in self._senders:
             sender.close(reason)
 
     def pump(self) -> None:
-        """Send what may be sent."""
+        """Send as many queued records as possible on each edge."""
         for sender in self._senders:
             sender.pump()
 
     def lane_at_once(self, frame: Frame) -> LaneProducer | None:
-        """The lane on which a new record leaves in this turn, and nothing else; None: in doubt."""
+        """Predict the only lane that a new record takes in this turn; None if uncertain."""
         if len(self._senders) != 1:
             return None
         sender = self._senders[0]
@@ -137,12 +138,12 @@ class OutEdges:
             sender.count_into(backlogs.setdefault(place, Backlog()))
 
     def account_waiting(self) -> None:
-        """Count the time for which records have waited for credit until now."""
+        """Add the time spent waiting for credit to the stage's counter."""
         for sender in self._senders:
             sender.account_waiting()
 
     def raise_stable(self, origin: Origin, below: int) -> None:
-        """Everything of `origin` below `below` has ended: pass it on."""
+        """Tell the consumers that all records of `origin` below `below` are acknowledged."""
         for sender in self._senders:
             sender.raise_stable(origin, below)
 
@@ -157,13 +158,13 @@ class OutEdges:
             sender.send_barrier(barrier)
 
     def send(self, tracked: TrackedFrame, frame: Frame, outputs: Outputs) -> None:
-        """Send what a call made of `tracked`."""
+        """Send the outputs that a call produced from `tracked`."""
         if outputs.traceparent:
             frame = replace(frame, traceparent=outputs.traceparent)
         self.spread(tracked, with_key_hashes(frame, outputs.key_hashes), list(outputs.routes))
 
     def spread(self, tracked: TrackedFrame, frame: Frame, routes: list[str]) -> None:
-        """Send new records, held by what `tracked` holds, to every edge that takes them."""
+        """Send new records, derived from `tracked`, to every edge that selects them."""
         limit = self._context.options.record_bytes_max
         if len(frame.body) > limit and max(frame.lengths) > limit:
             lengths = frame.lengths
@@ -206,16 +207,17 @@ class OutEdges:
 def select_for_edges(
     frame: Frame, routes: Sequence[str], edges: Sequence[Edge]
 ) -> list[tuple[int, Sequence[int] | None]]:
-    """Say which records of a frame each edge takes.
+    """Determine which records of a frame each edge selects.
 
     Args:
         frame: The records.
-        routes: Empty, or for each record the stage it is meant for ("" for every edge that takes
-            it).
-        edges: The out-edges.
+        routes: Either empty, or the target stage of each record, where "" means every matching
+            edge.
+        edges: The outgoing edges.
 
     Returns:
-        For each edge that takes any its place in `edges` and the records' places, None for all.
+        For each edge that selects any records, its index in `edges` and the records' indexes, or
+            None for all of them.
     """
     taken: list[tuple[int, Sequence[int] | None]] = []
     for number, edge in enumerate(edges):
@@ -234,5 +236,5 @@ def select_for_edges(
 
 
 def with_key_hashes(frame: Frame, column: bytes) -> Frame:
-    """Return the frame with a ready column of key hashes, if there is one."""
+    """Return the frame with this key hash column, unless the column is empty."""
     return replace(frame, key_hashes_column=column) if column else frame

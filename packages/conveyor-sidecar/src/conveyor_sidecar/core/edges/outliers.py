@@ -1,10 +1,11 @@
-"""Instances of a stage that fail far more than the others.
+"""Outlier detection: ejects the instances of a stage that fail far more than the others.
 
-A broken instance fails quickly, looks idle and would get most of what there is. So a producer
-counts what each consumer has ended and what it has given back after a failure. One that fails for
-most of what it gets, while others do not, is set aside: it gets a single record now and then, until
-one ends. Never more than `SHARE` of the instances are set aside at once: what fails everywhere has
-another cause, and the others could not carry the load.
+A broken instance fails quickly and looks idle, so load balancing would send it most records. A
+producer therefore counts the records that each consumer has acknowledged or returned after a
+failure. An instance that fails most of its records while the others do not is ejected ("set
+aside"). It then gets an occasional single record as a probe, until one is acknowledged. At most
+`SHARE` of the instances are ejected at once, because a widespread failure has another cause and the
+remaining instances could not carry the load.
 """
 
 from __future__ import annotations
@@ -13,21 +14,21 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 
 HALF_LIFE_MS = 10_000
-"""After it a record counts half."""
+"""The half-life of the counts."""
 RECORDS_MIN = 5
-"""An instance is judged by no fewer records."""
+"""The minimum number of records needed to judge an instance."""
 FAILING = 0.5
-"""An instance that fails for a greater part of its records may be set aside."""
+"""An instance can be ejected only if its failure rate is above this."""
 WORSE = 4
-"""It has to fail so many times as often as half of the others do."""
+"""Its failure rate must also be at least this multiple of the other instances' median."""
 SHARE = 0.5
-"""Of the instances, at most so many are set aside at once."""
+"""The maximum fraction of instances that are ejected at once."""
 PROBE_MIN_MS, PROBE_MAX_MS = 1_000, 30_000
 
 
 @dataclass(slots=True)
 class _Record:
-    """What an instance has done of late, and when it is tried again if it is set aside."""
+    """An instance's recent results, and its next probe if it is ejected."""
 
     ended: float = 0.0
     failed: float = 0.0
@@ -47,38 +48,38 @@ class _Record:
 
 
 class Outliers:
-    """The consumers of one edge, as one producer sees them, by instance number."""
+    """One producer's view of an edge's consumers, by instance number."""
 
     def __init__(self) -> None:
         self._known: dict[int, _Record] = {}
 
     @property
     def set_aside(self) -> dict[int, str]:
-        """Instances that get probes only, each with its latest failure."""
+        """The ejected instances, each with its latest failure."""
         return {index: one.reason for index, one in self._known.items() if one.wait_ms}
 
     def keep_only(self, instances: Collection[int]) -> None:
-        """Forget all others."""
+        """Drop the state of all other instances."""
         self._known = {index: one for index, one in self._known.items() if index in instances}
 
     def replaced(self, instance: int) -> None:
-        """Another process is behind this number: it begins anew."""
+        """Reset an instance whose process was replaced."""
         self._known.pop(instance, None)
 
     def ended(self, instance: int, records: int, now_ms: int) -> None:
-        """An instance has ended so many records; one that was set aside is back."""
+        """Count acknowledged records. This reinstates an ejected instance."""
         known = self._of(instance, now_ms)
         if known.wait_ms:
             known.failed = known.wait_ms = 0
         known.ended += records
 
     def failed(self, instance: int, records: int, reason: str, now_ms: int) -> bool:
-        """An instance has given records back; return whether it is set aside because of that."""
+        """Count records that an instance returned. Return whether that ejects it."""
         known = self._of(instance, now_ms)
         known.failed += records
         known.reason = reason
         if known.wait_ms:
-            if known.probed:  # else it had the record from before
+            if known.probed:  # Otherwise the record was sent before the ejection.
                 known.probed = False
                 known.wait_ms = min(2 * known.wait_ms, PROBE_MAX_MS)
                 known.probe_ms = now_ms + known.wait_ms
@@ -90,7 +91,7 @@ class Outliers:
         return True
 
     def eject(self, instance: int, instances: int, reason: str, now_ms: int) -> bool:
-        """Eject one of so many instances on the evidence of `key_routing`, if `SHARE` allows."""
+        """Eject an instance on the evidence of `key_routing`, if `SHARE` allows it."""
         known = self._of(instance, now_ms)
         if known.wait_ms or len(self.set_aside) + 1 > SHARE * instances:
             return False
@@ -99,7 +100,7 @@ class Outliers:
         return True
 
     def may_have(self, instance: int, present: Iterable[int]) -> bool:
-        """Whether an instance, of those that can be reached, gets records like any other."""
+        """Return whether an instance gets regular traffic, given the reachable instances."""
         known = self._known.get(instance)
         if known is None or not known.wait_ms:
             return True

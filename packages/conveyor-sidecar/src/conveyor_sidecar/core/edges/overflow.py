@@ -1,13 +1,12 @@
-"""Records that wait for their edge on disk, because its consumers are slow (`slow: spill`).
+"""Spills an edge's records to disk while its consumers are slow (`slow: spill`).
 
-What finds no room in an edge's queues waits here, in order, in front of them: new records join at
-the end, the first ones move on when there is room. A frame's worth at a time is written to disk and
-leaves the memory; it is read back when its turn comes near. Custody does not change: whoever sent
-these records upstream keeps them until they are done, so the disk is an overflow of memory and no
-promise rests on it. What it holds is worthless after a restart.
+Records that do not fit in the edge's queues wait here in FIFO order, and move to the queues as room
+appears. They are written to disk one frame at a time, which frees their memory, and are read back
+shortly before they are needed. Spilling acknowledges nothing: the upstream sender still retains
+these records, so no guarantee depends on the disk, and its contents are discarded on restart.
 
-A disk that is full, or an edge that has spilled as much as it may, makes the edge block: nothing is
-dropped. It says so once, and tries again.
+If the disk is full or the edge has reached its spill limit, the edge blocks and drops nothing. It
+logs that once and retries.
 """
 
 from __future__ import annotations
@@ -26,20 +25,20 @@ from conveyor_sidecar.core.table import Edge, InstanceKey
 from conveyor_sidecar.core.timers import Timer
 
 READ_AHEAD = 4
-"""Frames that are read back before there is room for them."""
+"""The number of frames that are read back before there is room for them."""
 
 _NOTHING = Frame(0, b"", b"", b"", b"", b"", (), b"")
 
 
 class _Spilled:
-    """A frame that is on disk, or on its way there or back.
+    """A frame that is on disk, or is being written or read.
 
     Attributes:
-        tracked: Its records; without a frame while they are on disk only.
-        records: How many they are.
-        size: Bytes of their bodies.
-        here: The tracked frame has its frame.
-        asked: It is being read.
+        tracked: Its records; the frame is empty while they are only on disk.
+        records: The number of records.
+        size: The size of their bodies.
+        here: Whether the frame is in memory.
+        asked: Whether a read has been requested.
     """
 
     __slots__ = ("asked", "here", "records", "size", "tracked")
@@ -53,13 +52,13 @@ class _Spilled:
 
 
 class Overflow:
-    """The overflow of one edge at one producing instance.
+    """The overflow of one edge at one producer instance.
 
     Args:
-        context: The engine's.
-        owner: The producer; settled when something has been written or read.
-        edge: The arrow, with the bytes that it may spill.
-        producer: The producer's name, for notes.
+        context: The engine's context.
+        owner: The producer, which is settled after each write or read.
+        edge: The edge, which has the spill limit.
+        producer: The producer's key, for counters and log messages.
     """
 
     def __init__(
@@ -78,12 +77,12 @@ class Overflow:
 
     @property
     def empty(self) -> bool:
-        """Nothing waits here."""
+        """Whether no records are waiting here."""
         return not self._new.tracked_frames and not self._spilled
 
     @property
     def blocked(self) -> bool:
-        """The disk does not take what comes."""
+        """Whether spilling is not keeping up with new records."""
         options = self._context.options
         records, size = self._new.records, self._new.bytes
         if self._writing:
@@ -101,15 +100,15 @@ class Overflow:
             backlog.add(sum([one.records for one in self._spilled.values()]), oldest)
 
     def add(self, tracked: TrackedFrame) -> None:
-        """Let records wait behind all others."""
+        """Add records at the end."""
         self._new.append(tracked, self._context.now_ms)
 
     def takes(self, queues: EdgeQueues) -> bool:
-        """Whether new records come here, because there is no room or others wait."""
+        """Return whether new records must wait here, for lack of room or to keep order."""
         return not self.empty or queues.full(self._context.options, 0.5)
 
     def take(self, queues: EdgeQueues) -> TrackedFrame | None:
-        """Take the first records, if there is room for them; what is on disk is read before."""
+        """Take the first records if the queues have room and the records are in memory."""
         if queues.full(self._context.options, 0.5):
             return None
         for number, first in self._spilled.items():
@@ -121,7 +120,7 @@ class Overflow:
         return self._new.pop() if self._new.tracked_frames else None
 
     def write(self) -> None:
-        """Have a frame's worth of what waits in memory written, unless one is on its way."""
+        """Spill one full frame of the records in memory, unless a write is in progress."""
         options = self._context.options
         new = self._new
         full = new.records >= options.frame_records or new.bytes >= options.frame_bytes
@@ -130,7 +129,7 @@ class Overflow:
         if self._writing or self._rest is not None or not full:
             return
         if self._bytes + options.frame_bytes > self._edge.spill_bytes:
-            self._trouble("it has spilled as much as it may")
+            self._trouble("it has reached its spill limit")
             return
         tracked_frames = [new.pop()]
         records, size = tracked_frames[0].frame.count, len(tracked_frames[0].frame.body)
@@ -149,7 +148,7 @@ class Overflow:
         self._context.emit(SpillFrame(self._writing, tracked.frame))
 
     def answered(self, event: FrameSpilled | SpillFailed | SpilledRead) -> None:
-        """See `context.Spiller`."""
+        """See `callbacks.Spiller`."""
         match event:
             case FrameSpilled(number):
                 self._on_written(number)
@@ -159,7 +158,7 @@ class Overflow:
                 self._on_read(number, frame)
 
     def _on_written(self, number: int) -> None:
-        """A frame is on disk: its memory is free."""
+        """Free the memory of a frame that is now on disk."""
         self._writing = 0
         self._context.spills_refused.pop(self._place, None)
         spilled = self._spilled[number]
@@ -170,7 +169,7 @@ class Overflow:
         self._context.touch(self._owner)
 
     def _on_failed(self, number: int, reason: str) -> None:
-        """The disk did not take a frame: it waits in memory, which may make the edge block."""
+        """Keep a frame in memory after a failed write, which may make the edge block."""
         self._writing = 0
         spilled = self._spilled.pop(number)
         del self._context.spills[number]
@@ -179,7 +178,7 @@ class Overflow:
         self._trouble(reason)
 
     def _on_read(self, number: int, frame: Frame) -> None:
-        """A frame is back."""
+        """Restore a frame that was read back."""
         spilled = self._spilled[number]
         self._context.budget.bytes += spilled.size
         spilled.tracked.frame = frame
@@ -187,7 +186,7 @@ class Overflow:
         self._context.touch(self._owner)
 
     def close(self) -> list[TrackedFrame]:
-        """The producer is gone: return what was here."""
+        """Return all waiting records, because the producer is gone."""
         if self._rest is not None:
             self._rest.cancel()
         self._context.spills_refused.pop(self._place, None)
@@ -199,7 +198,7 @@ class Overflow:
         return tracked_frames
 
     def _drop(self, number: int, spilled: _Spilled) -> None:
-        """The copy on disk is of no more use."""
+        """Delete a frame's copy on disk."""
         del self._spilled[number]
         del self._context.spills[number]
         self._bytes -= spilled.size
@@ -214,11 +213,11 @@ class Overflow:
                 self._context.emit(ReadSpilled(number))
 
     def _trouble(self, reason: str) -> None:
-        """Rest for a while; say why, once until it is over."""
+        """Pause spilling for a while, and log the reason once per episode."""
         if self._place not in self._context.spills_refused:
             self._context.spills_refused[self._place] = reason
             self._context.note(
-                "an edge cannot spill and blocks when its memory is full",
+                "an edge cannot spill to disk and will block when its memory is full",
                 pipeline=self._producer.pipeline,
                 edge=self._edge.name,
                 reason=reason,

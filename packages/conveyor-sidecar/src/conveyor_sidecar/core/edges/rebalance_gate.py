@@ -1,8 +1,8 @@
-"""Records of an ordered edge whose consumer changes although the old one lives on.
+"""Preserves order when keys move away from a consumer that is still alive.
 
-When the number of consumers changes, or one is ejected or recovers (`key_routing`), some turns
-belong to another instance from then on. What was sent of them may still be in flight at the old
-one, so the new one gets nothing until that is acknowledged.
+When the number of consumers changes, or one is ejected or recovers (`key_routing`), some turns move
+to another instance. Their earlier records may still be in flight at the old instance, so the new
+one gets nothing until those are acknowledged.
 """
 
 from __future__ import annotations
@@ -14,18 +14,18 @@ from conveyor_sidecar.core.lanes.ack_tracking import TrackedFrame
 
 
 class RebalanceGate:
-    """Who waits for what was sent to others."""
+    """Tracks which consumers must wait for frames that were sent to others."""
 
     def __init__(self) -> None:
         self._awaited: dict[int, set[TrackedFrame]] = {}
 
     @property
     def closed(self) -> bool:
-        """Whether any consumer waits."""
+        """Whether any consumer is waiting."""
         return bool(self._awaited)
 
     def begin(self, in_flight: Mapping[int, Iterable[TrackedFrame]], routing: KeyRouting) -> None:
-        """Routes have changed: find what each consumer has to wait for, of what the others have."""
+        """After a route change, find the frames in flight that each consumer must await."""
         self._awaited = {}
         for index, tracked_frames in in_flight.items():
             for tracked in tracked_frames:
@@ -34,11 +34,11 @@ class RebalanceGate:
                         self._awaited.setdefault(other, set()).add(tracked)
 
     def waits(self, index: int) -> bool:
-        """Whether the consumer may get nothing yet."""
+        """Return whether a consumer must not be sent records yet."""
         return index in self._awaited
 
     def over(self, tracked_frames: Iterable[TrackedFrame]) -> None:
-        """These have ended, or were taken back."""
+        """Stop waiting for frames that were acknowledged or withdrawn."""
         for index, awaited in list(self._awaited.items()):
             awaited.difference_update(tracked_frames)
             if not awaited:

@@ -1,10 +1,10 @@
-"""Records that a failing consumer of an ordered edge returns to their producer.
+"""Collects the records that a failing consumer of an ordered edge returns.
 
-A record cannot leave its consumer alone: later records of its key would overtake it. So the
-consumer returns it together with everything of that lane that it has not started, and everything
-that still arrives (`stage.nacks`). The producer pauses the lane at the first nack. When every frame
-of the lane is acknowledged, none of its records is in flight, there or downstream, and the returned
-ones can be routed again in their original order.
+A failed record cannot be returned alone, because later records of its key would overtake it. The
+consumer therefore also returns every record of that lane that it has not started, and every record
+that arrives later (`stage.nacks`). The producer pauses the lane at the first nack. Once every frame
+of the lane is acknowledged, none of its records is in flight at the consumer or downstream, and the
+returned records can be rerouted in their original order.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from conveyor_sidecar.core.messages import Nack
 
 
 class Recall:
-    """What the consumer of one paused lane has returned so far.
+    """The records that the consumer of one paused lane has returned so far.
 
     Attributes:
-        frames: By sequence, the frames of which records were returned.
+        frames: The frames with returned records, by sequence.
     """
 
     def __init__(self, budget: Budget) -> None:
         self.frames: dict[int, TrackedFrame] = {}
         self._budget = budget
         self._nacks: dict[int, dict[int, Nack]] = {}
-        """By sequence and place."""
+        """The nacks by sequence and record index."""
 
     def add(self, tracked: TrackedFrame, nack: Nack) -> None:
         """Keep the records that a nack names; `tracked` is the frame that the lane retains."""
@@ -40,7 +40,7 @@ class Recall:
         self._nacks.setdefault(nack.sequence, {}).update(dict.fromkeys(nack.places, nack))
 
     def take(self) -> Iterator[tuple[TrackedFrame, str]]:
-        """Yield the records in their original order: each failed one alone, with its error."""
+        """Yield the records in their original order, each failed one alone with its error."""
         for sequence in sorted(self.frames):
             tracked, nacks = self.frames[sequence], self._nacks[sequence]
             for nack, run in groupby(sorted(nacks), nacks.__getitem__):
@@ -52,9 +52,9 @@ class Recall:
             self._drop(sequence)
 
     def reopen(self, retained: list[TrackedFrame], ended: dict[int, Ranges]) -> None:
-        """The lane closes early: count the returned records of its retained frames as open again.
+        """Mark returned records of retained frames as open, because the lane closes early.
 
-        They are redelivered with their frames. `take` then yields those of earlier frames only.
+        They are redelivered with their frames. `take` then yields only those of earlier frames.
         """
         for tracked in retained:
             sequence = tracked.frame.sequence

@@ -1,16 +1,17 @@
-"""What an edge does with records that its consumers do not take, where it must not block.
+"""Dead-letters or drops an edge's records when its consumers are too slow.
 
-How long a service may work on a call is another question, which `core/stage/calls.py` answers.
+This is separate from the timeout of a service call, which `core/stage/calls.py` enforces.
 
-By default a slow consumer slows its producer, and with it every other branch (`slow: block`). An
-edge may ask for relief instead: records that have been on it for longer than its patience, waiting
-or sent and not done, end there. With `dead-letter` they are dead letters of the stage that should
-have taken them, with `drop` they are gone, and counted. The oldest go first: a consumer that comes
-back sees the present. One that was merely slow may still write what it has; that is the price.
+By default a slow consumer applies backpressure to its producer, and so to every other branch
+(`slow: block`). With another policy, records that have been on the edge longer than its timeout are
+removed, whether they are queued or in flight. `dead-letter` stores them as dead letters of the
+consumer stage; `drop` discards and counts them. The oldest go first, so a consumer that recovers
+gets recent records. The trade-off is that a consumer that was merely slow may still write the
+removed records that it has.
 
-When anything had to end so, the edge is *given up*: from then on it waits `given_up_ms` at most and
-never blocks, so that the others go on at their own pace. It is as patient as before when a consumer
-has caught up. `drop` is no more patient at any time.
+After the first removal the edge has *given up*: it waits at most `given_up_ms` and never blocks, so
+that the other branches run at full speed. The normal timeout applies again once a consumer has
+caught up. `drop` always uses the shorter timeout and never blocks.
 """
 
 from __future__ import annotations
@@ -34,13 +35,13 @@ class Producer(DeadLetterOwner, Part, Protocol):
 
 
 class SlowConsumerPolicy:
-    """Ends what one producer's edge holds for too long.
+    """Removes the records that one producer's edge has held for too long.
 
     Args:
-        context: The engine's.
-        letters: Dead letters on their way to the disk.
-        owner: The producer; settled when something is due.
-        edge: The arrow; `slow` is `DEAD_LETTER` or `DROP`.
+        context: The engine's context.
+        letters: The dead letters waiting to be stored.
+        owner: The producer, which is settled when a record times out.
+        edge: The edge; its `slow` is `DEAD_LETTER` or `DROP`.
     """
 
     def __init__(
@@ -55,11 +56,11 @@ class SlowConsumerPolicy:
 
     @property
     def blocks(self) -> bool:
-        """Whether the edge may hold its producer up at present."""
+        """Whether the edge currently applies backpressure to its producer."""
         return not self._given_up and self._edge.slow is not Slow.DROP
 
     def take(self, lanes: Iterable[LaneProducer], queues: EdgeQueues) -> list[TrackedFrame]:
-        """Take out what must end now: what is too old, and what finds no room if that is needed."""
+        """Remove the records that timed out and, if the edge must not block, any excess."""
         limit = self._context.now_ms - self._timeout_ms
         late = [tracked for lane in lanes for tracked in lane.take_older(limit)]
         for queue in queues.values():
@@ -67,14 +68,14 @@ class SlowConsumerPolicy:
                 late.append(queue.pop())
         if late and not self._given_up:
             self._given_up = True
-            self.close()  # it was set for a longer patience
-            self._say("an edge gives up waiting for its consumer", problem=True)
+            self.close()  # The timer was set for the longer timeout.
+            self._say("an edge timed out waiting for its consumer", problem=True)
         while not self.blocks and queues.full(self._context.options):
             late.append(min([q for q in queues.values() if q.tracked_frames], key=_since_ms).pop())
         return late
 
     def end(self, tracked: TrackedFrame) -> None:
-        """End the records of a tracked frame, unless they have; the caller lets go of it."""
+        """Drop or dead-letter a frame's records unless acknowledged. The caller releases it."""
         if tracked.ended:
             return
         count = tracked.frame.count
@@ -82,20 +83,20 @@ class SlowConsumerPolicy:
             self._context.counters(self._owner.key).dropped += count
             tracked.report(unknown=True)
             return
-        reason = f"stage {self._edge.consumer!r} did not take it in time"
+        reason = f"stage {self._edge.consumer!r} did not accept the record in time"
         failures = tuple([Failure(place, FailureKind.BUSY, reason) for place in range(count)])
         self._letters.add(
             self._owner, tracked.fork(tracked.frame), failures, stage=self._edge.consumer
         )
 
     def caught_up(self) -> None:
-        """A consumer has ended something and nothing waits."""
+        """Note that a consumer has acknowledged records and none are queued."""
         if self._given_up:
             self._given_up = False
             self._say("the consumer of an edge has caught up", problem=False)
 
     def watch(self, lanes: Iterable[LaneProducer], queues: EdgeQueues) -> None:
-        """See to it that the producer settles when the first of these records is too old."""
+        """Schedule the producer to be settled when the oldest of these records times out."""
         if self._timer is not None:
             return
         first = [next(iter(lane.retained.values())) for lane in lanes if lane.retained]
@@ -105,7 +106,7 @@ class SlowConsumerPolicy:
             self._timer = self._context.timers.at(due, self._due)
 
     def close(self) -> None:
-        """Nothing is due any more."""
+        """Cancel the timer."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

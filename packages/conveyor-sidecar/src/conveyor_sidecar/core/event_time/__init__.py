@@ -1,1 +1,1 @@
-"""How far everything is in event time."""
+"""Event time: the watermarks of partitions and instances."""

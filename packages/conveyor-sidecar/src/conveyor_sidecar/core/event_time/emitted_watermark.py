@@ -1,9 +1,9 @@
-"""How far a stage with windows has given out what it makes of them.
+"""The watermark up to which a windowed stage has emitted its results.
 
-Its service says with an answer that all windows which end until some moment are given out. That is
-true for the stages behind it when everything has ended that is under way here at that time: among
-it is what the service gave out in this answer, and in others before. Then no result from before
-that moment can come any more.
+In a response, the service reports that it has emitted all windows that end by some time. That
+becomes true for downstream stages once every record that was in flight here at that moment is
+acknowledged, since those include the outputs of this and earlier responses. After that, no result
+from before that time can arrive.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from conveyor_sidecar.core.lanes.ack_tracking import PendingAck
 
 
 class EmittedWatermark:
-    """Of one instance.
+    """The emitted watermark of one instance.
 
     Attributes:
-        until_us: Windows that end until then have ended in the whole pipeline, in microseconds of
-            Unix time; None: not known.
+        until_us: Windows that end by this time, in Unix microseconds, are acknowledged by the whole
+            pipeline. None if unknown.
     """
 
     def __init__(self) -> None:
@@ -28,16 +28,16 @@ class EmittedWatermark:
 
     @property
     def is_reported(self) -> bool:
-        """Whether the service has said that it has windows; 0 says only that."""
+        """Whether the service has reported that it has windows; a time of 0 means only that."""
         return self._answered_us is not None
 
     def answered(self, until_us: int | None) -> None:
-        """The service has given out all until then; None: it does not say."""
+        """Note the time up to which the service has emitted, or None if not reported."""
         if until_us is not None and (self._answered_us is None or until_us > self._answered_us):
             self._answered_us = until_us
 
     def look(self, under_way: Iterable[PendingAck]) -> None:
-        """Have its last word count when all has ended that is under way."""
+        """Make the latest report take effect once the records in flight are acknowledged."""
         if self._waits or self._answered_us == self.until_us:
             return
         self._waits = True
@@ -47,12 +47,12 @@ class EmittedWatermark:
         word.release()
 
     def reached(self, until_us: int | None) -> None:
-        """What was under way has ended."""
+        """Advance the watermark, because the awaited records are acknowledged."""
         self.until_us, self._waits = until_us, False
 
 
 class _Report(PendingAck):
-    """What a service has said, until it is true for others."""
+    """A service's report that is waiting for the records in flight."""
 
     __slots__ = ("_given_out", "_until_us")
 
@@ -61,5 +61,5 @@ class _Report(PendingAck):
         self._given_out, self._until_us = given_out, until_us
 
     def on_end(self) -> None:
-        """It is."""
+        """Make the report take effect."""
         self._given_out.reached(self._until_us)

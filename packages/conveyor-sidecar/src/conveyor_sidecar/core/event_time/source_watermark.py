@@ -1,10 +1,10 @@
-"""How far the partitions of one source instance are in event time.
+"""Tracks the watermarks of one source instance's partitions.
 
-A source may have thousands of partitions, of which a few have records. So a round asks only those
-of which something was read or has ended, or whose reading has begun or stopped; and those that have
-been quiet for so long that nobody waits for them any more. The others stand by their last word.
+A source may have thousands of partitions of which only a few have records. A round therefore
+updates only partitions that had records read or acknowledged, that started or stopped reading, or
+that have been quiet long enough to become idle. The others keep their last watermark.
 
-While the source has no credit no partition is quiet, because no record could come.
+While the source has no credit, no partition counts as quiet, because no record could arrive.
 """
 
 from __future__ import annotations
@@ -20,24 +20,24 @@ class SourceWatermark:
     """The partitions of one source instance, as the inputs of its watermark.
 
     Attributes:
-        changed: Those that the next round asks.
+        changed: The partitions that the next round updates.
     """
 
     def __init__(self) -> None:
         self.changed: dict[Partition, None] = {}
-        self._quiet: dict[Partition, None] = {}  # in the order in which they fell quiet
+        self._quiet: dict[Partition, None] = {}  # Ordered by when they became quiet.
         self._idle: dict[Partition, None] = {}
         self._blocked = True
         self._able_since_ms = 0
 
     def look(self, inputs: Inputs, policy: WatermarkPolicy, now_ms: int, blocked: bool) -> None:
-        """Let the instance hear what its partitions have new to say.
+        """Update the instance's inputs from the partitions that have changed.
 
         Args:
-            inputs: Of the instance.
-            policy: What is expected of its records.
+            inputs: The instance's inputs.
+            policy: The source's watermark policy.
             now_ms: The time on the engine's clock.
-            blocked: The source has no credit.
+            blocked: Whether the source has no credit.
         """
         if blocked or self._blocked:
             self._able_since_ms = now_ms
@@ -56,7 +56,7 @@ class SourceWatermark:
             self._ask(partition, inputs, policy, now_ms)
 
     def quiet_ms(self, partition: Partition, now_ms: int) -> int:
-        """For how long no record of a partition has come, though one could have."""
+        """Return how long a partition has had no record while it could have sent one."""
         return 0 if self._blocked else partition.clock.quiet_ms(now_ms, self._able_since_ms)
 
     def _ask(

@@ -1,21 +1,22 @@
-"""Watermarks: up to which event time everything has ended.
+"""Watermarks: the event time up to which all records are acknowledged.
 
-A watermark of 12:00 says that no record from before 12:00 is under way any more, and that none is
-expected. It begins where custody begins, at the source: only records that have ended, with all that
-was made of them, move the watermark of their partition (R2 says the same of positions). So a record
-that is processed, tried again or spilled holds the watermarks of all stages, whoever has it, and
-whatever fails. On its way to them a watermark need not keep in step with records: a lost one is
-made good by the next, and a late one says less than it could.
+A watermark of 12:00 means that no record from before 12:00 is in flight and none is expected.
+Watermarks start at the source: a record advances its partition's watermark only once it and all
+records derived from it are acknowledged, as R2 requires of positions. A record that is being
+processed, retried or spilled therefore holds back the watermarks of all stages, wherever it is and
+whatever fails. Watermark messages need no ordering relative to records: the next one replaces a
+lost one, and a late one is merely conservative.
 
-The rules:
+Rules:
 
-* A partition is behind its latest event time by as much as its records may be out of order.
-* An instance has the lowest watermark of its inputs, but never a lower one than it had.
-* An input that is *idle* is not waited for. When it becomes active again it counts with what the
-  instance has already reached: what it brings from before that is late.
-* An input that is *finished* is not waited for either, and nothing comes after it.
-* An input that has not said anything is waited for.
-* Where nobody is left to wait for, the highest counts, so that it does not matter who left first.
+- A partition's watermark is its latest event time minus the allowed out-of-orderness.
+- An instance's watermark is the minimum over its inputs, but it never decreases.
+- An *idle* input is not waited for. When it becomes active again, the instance keeps the watermark
+  it has reached, and older records from that input are late.
+- A *finished* input is not waited for either, and sends no further records.
+- An input that has not reported a watermark is waited for.
+- If no input is active, the maximum applies, so the order in which they went idle or finished does
+  not matter.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from conveyor_sidecar.core.table import WatermarkPolicy
 
 
 class Flow(Enum):
-    """Whether records come."""
+    """Whether an input is producing records."""
 
     ACTIVE = "active"
     IDLE = "idle"
@@ -37,11 +38,12 @@ class Flow(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Watermark:
-    """How far somebody has come in event time.
+    """The event-time progress of a partition or an instance.
 
     Attributes:
-        time_us: Everything before it has ended, in microseconds of Unix time; None: not known.
-        flow: Whether others must wait for it.
+        time_us: All records before this time, in Unix microseconds, are acknowledged. None if
+            unknown.
+        flow: Whether consumers must wait for it.
     """
 
     time_us: int | None = None
@@ -49,18 +51,18 @@ class Watermark:
 
 
 UNKNOWN = Watermark()
-"""Of an input that has not said anything."""
+"""The watermark of an input that has not reported one."""
 
 _NEVER_US = -(2**63)
-"""Before every event time: where an input stands that does not know its own."""
+"""Earlier than every event time; stands in for an unknown watermark."""
 
 
 class PartitionClock:
     """The watermark of one source partition.
 
     Attributes:
-        quiet_since_ms: Since when no record has come, though one could have; None: one is under
-            way, or was when it was looked at last.
+        quiet_since_ms: Since when it has had no record while it could have sent one. None if a
+            record is in flight, or was at the last check.
     """
 
     __slots__ = ("_latest_us", "quiet_since_ms")
@@ -70,7 +72,7 @@ class PartitionClock:
         self.quiet_since_ms: int | None = None
 
     def ended(self, event_time_us: int | None) -> None:
-        """Everything up to a record of this event time has ended."""
+        """Note that all records up to one with this event time are acknowledged."""
         self.quiet_since_ms = None
         if event_time_us is not None:
             latest_us = self._latest_us
@@ -79,13 +81,13 @@ class PartitionClock:
     def look(
         self, policy: WatermarkPolicy, now_ms: int, busy: bool, able_since_ms: int = 0
     ) -> Watermark:
-        """Return the watermark of this moment.
+        """Return the current watermark.
 
         Args:
-            policy: What is expected of the records.
+            policy: The source's watermark policy.
             now_ms: The time on the engine's clock.
-            busy: Records are under way, or could not come even if there were any.
-            able_since_ms: Before then none could come, whatever was seen.
+            busy: Whether records are in flight, or the partition is unable to send any.
+            able_since_ms: The time before which it could not send records.
         """
         if busy:
             self.quiet_since_ms = None
@@ -99,19 +101,19 @@ class PartitionClock:
         )
 
     def quiet_ms(self, now_ms: int, able_since_ms: int = 0) -> int:
-        """For how long no record has come, though one could have."""
+        """Return how long it has had no record while it could have sent one."""
         since_ms = self.quiet_since_ms
         return 0 if since_ms is None else now_ms - max(since_ms, able_since_ms)
 
 
 class Inputs:
-    """What the inputs of an instance have said, and what follows from it.
+    """Combines the watermarks of an instance's inputs.
 
     Attributes:
-        watermark: Of the instance: it never goes back.
-        present: What the inputs come to at this moment, for those who get records from here. It
-            goes back when an input joins that is further behind; each of them has reached a point
-            of its own, and may wait there for the newcomer.
+        watermark: The instance's watermark, which never decreases.
+        present: The current combination of the inputs, which is sent to consumers. It decreases
+            when an input joins that is further behind. Each consumer then holds at its own
+            watermark until the new input catches up.
     """
 
     def __init__(self) -> None:
@@ -124,14 +126,14 @@ class Inputs:
 
     @property
     def leaving(self) -> bool:
-        """Some inputs are no longer there and still count."""
+        """Whether any removed input is still in its grace period."""
         return bool(self._leaving)
 
     def expect(self, names: Collection[Hashable], now_ms: int = 0, grace_ms: int = 0) -> None:
-        """Have exactly these inputs; new ones have not said anything.
+        """Set the expected inputs. New ones start with an unknown watermark.
 
-        Those that are no longer there count for `grace_ms` more: somebody else has their
-        records, and has not said so yet.
+        Removed inputs still count for `grace_ms`, because their new owner may not have reported
+        them yet.
         """
         for name in names:
             self._leaving.pop(name, None)
@@ -142,14 +144,14 @@ class Inputs:
         self.give_up(now_ms)
 
     def give_up(self, now_ms: int) -> None:
-        """Wait no longer for inputs that have left and whose time is over."""
+        """Drop the removed inputs whose grace period has expired."""
         for name in [name for name, until_ms in self._leaving.items() if until_ms <= now_ms]:
             del self._said[name], self._leaving[name]
             self._active.pop(name, None)
             self._changed = True
 
     def hear(self, name: Hashable, said: Watermark) -> None:
-        """An input says how far it is."""
+        """Record an input's watermark."""
         self._said[name] = said
         self._changed = True
         if said.flow is Flow.ACTIVE:
@@ -158,7 +160,7 @@ class Inputs:
             self._active.pop(name, None)
 
     def advance(self) -> Watermark:
-        """Work out the instance's watermark from what was said."""
+        """Recompute and return the instance's watermark."""
         if not self._changed:
             return self.watermark
         self._changed = False
@@ -178,5 +180,5 @@ class Inputs:
 
     @property
     def holder(self) -> Hashable | None:
-        """The input that is waited for: an active one that is not known, or else the lowest."""
+        """The active input that holds the watermark back: an unknown one, or else the lowest."""
         return min(self._active, key=self._active.__getitem__, default=None)

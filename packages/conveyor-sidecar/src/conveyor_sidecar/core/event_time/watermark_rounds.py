@@ -1,22 +1,21 @@
-"""Rounds in which the instances of one engine learn how far they are in event time, and pass it on.
+"""Periodic rounds that compute the watermarks of an engine's instances and send them on.
 
-Watermarks cost nothing where records flow: a partition notes one event time for each batch, and all
-the rest happens here, at most every `watermark_interval_ms`. A round asks those partitions of
-sources that have something new to say (`source_watermark`), works out the watermark of every
-instance from what its inputs have said, and tells it to those lanes that do not know it. One that
-was told on a link that has broken since is told again.
+On the data path a partition only records one event time per batch. All other work happens here, at
+most once per `watermark_interval_ms`. A round updates the source partitions that have changed
+(`source_watermark`), computes each instance's watermark from its inputs, and sends it on the lanes
+that do not have it yet. It is resent if a lane's link has changed.
 
-Which lanes an instance waits for follows from the table: one for each instance that produces for
-it, whether it has been heard of or not. When an instance moves, its last word holds until the next
-owner knows better. When a partition moves to another instance, or an instance is no more, their
-last words hold for `watermark_handover_ms`: by then the new owner has said that it waits for the
-partition. An instance of a source that begins in the place of another does not know what that one
-has given away last, so it is waited for as long. Rounds rest when nothing happens and every source
-is idle.
+The table determines an instance's inputs: one per producer instance, whether or not that has
+reported yet. When an instance moves, its last watermark holds until its new owner reports. When a
+partition moves to another instance, or an instance is removed, the last watermark holds for
+`watermark_handover_ms`; by then the new owner has reported that it waits for the partition. A
+source instance that replaces another cannot know which partitions its predecessor last gave away,
+so it waits for the same time. Rounds pause while there are no events and every source is idle.
 
-A stage with windows has yet to give out what is older than its watermark. So its consumers are told
-how far it has come with that (`given_out`), or they would take it for late. A stage has
-windows if its service hears of the end of input, or once a response has had that field.
+A windowed stage may still emit results that are older than its watermark. Its consumers therefore
+get its emitted watermark (`emitted_watermark`), or they would treat those results as late. A stage
+is windowed if its service handles the end of input, or once a response has reported an emitted
+watermark.
 """
 
 from __future__ import annotations
@@ -35,17 +34,17 @@ from conveyor_sidecar.core.table import InstanceKey, Table
 from conveyor_sidecar.core.timers import Timer
 
 _PREDECESSOR = ""
-"""What an instance had before it came here: unknown, and waited for like what moves away."""
+"""A pseudo-input for the instance's previous owner, which is waited for like a removed input."""
 
 
 class WatermarkRounds:
     """The watermarks of all instances of one engine.
 
     Args:
-        context: The engine's.
-        links: Where its lanes are.
-        lane_acceptor: Whose lanes end here.
-        readers: The engine's sources.
+        context: The engine's context.
+        links: The links of outgoing lanes.
+        lane_acceptor: The incoming lanes.
+        readers: The engine's source instances.
         runners: Its other instances.
     """
 
@@ -69,13 +68,13 @@ class WatermarkRounds:
         self._timer: Timer | None = None
 
     def wake(self) -> None:
-        """Something has happened: there will be a round."""
+        """Schedule a round unless one is pending."""
         if self._timer is None:
             due = self._context.now_ms + self._context.options.watermark_interval_ms
             self._timer = self._context.timers.at(due, self._round)
 
     def hear(self, link: str, said: LaneWatermark) -> None:
-        """A producer says how far it is."""
+        """Record a producer's watermark."""
         lane = self._lane_acceptor.lane(link, said.lane)
         if lane is not None:
             place = lane.name.edge, lane.name.producer.number
@@ -83,7 +82,7 @@ class WatermarkRounds:
             self.wake()
 
     def statistics(self) -> dict[tuple[str, str], StageWatermark]:
-        """How far each stage is here, and for whom its sources wait."""
+        """Return each stage's local watermark, and the partition that holds a source back."""
         stages: dict[tuple[str, str], Inputs] = {}
         for key, inputs in self._inputs.items():
             stages.setdefault(key[:2], Inputs()).hear(key, inputs.watermark)
@@ -134,10 +133,10 @@ class WatermarkRounds:
             del self._context.watermarks[key]
         active = [self._inputs[key].present.flow is Flow.ACTIVE for key in self._readers]
         if any(active) or any(inputs.leaving for inputs in self._inputs.values()):
-            self.wake()  # a source falls idle without a word, and who has left is given up
+            self.wake()  # Idle timeouts and grace periods expire without an event.
 
     def _assign(self, table: Table, reader: Reader, begins: bool) -> None:
-        """Have a source wait for the partitions that the table gives it."""
+        """Set a source's inputs to the partitions that the table assigns to it."""
         inputs = self._inputs[reader.key]
         pipeline = table.pipelines.get(reader.key.pipeline)
         assigned = pipeline.partitions_of(reader.key) if pipeline is not None else {}
@@ -154,7 +153,7 @@ class WatermarkRounds:
     def _tell(
         self, part: Reader | Runner, watermark: Watermark, told: dict[int, tuple[str, Watermark]]
     ) -> None:
-        """Let consumers know, as far as they do not."""
+        """Send a watermark on the lanes that do not have it yet."""
         for lane in part.out_edges.lanes:
             if lane.ready:
                 link = self._links.link_of(lane)
@@ -165,7 +164,7 @@ class WatermarkRounds:
 
 
 def _given_out(runner: Runner, present: Watermark) -> Watermark:
-    """Return how far consumers of a stage with windows may go: not beyond what is to come there."""
+    """Return the watermark for a windowed stage's consumers, held back by pending results."""
     given_out = runner.given_out
     given_out.look(ack for lane in runner.incoming_lanes.lanes for ack in lane.open.values())
     emits_at_end = runner.stage.has_windows and not runner.end_of_input.has_ended
@@ -176,7 +175,7 @@ def _given_out(runner: Runner, present: Watermark) -> Watermark:
 
 
 def _producers(table: Table, consumer: InstanceKey) -> set[Hashable]:
-    """The instances that a consumer gets records from, by edge and number."""
+    """Return a consumer's producer instances as (edge, instance number) pairs."""
     pipeline = table.pipelines[consumer.pipeline]
     return {
         (edge.name, instance.index)
