@@ -47,20 +47,22 @@ class S3Url(NamedTuple):
         """Split a URL, or raise `ValueError`."""
         parts = urlsplit(url)
         if not parts.netloc or "@" in parts.netloc:
-            raise ValueError("a bucket is s3://BUCKET/PREFIX; credentials are no part of it")
+            raise ValueError("invalid bucket URL; use s3://BUCKET/PREFIX, without credentials")
         options = dict(parse_qsl(parts.query, keep_blank_values=True))
         if unknown := options.keys() - {"endpoint", "region"}:
-            raise ValueError(f"a bucket has the options endpoint and region, not {min(unknown)!r}")
+            raise ValueError(
+                f"a bucket URL accepts the options endpoint and region, not {min(unknown)!r}"
+            )
         endpoint, region = options.get("endpoint") or None, options.get("region") or None
         return cls(parts.netloc, parts.path.strip("/"), endpoint, region)
 
 
 class S3Access:
-    """How this process reaches one S3 server. It is thread-safe, and connects to nothing yet.
+    """The endpoint and credentials for one S3 server. Thread-safe, and connects lazily.
 
     Args:
-        endpoint: Overrides the environment and the profile.
-        region: Likewise.
+        endpoint: Overrides the endpoint from the environment and the profile.
+        region: Overrides the region from the environment and the profile.
         profile: Overrides `AWS_PROFILE` and keys in the environment.
 
     Raises:
@@ -83,7 +85,9 @@ class S3Access:
             raise ValueError(f"cannot read the AWS configuration: {error}") from error
         parts = urlsplit(self.endpoint or "https://s3.amazonaws.com")
         if parts.scheme not in {"http", "https"}:
-            raise ValueError(f"the endpoint {self.endpoint!r} is no http:// or https:// address")
+            raise ValueError(
+                f"the endpoint {self.endpoint!r} is not an http:// or https:// address"
+            )
         self.allows_http = parts.scheme == "http"
         self._is_aws = (parts.hostname or "").endswith(_AWS_DOMAINS)
         self._lock = threading.Lock()

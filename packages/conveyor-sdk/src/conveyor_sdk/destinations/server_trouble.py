@@ -1,7 +1,8 @@
-"""Tells a failure of the database from a failure of a record.
+"""Distinguishes failures of the database from failures caused by a record.
 
-A record's own content, such as a constraint violation, uses its attempts and ends in a dead letter.
-Anything that an operator or time can fix is `ServerTrouble`: the record waits.
+A failure caused by a record's content, such as a constraint violation, uses up the record's
+attempts and then dead-letters it. A failure that an operator or time can fix is `ServerTrouble`,
+and the record waits.
 """
 
 from __future__ import annotations
@@ -65,10 +66,10 @@ _SQLITE = frozenset(
 
 
 class ServerTrouble(Busy):
-    """The database has failed, whatever the records contain.
+    """The database has failed for a reason unrelated to the records.
 
     Attributes:
-        is_statement_timeout: Fewer records, or other records, may succeed at once.
+        is_statement_timeout: Whether a smaller or different batch may succeed immediately.
     """
 
     def __init__(
@@ -83,7 +84,7 @@ class IgnoredStatementError(SdkError):
 
 
 def trouble_in(error: BaseException, sqlite_file: object = "SQLite") -> ServerTrouble | None:
-    """Return the trouble behind an exception, however deeply a handler has wrapped it."""
+    """Return the database failure behind an exception, however deeply it is wrapped."""
     psycopg_module = sys.modules.get("psycopg")  # optional; it raises nothing unless imported
     for one in causes(error):
         if isinstance(one, ServerTrouble):
@@ -110,7 +111,7 @@ def causes(error: BaseException) -> Iterator[BaseException]:
 
 
 def postgresql_trouble(error: psycopg.Error) -> ServerTrouble | None:
-    """Return the trouble that an error of psycopg reports; None if a record may be its cause."""
+    """Return the database failure that a psycopg error reports, or None if a record caused it."""
     from psycopg import errors  # noqa: PLC0415 - optional
 
     code = error.sqlstate

@@ -38,20 +38,20 @@ class PurgeUnsupportedError(Exception):
 
 
 Stored = Mapping[StageKey, Counter[str]]
-"""By stage, the number of rows in each table."""
+"""The number of rows in each table, by stage."""
 
 
 def stored_stages(database: Database, pipeline: str, delete: Collection[StageKey] = ()) -> Stored:
-    """Return what a database stores for a pipeline, and delete that of some stages.
+    """Return what a database stores for a pipeline, and delete the rows of some stages.
 
     Args:
-        database: Of a transform or sink.
-        pipeline: `namespace/name`.
-        delete: Stages that no process writes for any more.
+        database: The database of a transform or sink.
+        pipeline: The pipeline, as `namespace/name`.
+        delete: Stages for which no process writes any more.
 
     Raises:
-        PurgeUnsupportedError: The database cannot do it.
-        Busy: It cannot be reached.
+        PurgeUnsupportedError: The database cannot list its stages.
+        Busy: The database is unavailable.
     """
     holder = database.named_by()
     unsupported = f"a {type(database).__name__} cannot be purged; its deduplication records stay"

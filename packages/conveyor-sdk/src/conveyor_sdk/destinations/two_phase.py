@@ -1,24 +1,24 @@
-"""Any target that can prepare rows and commit them later: XA, staged files, a multipart upload.
+"""Exactly-once writes to any target with two-phase commit, such as XA or staged files.
 
-Such a target has no room for the note of which records are written. So the note stands in a
-database beside it:
+Such a target cannot hold deduplication records, so a separate database stores them:
 
-    1. the target prepares the rows of a call under a new token
-    2. the token is committed in the database, with the note to come: this is the decision
-    3. the target commits the token
-    4. the note takes the place of the decision
+1. The target prepares the call's rows under a new token.
+2. The token and the pending deduplication records are committed in the database. This is the
+decision.
+3. The target commits the token.
+4. The deduplication records replace the decision.
 
-Each call first ends what another one has left, be it of a process that was killed: a token that was
-decided is committed, every other one is aborted ("presumed abort"). So no record is said to be
-written before its rows can be seen.
+Each call first completes any unfinished work, including that of a killed process: a decided token
+is committed, and every other token is aborted ("presumed abort"). A record is therefore never
+acknowledged before its rows are visible.
 
-A target may give a token up by a time-out. Where it tells so, the decision is dropped without its
-note, and the records are written when they come again. Where the time is over and it cannot tell,
-records wait for somebody who can (`TwoPhaseDestination.resolve`).
+A target may expire a prepared token. If it reports that, the decision is dropped and the records
+are written when they are redelivered. If the timeout has passed and the target cannot tell, the
+records wait for an operator to call `TwoPhaseDestination.resolve`.
 
-Rules kept: all of that happens under the lock on the target's row of `conveyor_decisions`. Whoever
-has lost the lock cannot decide any more, so a prepared token without a decision never gets one. And
-no note changes between a decision and its end.
+Invariants: every step runs under the lock on the target's row in `conveyor_decisions`. A process
+that has lost the lock cannot decide, so a prepared token without a decision never gets one. No
+deduplication record changes while a decision is open.
 """
 
 from __future__ import annotations
@@ -54,12 +54,12 @@ _log = logging.getLogger("conveyor_sdk.databases.two_phase")
 
 
 class _Decision(NamedTuple):
-    """That the rows of a token count.
+    """The decision to commit a token.
 
     Attributes:
-        token: Of the rows.
-        prepared_s: When the target was given them, in seconds since 1970.
-        notes: What is noted for which stage once they are committed.
+        token: The token of the prepared rows.
+        prepared_s: When the rows were prepared, in seconds of Unix time.
+        notes: The deduplication changes to apply after the commit, by stage.
     """
 
     token: str
@@ -68,7 +68,7 @@ class _Decision(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> _Decision:
-        """Return the decision of its JSON."""
+        """Parse a decision from its stored JSON."""
         token, prepared_s, notes = json.loads(text)
         found = [
             (stage, Changes(gone, [Run(*one) for one in longer], [Run(*one) for one in new]))
@@ -78,52 +78,67 @@ class _Decision(NamedTuple):
 
 
 class TwoPhaseTarget(Protocol):
-    """What you write for a target. Its methods are called in threads, one at a time.
+    """The interface that you implement to connect a system to `TwoPhaseDestination`.
 
-    A token has at most 64 of `a-z`, `0-9` and `-`. An exception from `prepare` counts as the
-    handler's, unless its cause is a lost connection, a timeout, a failing disk or trouble in
-    PostgreSQL or SQLite. Then, as after an exception from another method, the records wait.
+    Its methods are called from worker threads, one at a time. A token has at most 64 characters
+    from `a-z`, `0-9` and `-`.
 
-    A target that may give up what is prepared should have a method `committed(token) -> bool`, too,
-    which tells whether the rows of a token can be seen. It is asked after each `commit`.
+    An exception from `prepare` is treated like an exception from the handler, unless it was caused
+    by a lost connection, a timeout, a disk failure or a failure of PostgreSQL or SQLite. In those
+    cases, and after an exception from any other method, the records wait and are retried.
+
+    If the target can expire prepared rows, also implement `committed(token) -> bool`, which returns
+    whether the token's rows are visible. It is called after each `commit`.
     """
 
     def prepare(self, token: str, rows: Sequence[Any]) -> None:
-        """Store rows so that nobody sees them, and `commit` can succeed after any crash."""
+        """Store the rows invisibly and durably, so that `commit` can succeed after a crash."""
 
     def commit(self, token: str) -> None:
-        """Let the rows of a token be seen; do nothing if they are already."""
+        """Make the token's rows visible. Do nothing if they already are."""
 
     def abort(self, token: str) -> None:
-        """Forget the rows of a token; do nothing if it is not prepared."""
+        """Discard the token's rows. Do nothing if the token is not prepared."""
 
     def prepared(self) -> Iterable[str]:
-        """Return the tokens that are neither committed nor aborted, perhaps with others' too."""
+        """Return the tokens that are neither committed nor aborted. Foreign tokens are ignored."""
 
 
 class PendingRows:
-    """What a handler gets: the rows of its call, which are prepared when it has returned."""
+    """The `db` argument of a sink with a `TwoPhaseDestination`."""
 
     def __init__(self) -> None:
         self.rows: list[Any] = []
 
     def write(self, row: Any) -> None:
-        """Add a row: whatever the target's `prepare` takes."""
+        """Add a row. It is passed to the target's `prepare` after the handler returns."""
         self.rows.append(row)
 
 
 class TwoPhaseDestination(Database):
-    """A target that commits in two phases. Sinks get `PendingRows`; their calls take turns.
+    """Writes exactly once to any system that supports two-phase commit.
+
+    ```python
+    ledger = TwoPhaseDestination("ledger", MyTarget(), SqliteDatabase("decisions.db"))
+
+
+    @sink(destination=ledger)
+    def save(entry: dict, db: PendingRows) -> None:
+        db.write(entry)
+    ```
+
+    Calls to one target are serialized.
 
     Args:
-        name: Of the target among those that have their decisions in the same database.
-        target: See `TwoPhaseTarget`.
-        decisions: Shared by all instances of the sink. Without it nobody knows what is written.
-        prepared_timeout: After so long the target gives up what is prepared, such as `"24h"`; None:
-            never. An exactly-once pipeline needs more than its `maxOutage`.
+        name: A name for the target, unique among the targets that share `decisions`.
+        target: Your implementation of `TwoPhaseTarget`.
+        decisions: The database for commit decisions and deduplication records. All instances of the
+            sink must share it. If it is lost, records can be written twice.
+        prepared_timeout: How long the target keeps prepared rows, such as `"24h"`, or None if it
+            keeps them indefinitely. In an exactly-once pipeline it must exceed `maxOutage`.
 
     Raises:
-        DefinitionError: One of them is not what it has to be.
+        DefinitionError: An argument is invalid.
     """
 
     keeps_answers = False
@@ -151,8 +166,8 @@ class TwoPhaseDestination(Database):
                 kept = max(microseconds(prepared_timeout), 1_000)  # routers count milliseconds
             except (TypeError, ValueError) as error:
                 raise DefinitionError(
-                    f"prepared_timeout of {name} is a duration above 0, such as '24h';"
-                    f" not {prepared_timeout!r}"
+                    f"prepared_timeout of {name} must be a positive duration such as '24h', not "
+                    f"{prepared_timeout!r}"
                 ) from error
             self.prepared_timeout = timedelta(microseconds=kept)
         self._name = name
@@ -163,7 +178,7 @@ class TwoPhaseDestination(Database):
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
-        """See `Database`."""
+        """Collect rows in memory, then prepare and commit them when the block ends."""
         with self._turn() as (notes, prefix):
             transaction = TwoPhaseTransaction(notes)
             yield transaction
@@ -177,22 +192,28 @@ class TwoPhaseDestination(Database):
                 for stage, changes in transaction.changed:
                     notes.record(stage, changes)
         if rows:
-            # A turn begins with the commit, be it this one or that of another process.
+            # Taking the lock commits the open decision, unless another process has done so.
             with self._waiting("its rows cannot be committed"), self._turn() as (notes, _):
                 is_written = transaction.is_noted(notes)
             if not is_written:
-                raise Busy(f"target {self._name} has given up prepared rows", after=1)
+                raise Busy(
+                    f"target {self._name} has expired prepared rows; the records will be retried",
+                    after=1,
+                )
 
     def resolve(self, token: str, *, committed: bool) -> None:
-        """Say what has become of a token that records wait for; any process may.
+        """Report the outcome of an in-doubt token, so that its records can continue.
+
+        Any process with access to the decisions database can call this.
 
         Args:
-            token: As the pipeline's status names it.
-            committed: Whether its rows are in the target. If not, its records are written again.
+            token: The token, as shown in the pipeline's status.
+            committed: Whether the token's rows are in the target. If False, its records are written
+                again.
 
         Raises:
-            ValueError: Nothing waits for this token.
-            Busy: The decisions cannot be reached.
+            ValueError: No open decision has this token.
+            Busy: The decisions database is unavailable.
         """
         self._add_row()
         with self._decisions.transaction() as notes:
@@ -204,50 +225,51 @@ class TwoPhaseDestination(Database):
             self._end(notes, decision, committed=committed)
 
     def named_by(self) -> Database:
-        """See `Database`."""
+        """Return the decisions database, which holds the deduplication records."""
         return self._decisions
 
     def allow_calls_of(self, timeout_s: float) -> None:
-        """See `Database`."""
+        """Pass the stage's call timeout on to the decisions database."""
         self._decisions.allow_calls_of(timeout_s)
 
     def blocked(self, at_least_s: float) -> str | None:
-        """See `Database`."""
+        """Describe a wait for the target or the database that exceeds `at_least_s`, if any."""
         if (waited_s := self._target_waits.longest_s) > at_least_s:
             return f"target {self._name} has not responded for {waited_s:.0f}s"
         return self._decisions.blocked(at_least_s)
 
     def close(self) -> None:
-        """See `Database`."""
+        """Close the idle connections to the decisions database."""
         self._decisions.close()
 
     @contextmanager
     def _turn(self) -> Iterator[tuple[SqlTransaction, str]]:
-        """Have the target to oneself, with nothing left open there; give what tokens begin with."""
+        """Lock the target and finish its open tokens. Yield the transaction and token prefix."""
         if not self._has_row:
             self._add_row()
         with self._decisions.transaction() as notes:
             assert isinstance(notes, SqlTransaction)
-            self._has_row = False  # if this fails, the table may have gone with its database
+            # If this fails, the database may have been replaced and lack the table.
+            self._has_row = False
             with self._waiting("its decisions cannot be read"):
                 notes.execute(_LOCK, (self._name,))
                 ((prefix, _),) = notes.execute(_READ, (self._name,))
             self._has_row = True
-            with self._waiting("what was prepared cannot be ended"), self._target_waits:
+            with self._waiting("its prepared transactions cannot be completed"), self._target_waits:
                 self._end_prepared(notes, prefix)
             yield notes, prefix
 
     def _add_row(self) -> None:
-        """Commit what tokens begin with before there is one: by it they are known as our own."""
+        """Store the token prefix before any token exists, so that ours can be recognized."""
         with self._decisions.transaction() as notes:
             assert isinstance(notes, SqlTransaction)
-            with self._waiting("the table of its decisions cannot be made"):
+            with self._waiting("the table of its decisions cannot be created"):
                 notes.create_decisions()
                 notes.execute(_ADD, (self._name, f"conveyor-{token_hex(8)}-"))
 
     def _end_prepared(self, notes: SqlTransaction, prefix: str) -> None:
         own = [token for token in self._target.prepared() if token.startswith(prefix)]
-        # Asked after the list: the answer proves that the lock was still held when that was made.
+        # Read the decision after listing, which proves that the lock was held during the listing.
         decision = self._decision(notes)
         if decision is not None:
             committed = self._commit(decision, is_listed=decision.token in own)
@@ -261,31 +283,32 @@ class TwoPhaseDestination(Database):
         return _Decision.parse(decided) if decided else None
 
     def _commit(self, decision: _Decision, *, is_listed: bool) -> bool:
-        """Have the target commit a token; return False if it has given it up.
+        """Commit a token in the target. Return False if the target has expired it.
 
         Raises:
-            Busy: Nobody knows.
+            Busy: The token's outcome is unknown.
         """
         token, timeout = decision.token, self.prepared_timeout
         tells = getattr(self._target, "committed", None)
         age_s = time.time() - decision.prepared_s
         if tells is None and not is_listed and timeout and age_s >= timeout.total_seconds():
             raise Busy(
-                f"target {self._name} may have given up {token}: look for its rows there, then call"
-                " resolve(token, committed=True or False) of the TwoPhaseDestination. It was prepared"
-                f" {age_s:.0f} s ago, and is kept for {timeout.total_seconds():g} s",
+                f"target {self._name} may have expired {token}: check whether its rows are there, "
+                "then call resolve(token, committed=True or False) on the TwoPhaseDestination. "
+                f"It was prepared {age_s:.0f} s ago, and prepared_timeout is "
+                f"{timeout.total_seconds():g} s",
                 after=5,
             )
         self._target.commit(token)
         return tells is None or bool(tells(token))
 
     def _end(self, notes: SqlTransaction, decision: _Decision, *, committed: bool) -> None:
-        """Forget a decision, and note its records if their rows are there."""
+        """Clear a decision, and store its deduplication records if its rows were committed."""
         if committed:
             for stage, changes in decision.notes:
                 notes.record(stage, changes)
         else:
-            text = "target %s has given up %s; its records are written again"
+            text = "target %s has expired %s; its records will be written again"
             _log.warning(text, self._name, decision.token)
         notes.execute(_DECIDE, ("", self._name))
 
@@ -294,7 +317,7 @@ class TwoPhaseDestination(Database):
             with self._target_waits:
                 self._target.prepare(token, rows)
         except Exception as error:
-            with suppress(Exception):  # or the next call does it
+            with suppress(Exception):  # If this fails, the next call aborts the token.
                 self._target.abort(token)
             if not isinstance(error, Busy) and (trouble := _target_trouble(error)):
                 text = f"target {self._name} cannot prepare rows: {trouble.reason}"
@@ -305,7 +328,7 @@ class TwoPhaseDestination(Database):
 
     @contextmanager
     def _waiting(self, why: str) -> Iterator[None]:
-        """Have records wait whatever fails here: none is to blame, and some may count already."""
+        """Convert any error to `Busy`: no record caused it, and some may be committed already."""
         try:
             yield
         except Busy:
@@ -326,10 +349,10 @@ def _target_trouble(error: Exception) -> ServerTrouble | None:
 
 
 class TwoPhaseTransaction(Transaction):
-    """See `Transaction`; its rows wait in memory, its notes are those of the decisions.
+    """Buffers rows in memory, and reads deduplication records from the decisions database.
 
     Attributes:
-        changed: What is to be noted, by stage.
+        changed: The pending deduplication changes, by stage.
     """
 
     connection: PendingRows
@@ -375,7 +398,7 @@ class TwoPhaseTransaction(Transaction):
         self._dedup.settle_with_marks(stage, written, marks)
 
     def is_noted(self, later: SqlTransaction) -> bool:
-        """Whether a later transaction finds the note of all records that this one has written."""
+        """Return whether `later` sees deduplication records for everything written here."""
         return not any(
             unwritten(later.touching(stage, spans(lineages)), lineages)
             for stage, lineages in self._written.items()

@@ -29,12 +29,13 @@ class Item(NamedTuple):
     """A closed window, a due timer or an unmatched join row.
 
     Attributes:
-        noun: Which of them, for messages.
-        name: Under which its state is stored.
-        entry: As it was stored.
-        key: As the handler sees it.
+        noun: The kind of item, for messages.
+        name: The name under which its state is stored.
+        entry: Its stored entry.
+        key: Its key, as the handler sees it.
         moment: The event time of its outputs, in microseconds of Unix time.
-        is_grouped: The handler compares it with all others that end at the same moment.
+        is_grouped: Whether the handler processes it together with all items that end at the same
+            time.
     """
 
     noun: str
@@ -57,11 +58,11 @@ def unit_of(name: str, entry: Entry, *, is_grouped: bool) -> Hashable:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Which items a function gets in one attempt.
+    """The items that a function receives in one attempt.
 
     Attributes:
-        failed: Units that become dead letters instead, with their errors.
-        only: The units that it gets; the others stay in the state. None: all.
+        failed: The units to dead-letter instead, with their errors.
+        only: The units that the function receives, or None for all. The others stay in the state.
     """
 
     failed: Mapping[Hashable, BaseException] = field(default_factory=dict)
@@ -74,9 +75,9 @@ class _Loop:
 
     Attributes:
         is_direct: A `for` iterates over the list itself, not over something that may read ahead.
-        item: The one that it has reached.
-        is_read: The handler has read the value of that window.
-        has_output: The handler has emitted something at that item.
+        item: The current item.
+        is_read: The handler has read the value of the current window.
+        has_output: The handler has emitted an output at the current item.
         has_skipped: The handler has emitted nothing at an earlier item.
     """
 
@@ -94,16 +95,17 @@ class _Loop:
 
 
 class Emissions:
-    """The items of one `State`.
+    """Tracks the items of one `State`.
 
     Attributes:
-        place: Returns the index of the record that the handler has; None: it has no single one.
-        plan: None: all items are returned, and reading one may raise.
+        place: Returns the index of the handler's current record, or None if it has no single
+            record.
+        plan: The items to return. If None, all are returned, and reading one may raise.
         offered: The units that were returned, in order.
-        failed: The units that become dead letters, with their errors and items.
+        failed: The units to dead-letter, with their errors and items.
         callers: Under a plan, the code that was running when items were taken.
-        has_withheld: The plan has left items in the state.
-        is_involved: Items were taken, so a failure may be theirs.
+        has_withheld: Whether the plan has left items in the state.
+        is_involved: Whether items were taken, so that they may be the cause of a failure.
     """
 
     def __init__(self) -> None:
@@ -118,11 +120,11 @@ class Emissions:
         self._count = 0
         """How many items were taken for the current record."""
         self._latest: dict[str, Item] = {}
-        """The latest of them in each state, unless a loop has emitted that state's outputs."""
+        """The latest such item of each state, unless a loop has emitted that state's outputs."""
         self._loops: list[_Loop] = []
-        """The innermost last."""
+        """The running loops, with the innermost last."""
         self._left_at: Item | None = None
-        """Where the latest loop was left before its end."""
+        """The item at which the latest loop was exited early."""
 
     @property
     def suspect(self) -> Item | None:
@@ -137,12 +139,12 @@ class Emissions:
     def offer(
         self, items: Sequence[Item], make: Callable[[Item], T], keep: Callable[[Entry], None]
     ) -> list[tuple[T, Item]]:
-        """Return what the function gets of items that were removed from the state.
+        """Return the values that the function receives for items removed from the state.
 
         Args:
-            items: The earliest first.
-            make: Reads an item.
-            keep: Puts an entry back.
+            items: The items, earliest first.
+            make: Converts an item to its value.
+            keep: Puts an entry back into the state.
         """
         self.is_involved = True
         if self.place() != self._record:
@@ -191,8 +193,8 @@ class Emissions:
         """Yield values, and track the item of each.
 
         Args:
-            values: Of a `TrackedList`.
-            items: By the `id` of their value.
+            values: The values of a `TrackedList`.
+            items: The items, by the `id` of their value.
             is_direct: See `_Loop`.
         """
         loops, self._left_at = self._loops, None
@@ -219,7 +221,7 @@ class Emissions:
                 loops.remove(loop)
 
     def note_read(self, item: Item) -> None:
-        """Note that the function has read the value of a window."""
+        """Record that the function has read the value of a window."""
         for loop in self._loops:
             if loop.item is item:
                 loop.is_read = True
@@ -228,10 +230,11 @@ class Emissions:
         """Return the item that the next output is made from, if any.
 
         Args:
-            record: The index of the record that the handler has; None: the function has none.
-            warns: The output has no event time of its own, so a doubt deserves a warning.
+            record: The index of the handler's current record, or None if the function has none.
+            warns: Whether to warn if the source is uncertain, because the output has no event time
+                of its own.
         """
-        if record != self._record:  # those of an earlier record, or of a handler of batches
+        if record != self._record:  # The items belong to an earlier record or to a batch handler.
             return self._outside(True, warns) if self._record is None else None
         left_at, self._left_at = self._left_at, None
         if not self._loops:

@@ -1,4 +1,4 @@
-"""Entries whose time is over, as a handler asks for them: closed windows and due timers."""
+"""The common base of closed windows, due timers and unmatched join rows."""
 
 from __future__ import annotations
 
@@ -13,24 +13,24 @@ from conveyor_sdk.state.window_kinds import time_of
 
 TAKEN_MAX = 1_000
 TAKEN_CHARACTERS_MAX = 2 * 1024 * 1024
-"""Of the values that are returned at a time: what is made of them has to fit in one answer."""
+"""The limit on the values returned at a time, so that their outputs fit in one response."""
 
 
 class Late(Reject):
-    """A record comes after its window has closed, or after its partners in a join may have gone.
+    """Raised when a record arrives after its window has closed or its join has expired.
 
-    Nothing has changed. A handler that catches it says where the record goes, as with
-    `record.to("late")`; else the record becomes a dead letter.
+    The state is unchanged. Catch it to route the record elsewhere, for example with
+    `record.to("late")`. If it is not caught, the record is dead-lettered.
 
     Args:
-        moment: Its event time, in microseconds of Unix time.
-        why: What is over.
+        moment: The record's event time, in microseconds of Unix time.
+        why: What has closed or expired.
     """
 
     def __init__(self, moment: int, why: str) -> None:
         super().__init__(
-            f"a record of {time_of(moment)} is late: {why}. Catch Late to send such records"
-            " elsewhere, or wait longer: with lateness=, or the source's maxOutOfOrderness"
+            f"a record with event time {time_of(moment)} is late: {why}. Catch Late to route such "
+            "records elsewhere, or wait longer with lateness= or the source's maxOutOfOrderness"
         )
 
 
@@ -38,9 +38,9 @@ class ItemSource(NamedTuple):
     """Describes one named state of windows, timers or join rows.
 
     Attributes:
-        name: Under which it is stored.
-        value_type: Of their values.
-        emissions: Tracks those that are returned to the handler.
+        name: The name under which the state is stored.
+        value_type: The type of its values.
+        emissions: Tracks the items that are returned to the handler.
     """
 
     name: str
@@ -49,20 +49,20 @@ class ItemSource(NamedTuple):
 
 
 class EndedEntries:
-    """What `Windows`, `Timers` and the sides of a `Join` have in common.
+    """Base class of `Windows`, `Timers` and the sides of a `Join`.
 
     Attributes:
-        latest_us: The last moment that those returned were for, in microseconds of Unix time;
-            None: there was none.
+        latest_us: The latest event time of the returned items, in microseconds of Unix time, or
+            None if none was returned.
     """
 
     def __init__(self, entries: Entries, until: int | None, source: ItemSource | None) -> None:
-        """Prepare.
+        """Wrap the entries of one state.
 
         Args:
-            entries: Where they are kept.
-            until: The time of those that end until then is over; None: nobody knows.
-            source: None: they are untyped, and no `State` tracks them.
+            entries: The stored entries.
+            until: Entries that end at or before this time are ready. None if the time is unknown.
+            source: If None, the values are untyped and no `State` tracks them.
         """
         self._entries = entries
         self._source = source or ItemSource("", UNTYPED, Emissions())
@@ -73,17 +73,19 @@ class EndedEntries:
 
     @property
     def is_polled(self) -> bool:
-        """Whether the handler has asked for those whose time is over."""
+        """Whether the handler has asked for the items that are ready."""
         return self._gives_out
 
     @property
     def given_out(self) -> int | None:
-        """Until when all were returned; None if nobody has asked, or there are more."""
+        """The time up to which all items were returned. None if none were requested, or more
+        remain.
+        """
         return self._until if self._gives_out and not self.has_more else None
 
     @property
     def has_more(self) -> bool:
-        """Whether somebody has asked, and left some for the next look."""
+        """Whether the handler has asked for items and more are ready."""
         return (
             self._gives_out and self._until is not None and not self._entries.has_taken(self._until)
         )

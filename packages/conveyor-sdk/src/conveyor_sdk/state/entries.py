@@ -1,8 +1,7 @@
-"""The entries of a state as a handler sees and changes them: the table `conveyor_state`.
+"""Buffered access to one state's entries in the table `conveyor_state`.
 
-For use within a transaction that has taken the state of its stage. One call of a service has many
-records, which often change the same few entries. So each is read once, and written by `save` as
-the last of them has left it.
+Use it inside a transaction that has locked the stage's state. The records of a call often change
+the same few entries, so each entry is read once, and `save` writes only its final value.
 """
 
 from __future__ import annotations
@@ -25,33 +24,33 @@ from conveyor_sdk.state.backends.state_table import (
 )
 
 _READ_AT_ONCE = 512
-"""Keys in one query."""
+"""The maximum number of keys in one query."""
 FORGOTTEN_AT_LEAST = 100
-"""Entries whose time is over, in each call that looks; and as many as it has put."""
+"""Each call that uses a TTL deletes up to this many expired entries, plus as many as it wrote."""
 _OUTLASTS = "coalesce(until, 0) > ?"
-"""So written, it keeps a database from the index of ends, by which it would read all keys."""
+"""`coalesce` keeps the planner from using the index on `until`, which would scan all keys."""
 _OF_KEY = f"{WITHIN} AND key = ? AND start BETWEEN ? AND ? AND {_OUTLASTS}"
 
 
 class Entries:
-    """The entries of one name.
+    """The entries of one named state.
 
     Args:
-        transaction: That they are read and changed in.
-        stage: With its pipeline.
-        name: Of the state.
+        transaction: The transaction in which they are read and changed.
+        stage: The stage's name, qualified by its pipeline.
+        name: The state's name.
     """
 
     def __init__(self, transaction: SqlTransaction, stage: str, name: str) -> None:
         self._transaction = transaction
         self._place = stage, name
         self._known: dict[Spot, Entry | None] = {}
-        """Those that were asked for or changed; None: there is none."""
+        """The entries that were read or changed. None marks an entry that does not exist."""
         self._unsaved: set[Spot] = set()
         self._ends: dict[Spot, int | None] = {}
-        """Of those that were there before and have not been saved since."""
+        """The stored end times of entries that have not been saved since they were read."""
         self._read: dict[Spot, Entry | None] = {}
-        """What the next transactions need not read."""
+        """The entries read from the table, to be added to the cache."""
         self._states = transaction.states_of(self._place)
         remembered = KnownState() if self._states is None else self._states.of(self._place)
         self._remembered: Changes = remembered.entries
@@ -59,10 +58,10 @@ class Entries:
         self._is_dated = remembered.is_dated
         self._expired_until: int | None = None
         self._saved = 0
-        """How many have changed since some were forgotten."""
+        """The number of entries saved since expired entries were last deleted."""
 
     def at(self, key: str, start: int) -> Entry | None:
-        """Return the entry of a key that begins at a moment."""
+        """Return the entry with this key and start time."""
         spot = key, start
         if spot in self._known:
             return self._known[spot]
@@ -73,7 +72,7 @@ class Entries:
         return entry
 
     def beginning(self, key: str, starts: Sequence[int]) -> list[Entry | None]:
-        """Return the entry of a key that begins at each of some moments, which are in order."""
+        """Return a key's entry for each of the ascending start times."""
         spots, known = [(key, start) for start in starts], self._known
         if unknown := self._unknown(spots):
             found = self._transaction.read_state(
@@ -84,7 +83,7 @@ class Entries:
         return [known[spot] for spot in spots]
 
     def of_each(self, keys: Sequence[str]) -> list[Entry | None]:
-        """Return the entries of many keys that begin at 0; those not known are read together."""
+        """Return the entry with start time 0 for each key, reading uncached ones in bulk."""
         known = self._known
         spots = [(key, 0) for key in keys]
         unknown = self._unknown(spots)
@@ -92,7 +91,7 @@ class Entries:
         return [known[spot] for spot in spots]
 
     def _unknown(self, spots: Sequence[Spot]) -> list[Spot]:
-        """Return those of some entries that have to be read."""
+        """Return the spots that must be read from the table."""
         known, remembered = self._known, self._remembered
         unknown = [spot for spot in spots if spot not in known]
         if not (unknown and remembered):
@@ -103,7 +102,7 @@ class Entries:
         return [spot for spot in unknown if spot not in found]
 
     def _learn(self, unknown: Sequence[Spot], found: Sequence[Sequence[Any]]) -> None:
-        """Know some entries by what the table has of them, or of others, too."""
+        """Store a query's result for the spots `unknown`, ignoring any other rows."""
         known, asked = self._known, set(unknown)
         known.update(dict.fromkeys(unknown))
         for entry in map(Entry._make, found):
@@ -113,7 +112,7 @@ class Entries:
                 self._ends[spot] = entry.end
 
     def overlapping(self, key: str, start: int, end: int) -> list[Entry]:
-        """Return those of a key that share time with a stretch, in order."""
+        """Return a key's entries that overlap an interval, in order."""
         self.save()
         found = self._transaction.execute(
             f"SELECT start, until, value {WITHIN}"
@@ -125,7 +124,7 @@ class Entries:
     def of_key(
         self, key: str, first: int, last: int, moment: int, most: int = FOREVER
     ) -> list[Entry]:
-        """Return a key's that begin from `first` to `last` and outlast a moment, in order."""
+        """Return a key's entries that start from `first` to `last` and end after `moment`."""
         self.save()
         found = self._transaction.execute(
             f"SELECT start, until, value {_OF_KEY} ORDER BY start LIMIT ?",
@@ -141,14 +140,14 @@ class Entries:
         return int(found)
 
     def put(self, entry: Entry) -> None:
-        """Make an entry, or replace the one with the same key and start."""
+        """Insert an entry, or replace the one with the same key and start."""
         spot = entry.key, entry.start
         self._known[spot] = entry
         self._unsaved.add(spot)
         self._lasts_until(entry.end)
 
     def put_all(self, entries: Sequence[Entry]) -> None:
-        """Do the same with several that end at the same moment."""
+        """Like `put`, for several entries with the same end time."""
         spots = [entry[:2] for entry in entries]
         self._known.update(zip(spots, entries, strict=True))
         self._unsaved.update(spots)
@@ -166,7 +165,7 @@ class Entries:
         self._unsaved.add(spot)
 
     def save(self) -> None:
-        """Hand over what has changed: it is committed with the transaction."""
+        """Pass the buffered changes to the transaction."""
         if self._unsaved:
             known = self._known
             changes = {spot: known[spot] for spot in self._unsaved}
@@ -178,11 +177,11 @@ class Entries:
             self._read = {}
 
     def expire(self, moment: int) -> None:
-        """Have `leave` forget those whose time is over at a moment: nobody takes them."""
+        """Make `leave` delete the entries that have expired at `moment`."""
         self._expired_until = moment
 
     def leave(self) -> None:
-        """Save, and forget more of those that have expired than have come, so that none pile up."""
+        """Save, and delete more expired entries than were written, so that they cannot pile up."""
         if self._expired_until is not None:
             most = FORGOTTEN_AT_LEAST + self._saved + len(self._unsaved)
             self.take_ended(self._expired_until, most, FOREVER)
@@ -196,19 +195,19 @@ class Entries:
             self._states.change(self._place, changes, ends)
 
     def has_taken(self, moment: int) -> bool:
-        """Whether `take_ended` has returned all whose time is over at a moment."""
+        """Return whether `take_ended` has returned every entry that has ended at `moment`."""
         return self._taken_until is not None and moment <= self._taken_until
 
     def take_ended(
         self, moment: int, most: int, characters: int, *, together: bool = False
     ) -> list[Entry]:
-        """Remove those whose time is over at a moment, the earliest first, and return them.
+        """Remove and return the entries that have ended at `moment`, earliest first.
 
         Args:
-            moment: At which it is over.
-            most: So many at a time.
-            characters: Of their values together; one is returned, however long it is.
-            together: Return all that end at one moment at once, however many and long they are.
+            moment: The current event time.
+            most: The maximum number of entries.
+            characters: The maximum total size of their values. At least one entry is returned.
+            together: Never split entries with the same end time, even if that exceeds the limits.
         """
         if self.has_taken(moment):
             return []
@@ -231,16 +230,17 @@ class Entries:
         return taken
 
     def _quiet_until(self, moment: int) -> int:
-        """Return until when no entry ends, if none does until a moment."""
+        """Return the time until which no entry ends, given that none ends by `moment`."""
         if self._states is None:
             return moment
         ((earliest,),) = self._transaction.execute(f"SELECT ({FIRST_END})", self._place)
         return FOREVER if earliest is None else max(moment, earliest - 1)
 
     def date(self, undated: int, moment: int) -> None:
-        """Give an end to those that were put without: they have `undated`, less how long they last.
+        """Set the end time of the entries that were written before a watermark was known.
 
-        They last that long from a moment on, which is the same for a whole call.
+        Such an entry ends at `undated` minus its TTL. It now ends at `moment` plus its TTL.
+        `moment` is constant during a call.
         """
         if self._is_dated:
             return
@@ -259,11 +259,11 @@ class Entries:
         self._remembered, self._taken_until = {}, None
 
     def await_date(self) -> None:
-        """Have the next `date` look again: some may be put without an end."""
+        """Make the next `date` check again, because entries may be written without an end."""
         self._is_dated = False
 
     def keys(self, moment: int) -> Sequence[str]:
-        """Return the keys of all entries that last beyond a moment, in order."""
+        """Return the sorted keys of the entries that end after `moment`."""
         self.save()
         found = self._transaction.execute(
             f"SELECT DISTINCT key {WITHIN} AND until > ? ORDER BY key", (*self._place, moment)
@@ -271,7 +271,7 @@ class Entries:
         return [key for (key,) in found]
 
     def lasting(self, moment: int) -> list[Entry]:
-        """Return all entries that last beyond a moment, in the order of their keys."""
+        """Return the entries that end after `moment`, sorted by key."""
         self.save()
         found = self._transaction.execute(
             f"SELECT key, start, until, value {WITHIN} AND until > ? ORDER BY key",
@@ -297,11 +297,11 @@ class Entries:
 def read_many(
     transaction: SqlTransaction, place: Place, keys: Sequence[str]
 ) -> Sequence[Sequence[Any]]:
-    """Return the fields of a state's entries that begin at 0, by their keys."""
+    """Read the rows with start time 0 for the given keys."""
     found: list[Sequence[Any]] = []
     for first in range(0, len(keys), _READ_AT_ONCE):
         asked = list(keys[first : first + _READ_AT_ONCE])
-        # A few lengths of the query are enough: databases prepare each of them once.
+        # Pad to a power of two, so that the database prepares only a few distinct queries.
         asked += asked[-1:] * ((1 << (len(asked) - 1).bit_length()) - len(asked))
         found += transaction.read_state(
             f"SELECT key, start, until, value {WITHIN}"

@@ -1,7 +1,7 @@
 """Rows as a Parquet table.
 
 The type of each row is inferred when the handler writes it, so a value that does not fit its column
-fails its own record and not the whole commit. Types are JSON values, which `object_columns.py`
+fails its own record and not the whole commit. Types are JSON values, which `objects/columns.py`
 stores: the name of a scalar type, `[item]` for a list, a dictionary for a struct, and None for a
 column that has only had nulls.
 """

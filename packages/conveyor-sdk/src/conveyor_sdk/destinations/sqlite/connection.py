@@ -16,12 +16,12 @@ _WRITES = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLIT
 
 
 class HandlerConnection(sqlite3.Connection):
-    """What a handler gets: a connection within a transaction that is not the handler's to end."""
+    """The handler's `db`: a connection whose transaction only Conveyor can end."""
 
     ends = False
     """Whether the transaction may end."""
     others_write_state = False
-    """Whether a statement of a handler has changed the table of states."""
+    """Whether a handler's statement has modified the state table."""
     _is_own = False
 
     def __enter__(self) -> HandlerConnection:
@@ -42,28 +42,28 @@ class HandlerConnection(sqlite3.Connection):
         return False
 
     def go_on(self) -> None:
-        """Raise `Busy` if SQLite has taken back the transaction, as it does on a full disk.
+        """Raise `Busy` if SQLite has rolled the transaction back, as it does on a full disk.
 
-        What follows would be committed without the note of it.
+        Later writes would otherwise be committed without their deduplication records.
         """
         if not self.in_transaction:
-            raise Busy("SQLite has taken the transaction back", after=1)
+            raise Busy("SQLite has rolled the transaction back", after=1)
 
     def commit(self) -> None:
-        """Refuse: the rows are committed together with the note that they are written."""
+        """Raise an error: Conveyor commits the rows together with their deduplication records."""
         if not self.ends:
             raise rejected("commit()")
         super().commit()
 
     def rollback(self) -> None:
-        """Refuse: raise an exception instead, and nothing is written."""
+        """Raise an error: a handler rolls back by raising an exception."""
         if not self.ends:
             raise rejected("rollback()")
         super().rollback()
 
     @contextmanager
     def own(self) -> Iterator[None]:
-        """Run statements that are none of the handler's."""
+        """Mark the statements in the block as Conveyor's rather than the handler's."""
         before, self._is_own = self._is_own, True
         try:
             yield
@@ -71,9 +71,9 @@ class HandlerConnection(sqlite3.Connection):
             self._is_own = before
 
     def authorize(self, action: int, argument: str | None, *_: str | None) -> int:
-        """Keep statements of the handler from ending the transaction.
+        """Deny handler statements that would end the transaction.
 
-        Called for each statement before it runs for the first time.
+        SQLite calls this authorizer when it prepares a statement.
         """
         if action in _WRITES and argument == STATE and not self._is_own:
             self.others_write_state = True
@@ -87,9 +87,10 @@ def rejected(what: str) -> sqlite3.ProgrammingError:
 
 
 def end_transaction(connection: HandlerConnection, statement: str) -> None:
-    """Begin or end a transaction, which handlers may not."""
+    """Run BEGIN, COMMIT or ROLLBACK, which the authorizer denies to handlers."""
     connection.ends = True
     try:
-        connection.execute(f"{statement} -- conveyor")  # a text that no handler has prepared
+        # The comment keeps handlers from reusing the cached, authorized statement.
+        connection.execute(f"{statement} -- conveyor")
     finally:
         connection.ends = False

@@ -1,4 +1,4 @@
-"""A SQLite file that handlers write into."""
+"""SQLite as a destination and state store: its connection and transactions."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ from conveyor_sdk.state.backends.state_log import LoggedState
 from conveyor_sdk.state.backends.state_table import STATE, Place
 
 WAIT_S = 30.0
-"""So long a transaction waits for another process that writes."""
+"""How long a transaction waits for another process's write lock."""
 
 FLUSH_AFTER_S = 2.0
-"""So long after the last of them changes of states may be missing in their table."""
+"""How long after the last commit logged state changes are written to the state table."""
 _CACHE_KIB = 64 * 1024
-"""As much of the file is kept in memory at most: what a large state needs again with each call."""
+"""The size of the page cache, which must hold the pages that a large state reuses in each call."""
 
 _CREATE = (
     f"CREATE TABLE IF NOT EXISTS {TABLE} (stage TEXT, first BLOB, next BLOB,"
@@ -50,10 +50,19 @@ _CREATE = (
 
 
 class SqliteDatabase(Database):
-    """A SQLite file. Handlers get a `sqlite3.Connection`; one of them writes at a time.
+    """A SQLite file for exactly-once sinks and for the state of transforms.
+
+    ```python
+    @sink(destination=SqliteDatabase("shop.db"))
+    def save(order: dict, db) -> None:
+        db.execute("INSERT INTO orders VALUES (?, ?)", (order["id"], order["total"]))
+    ```
+
+    The handler's `db` is a `sqlite3.Connection` inside a transaction, which Conveyor commits. One
+    handler writes at a time.
 
     Args:
-        path: Of the file, which is made if it does not exist. Its folder has to.
+        path: The database file. It is created if needed, but its directory must exist.
     """
 
     def __init__(self, path: str | Path) -> None:
@@ -62,19 +71,19 @@ class SqliteDatabase(Database):
         self._waits = ServerWaits()
         self._connection: HandlerConnection | None = None
         self._file: tuple[int, int] | None = None
-        """Which file the connection has open."""
+        """The device and inode of the file that the connection has open."""
         self._states: LoggedState
         self._flushing: threading.Timer | None = None
         self._committed_s = 0.0
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
-        """See `Database`."""
+        """Run a transaction under the write lock, and commit it when the block ends."""
         with self._lock, self._faults(), self._transaction() as transaction:
             yield transaction
 
     def blocked(self, at_least_s: float) -> str | None:
-        """See `Database`."""
+        """Describe an operation that has waited longer than `at_least_s`, if there is one."""
         if (waited_s := self._waits.longest_s) <= at_least_s:
             return None
         return (
@@ -83,23 +92,23 @@ class SqliteDatabase(Database):
         )
 
     def named_by(self) -> Database:
-        """See `Database`."""
+        """Return this database, which stores its own deduplication records."""
         return self
 
     @property
     def file(self) -> tuple[int, int] | None:
-        """Device and inode of the file that the latest transaction had open."""
+        """The device and inode of the file that the latest transaction used."""
         return self._file
 
     def flush(self) -> None:
-        """See `Database`; the table of states is the only one that may wait."""
+        """Write logged state changes to the state table, so that other clients can read them."""
         with self._lock:
             if self._connection is None or self._file != self._found() or not self._states.is_late:
                 return
             try:
                 with self._transaction() as transaction:
                     transaction.settle_state()
-            except (Busy, sqlite3.Error):  # the next call says why, if there is one
+            except (Busy, sqlite3.Error):  # If the error persists, the next call reports it.
                 if self._flushing is None:
                     self._flush_later()
 
@@ -109,7 +118,7 @@ class SqliteDatabase(Database):
         self._flushing.start()
 
     def _flush_if_calm(self) -> None:
-        """Flush if nothing has been committed since, else look again later."""
+        """Flush if there was no recent commit, or else check again later."""
         with self._lock:
             if time.monotonic() - self._committed_s < FLUSH_AFTER_S:
                 self._flush_later()
@@ -118,12 +127,12 @@ class SqliteDatabase(Database):
         self.flush()
 
     def close(self) -> None:
-        """See `Database`."""
+        """Flush and close the connection. The next transaction reopens it."""
         self.flush()
         self.abandon()
 
     def abandon(self) -> None:
-        """See `Database`."""
+        """Close the connection without flushing, as if the process had been killed."""
         with self._lock:
             self._disconnect()
 
@@ -156,7 +165,7 @@ class SqliteDatabase(Database):
 
     def _connected(self) -> HandlerConnection:
         if self._connection is not None and self._file != self._found():
-            self._disconnect()  # or rows would go into a file that somebody has deleted
+            self._disconnect()  # Otherwise rows would be written to a deleted file.
         if self._connection is None:
             self._connection, self._file = self._connect(), self._found()
             self._states = LoggedState(self._connection)
@@ -168,7 +177,7 @@ class SqliteDatabase(Database):
             connection.close()
 
     def _found(self) -> tuple[int, int] | None:
-        """Return which file is there now."""
+        """Return the device and inode of the file now at the path, if any."""
         try:
             status = self._path.stat()
         except OSError:
@@ -179,8 +188,8 @@ class SqliteDatabase(Database):
         connection = sqlite3.connect(
             self._path,
             timeout=WAIT_S,
-            # Where SQLite has taken a transaction back, Python would begin one for the next write.
-            # That is refused (`authorize`); with None the write would be committed by itself.
+            # After SQLite rolls a transaction back, Python begins a new one for the next write,
+            # which `authorize` denies. With None, that write would be autocommitted instead.
             isolation_level="DEFERRED",
             check_same_thread=False,
             factory=HandlerConnection,
@@ -209,12 +218,12 @@ class SqliteDatabase(Database):
         return trouble_in(error, self._path)
 
     def fault(self, error: sqlite3.Error) -> Exception:
-        """Return what a failure says of the records: nothing, where the file is to blame."""
+        """Return `ServerTrouble` if the file is at fault, or else the error unchanged."""
         return self.trouble(error) or error
 
 
 class SqliteTransaction(SqlTransaction):
-    """See `Transaction`; it keeps all others from writing."""
+    """A SQLite transaction, which holds the write lock throughout."""
 
     connection: HandlerConnection
     is_alone = True
@@ -251,7 +260,7 @@ class SqliteTransaction(SqlTransaction):
         return self._states
 
     def take_state(self, stage: str) -> None:
-        """See `SqlTransaction`; all others are kept from writing anyway."""
+        """Check that the transaction is still open; it already holds the write lock."""
         self.connection.go_on()
 
     def note_changes(self) -> bool:
@@ -279,7 +288,7 @@ class SqliteTransaction(SqlTransaction):
         return self._database.trouble(error)
 
     def settle(self, stage: str, lineages: Sequence[int]) -> None:
-        """See `Transaction`; all others are kept from writing anyway."""
+        """Check that the transaction is still open; it already holds the write lock."""
         self.connection.go_on()
 
     def record(self, stage: str, changes: Changes) -> None:
@@ -300,10 +309,10 @@ class SqliteTransaction(SqlTransaction):
 
 
 def _prepare(connection: HandlerConnection) -> None:
-    """Have each commit last, even if the power fails right after it, and cost little.
+    """Configure commits to be cheap, and durable across a power failure.
 
-    A rollback journal that is deleted can come back then, and take back the last transaction; one
-    that is cut to nothing cannot, and is quicker. A file that has a write-ahead log keeps it.
+    A deleted rollback journal can reappear after a power failure and roll back the last
+    transaction. A truncated one cannot, and is faster. A file that uses a write-ahead log keeps it.
     """
     if connection.execute("PRAGMA journal_mode").fetchone() == ("delete",):
         connection.execute("PRAGMA journal_mode = TRUNCATE")

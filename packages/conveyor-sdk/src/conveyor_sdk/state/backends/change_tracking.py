@@ -1,15 +1,16 @@
-"""Statements by which a database itself notes which entries of a state change.
+"""Triggers with which the database tracks changes to state entries.
 
-What for: a checkpoint reads what has changed since the last one (`conveyor_sdk.state.checkpoints.changes`). As
-triggers do it, it holds for every process that writes there, of whatever release, and a stage of
-which no checkpoint was ever taken pays one look into a small table that is empty.
+An incremental checkpoint reads only what changed since the previous one (`checkpoints/changes.py`).
+Triggers catch the writes of every process and release. A stage that has never been checkpointed
+pays only one lookup in a small, empty table.
 
-`conveyor_state_marks` has the moments of each stage, numbered. `conveyor_state_changes` has a row
-for each entry that has changed since the oldest of them: `made`, the number at which it came to be,
-0 if it was there before; and `changed`, the number at its last change. An entry that came and went
-since the latest moment leaves no row, so there are never many more rows than entries. But it does
-if that moment has `made` 0: then the state is read while it changes, and may have been read with
-such an entry.
+`conveyor_state_marks` numbers the marks of each stage. `conveyor_state_changes` has a row for each
+entry that has changed since the oldest mark. `made` is the number of the mark at which the entry
+was created, or 0 if it already existed, and `changed` is the number at its last change.
+
+An entry that is created and deleted after the latest mark leaves no row, so there are never many
+more rows than entries. The exception is a mark whose `made` is 0: the state is then being read
+while it changes, and the reader may have seen that entry.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ IN_SQLITE = (
 )
 IN_POSTGRESQL = (
     *_tables("text", "bigint", ""),
-    # What is noted already is not written again: that would cost more than all else here.
+    # An existing row is not rewritten, because that would dominate the trigger's cost.
     f"CREATE FUNCTION {STATE}_note() RETURNS trigger LANGUAGE plpgsql AS $$"  # noqa: S608
     " DECLARE one record; latest bigint; new_made bigint; BEGIN"
     " IF TG_OP = 'DELETE' THEN one := old; ELSE one := new; END IF;"

@@ -1,9 +1,9 @@
-"""States in PostgreSQL that are read and changed without the turn, and checked when it is taken.
+"""Optimistic access to state in PostgreSQL, validated when the stage lock is taken.
 
-So handlers of several processes run at the same time. Until `settle` a transaction writes nothing,
-and notes what it relies on: remembered entries, those of given keys that it has asked for, and that
-nothing ends until its watermark. Any other statement takes the turn first, so it is right whatever
-it does. `docs/internals/shared-state.md` has the reasons.
+This lets the handlers of several processes run concurrently. Until `settle`, a transaction writes
+nothing and tracks its read set: the cached entries it used, the keys it queried, and the assumption
+that no entry ends before its watermark. Any other statement takes the stage lock (the *turn*)
+first, and is therefore always correct. See `docs/internals/shared-state.md`.
 """
 
 from __future__ import annotations
@@ -47,24 +47,24 @@ _OF_KEYS = re.compile(
     r" (?:start = 0 AND key IN \([?, ]+\)"
     r"|(?P<one>key = \?)(?P<starts> AND start BETWEEN \? AND \?)?(?!.*\b(?:OR|FROM)\b).*)"
 )
-"""Queries that read only entries of the keys which follow stage and name in their values."""
+"""Matches queries that read only the keys that follow the stage and name in their parameters."""
 _WITH_OWN = (
     f"WITH {STATE} AS (SELECT * FROM {STATE}"  # noqa: S608
     " WHERE (key, start) NOT IN (SELECT * FROM unnest(?::text[], ?::bigint[])) UNION ALL"
     " SELECT ?::text, ?::text, * FROM unnest(?::text[], ?::bigint[], ?::bigint[], ?::text[])) "
 )
-"""Before such a query: it finds some entries of the table as the transaction has changed them."""
+"""A prefix that makes such a query see the transaction's own unwritten changes."""
 _ENDS = (
     f"SELECT ({FIRST_END}),"
     f" (SELECT until {WITHIN} AND until > {FOREVER // 2} ORDER BY until LIMIT 1)"
 )
-"""The first end of a state's entries, and the first of those that may wait for a date."""
+"""The earliest end among a state's entries, and among those that may still lack a date."""
 _WATERMARK_ENTRY = f"SELECT key, start, until, value {WITHIN} AND key = '' AND start = 0"
 _WATERMARK_SPOT = "", 0
 
 
 class _Seen(dict[K, V]):
-    """What a transaction has looked up: what is remembered is copied when it is asked for."""
+    """A transaction's read set: entries are copied from the cache when they are accessed."""
 
     def __init__(self, remembered: dict[K, V]) -> None:
         super().__init__()
@@ -86,20 +86,15 @@ class _Seen(dict[K, V]):
         return found
 
     def get(self, key: K, default: Any = None, /) -> Any:
-        """Return what is known of a key."""
+        """Return the cached value of a key, and add it to the read set."""
         return self[key] if key in self else default  # noqa: SIM401 - this is `get`
 
 
 class OptimisticStates(VersionedStates):
-    """See the module.
+    """A stage's state in one optimistic transaction.
 
-    Args:
-        connection: As `VersionedStates` has it.
-        stage: The same.
-        turn: The same.
-        memory: The same.
-        fence: The same.
-        watermark: Of the call, in microseconds of Unix time.
+    It takes the arguments of `VersionedStates`, and `watermark`: the call's watermark in
+    microseconds of Unix time.
     """
 
     def __init__(
@@ -115,34 +110,34 @@ class OptimisticStates(VersionedStates):
         super().__init__(connection, stage, turn, memory, fence, has_commits=True)
         self._in_table = False
         self.conflict: Conflict | None = None
-        """Why the transaction cannot be committed."""
+        """The reason why the transaction cannot commit."""
         self.left: tuple[RememberedState, int] | None = None
-        """What may be remembered after a conflict, and its version."""
+        """The cache that is still valid after a conflict, and its version."""
         self._now = watermark
-        """The later one of that and the stage's."""
+        """The later of the call's watermark and the stage's."""
         self._watermark: Entry | None = None
-        """The stage's, as the call has found it."""
+        """The stage's watermark, as this call read it."""
         self._passed: int | None = None
-        """Where others have moved that meanwhile."""
+        """The watermark to which other processes have advanced in the meantime."""
         self._entries: dict[str, _Seen[Spot, Entry | None]] = {}
         self._values: dict[str, _Seen[Key, Value]] = {}
         self._quiet: dict[str, int] = {}
-        """By name, until when the call takes it that no entry ends."""
+        """By state name, the time until which this call assumes that no entry ends."""
         self._asked: dict[str, dict[object, set[tuple[Any, ...]]]] = {}
-        """By name and key, from which start to which one the table was asked."""
+        """By state name and key, the ranges of start times that were queried."""
         self._own: dict[str, dict[object, dict[Spot, Entry | None]]] = {}
-        """By name and key, what the first `_own_count` changes have left."""
+        """By state name and key, the result of the first `_own_count` changes."""
         self._own_count = 0
         self._others: Sequence[Changed] = ()
 
     def begin(self) -> None:
-        """Begin without the turn."""
+        """Begin without taking the stage lock."""
         self._catch_up(self._latest())
         self._fence.check()
 
     @property
     def has_turn(self) -> bool:
-        """Whether others wait until the transaction ends."""
+        """Whether this transaction holds the stage lock."""
         return self._in_table
 
     def of(self, place: Place) -> KnownState:
@@ -155,7 +150,7 @@ class OptimisticStates(VersionedStates):
         remembered.use_entries()
         if name == WATERMARK:
             self._know_watermark(place, remembered)
-            if self._watermark is not None and self._watermark.value:  # the input had ended
+            if self._watermark is not None and self._watermark.value:  # The input had ended.
                 self.settle()
                 self._passed = None
                 return super().of(place)
@@ -207,7 +202,7 @@ class OptimisticStates(VersionedStates):
         return self._run(statement, values)
 
     def _own_changes(self) -> dict[str, dict[object, dict[Spot, Entry | None]]]:
-        """Return what the transaction has changed, by name and key."""
+        """Return this transaction's changes, by state name and key."""
         for one in self._changes[self._own_count :]:
             of_name = self._own.setdefault(one.place[1], {})
             for spot, entry in entries_of(one).items():
@@ -216,10 +211,10 @@ class OptimisticStates(VersionedStates):
         return self._own
 
     def settle(self) -> None:
-        """Take the turn, check what was relied on, and write what has changed.
+        """Take the stage lock, validate the read set, and write the changes.
 
         Raises:
-            Conflict: The transaction has to be taken back.
+            Conflict: The transaction must be rolled back.
         """
         if self.conflict is not None:
             raise self.conflict
@@ -238,11 +233,14 @@ class OptimisticStates(VersionedStates):
             self._write(latest(self._changes))
         except Conflict:
             raise
-        except Exception as error:  # as for a long key: with the turn it fails its own record alone
-            raise self._conflict(f"the changes of the call were refused: {error}") from error
+        # For example, a key is too long. Under the lock, only its own record fails.
+        except Exception as error:
+            raise self._conflict(
+                f"the database rejected the changes of the call: {error}"
+            ) from error
 
     def _is_against(self, other: Changed) -> bool:
-        """Whether the commit of another process has changed something that was relied on."""
+        """Return whether another process's commit changed anything in the read set."""
         name, earliest = other.name, other.earliest
         if name == WATERMARK:
             return False
@@ -262,7 +260,7 @@ class OptimisticStates(VersionedStates):
         )
 
     def _write_entries(self, place: Place, changes: Changes) -> None:
-        """See `VersionedStates`; where others have moved the watermark, theirs counts."""
+        """Write entries. If another process has advanced the watermark further, that one wins."""
         passed, found = self._passed, self._watermark
         there = [entry for entry in changes.values() if entry is not None]
         if passed is not None and there and min([entry.end for entry in there]) <= passed:
@@ -280,7 +278,7 @@ class OptimisticStates(VersionedStates):
 
     @contextmanager
     def part(self) -> Iterator[None]:
-        """See `TransactionStates`; what it has read is checked even if it is taken back."""
+        """Act as a savepoint. Reads inside it are validated even if it is rolled back."""
         had_turn = self._in_table
         with super().part():
             try:
@@ -288,7 +286,7 @@ class OptimisticStates(VersionedStates):
             except BaseException:
                 self._own, self._own_count = {}, 0
                 if self._in_table and not had_turn:
-                    self._conflict("the turn was lost with a record that has failed")
+                    self._conflict("the stage lock was lost when a failed record was rolled back")
                 raise
 
     def committed(self) -> None:
@@ -296,4 +294,4 @@ class OptimisticStates(VersionedStates):
         for seen in self._values.values():
             seen.remembered.update(seen.items())
         super().committed()
-        self._forget(self._others)  # what was known of ends and the watermark was known before them
+        self._forget(self._others)  # The cached ends and watermark predate those commits.

@@ -1,14 +1,13 @@
-"""Values that a stage keeps until it deletes them, as a process remembers them.
+"""The cached form of persistent values, which a stage keeps until it deletes them.
 
-Most are counts and change with every call, so they are remembered as what they are, and not as the
-JSON that the table has. In a dictionary of them
+Most such values are counters that change with every call, so they are cached as Python values
+rather than as the table's JSON:
 
-* a key is a text or a whole number, any other one a tuple with its JSON,
-* a value is a number, a text, True, False or None, any other one a tuple with its JSON,
-* and the empty tuple says that there is no value.
+- A key is a string or an integer. Any other key is a tuple that holds its JSON.
+- A value is a number, a string, a boolean or None. Any other value is a tuple that holds its JSON.
+- The empty tuple means that the key has no value.
 
-The JSON of that dictionary's keys and values has all that is needed to make it again: tuples are
-arrays there.
+These keys and values survive a round trip through JSON, in which the tuples are arrays.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from conveyor_sdk.state.backends.state_table import Changes, Entry, Spot
 from conveyor_sdk.state.backends.state_text import key_of, key_text, value_of, value_text
 
 FOREVER = 2**63 - 1
-"""The end of an entry that stays until it is deleted."""
+"""The end time of an entry that never expires."""
 GONE: tuple[str, ...] = ()
 
 Key = str | int | tuple[str]
@@ -30,17 +29,17 @@ Values = Mapping[Key, Value]
 
 
 def form_of_text(text: str) -> Key:
-    """Return the key of a stored text as it is remembered."""
+    """Convert a stored key to its cached form."""
     known = key_of(text)
     return known if type(known) is int or type(known) is str else (text,)
 
 
 def value_form(value: object, text: Callable[[object], str] = value_text) -> Value:
-    """Return a value as it is remembered; `text` returns its JSON.
+    """Convert a value to its cached form. `text` encodes a value as JSON.
 
     Raises:
         TypeError: See `value_text`.
-        ValueError: The same.
+        ValueError: See `value_text`.
     """
     if value is None or type(value) is int or type(value) is bool:
         return value
@@ -52,12 +51,12 @@ def value_form(value: object, text: Callable[[object], str] = value_text) -> Val
 
 
 def value_from(form: Value) -> Any:
-    """Return a value that is there."""
+    """Convert a cached value, which must not be `GONE`, back to the value."""
     return value_of(form[0]) if type(form) is tuple else form
 
 
 def text_of(key: Key, value: Value) -> tuple[str, str]:
-    """Return the key and the value, which is there, as the table has them."""
+    """Convert a cached key and value, which must not be `GONE`, to their stored forms."""
     return (
         key[0] if type(key) is tuple else key_text(key),
         value[0] if type(value) is tuple else value_text(value),
@@ -65,7 +64,7 @@ def text_of(key: Key, value: Value) -> tuple[str, str]:
 
 
 def changes_from(values: Values) -> dict[Spot, Entry | None]:
-    """Return values as entries of the table."""
+    """Convert cached values to table entries."""
     changes: dict[Spot, Entry | None] = {}
     for key, value in values.items():
         text, value_there = text_of(key, None if value == GONE else value)
@@ -75,7 +74,7 @@ def changes_from(values: Values) -> dict[Spot, Entry | None]:
 
 
 def values_from(changes: Changes) -> dict[Key, Value] | None:
-    """Return entries as values; None: some have a start or an end."""
+    """Convert entries to cached values, or return None if any has a start or an end."""
     if any(entry is not None and entry[1:3] != (0, FOREVER) for entry in changes.values()):
         return None
     return {

@@ -1,8 +1,8 @@
-"""What a process knows of the table `conveyor_state` from its own transactions.
+"""A process's cache of the table `conveyor_state`, filled by its own transactions.
 
-Calls of one stage often change the same entries. What the last transaction has left them with need
-not be read again, if nobody else can have written since. Nor need the table have it yet, if it is
-written down elsewhere (`state_log`): then it is *late*.
+The calls of a stage often change the same entries. Those entries need not be read again, provided
+that no other process can have written since. A committed change may also be missing from the table
+if it is stored in the log (`state_log.py`); such an entry is called *late*.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from conveyor_sdk.state.backends.state_text import key_of
 
 ENTRIES_MAX = 50_000
 CHARACTERS_MAX = 20_000_000
-"""Of what was read or taken over. Beyond either all are forgotten: some 40 MB at most."""
+"""The cache's limits, about 40 MB in total. When either is exceeded, the cache is cleared."""
 VALUES_PER_ENTRY = 4
-"""So many of `KnownState.values` take the memory of one entry."""
+"""The number of items in `KnownState.values` that use as much memory as one entry."""
 
 
 class Read(NamedTuple):
-    """What was read of a state; see `KnownState`."""
+    """The entries that a transaction read from one state; see `KnownState`."""
 
     place: Place
     entries: Changes
@@ -40,17 +40,17 @@ class Read(NamedTuple):
 
 
 class KnownState:
-    """What is known of one state.
+    """The cache of one named state.
 
     Attributes:
-        values: What is known, if all of it lasts until it is deleted (`lasting_values`). None: then
-            it is in `entries`.
-        late_values: Keys of those that the table has otherwise.
-        entries: Those that are known; None: there is none.
-        late: Which of them the table has otherwise, with the end that they have there; None: it has
-            none, or that is not known.
-        taken_until: No entry ends until then; None: nobody knows.
-        is_dated: None waits for a watermark to get its end.
+        values: The cached values, if all are persistent (`persistent_values.py`). If None,
+            `entries` is used instead.
+        late_values: The keys in `values` that are not up to date in the table.
+        entries: The cached entries. None marks an entry that is known not to exist.
+        late: The entries that are not up to date in the table, each with its end time there, or
+            None if that is absent or unknown.
+        taken_until: A time until which no entry ends, or None if unknown.
+        is_dated: Whether no entry is waiting for a watermark to determine its end.
     """
 
     __slots__ = ("entries", "is_dated", "late", "late_values", "taken_until", "values")
@@ -64,7 +64,7 @@ class KnownState:
         self.is_dated = False
 
     def use_entries(self) -> None:
-        """Have all of it in `entries`."""
+        """Convert the cache from `values` to `entries`."""
         if self.values is None:
             return
         self.entries = changes_from(self.values)
@@ -74,7 +74,7 @@ class KnownState:
         self.late_values.clear()
 
     def change(self, changes: Changes, *, late: bool) -> None:
-        """Know what a transaction has left, in the table or not."""
+        """Apply committed changes. `late` means that the table does not have them yet."""
         if self.values is not None:
             if (values := values_from(changes)) is not None:
                 self.change_values(values, late=late)
@@ -92,7 +92,7 @@ class KnownState:
                     del entries[spot]
 
     def change_values(self, values: Values, *, late: bool) -> None:
-        """Do the same with values that last."""
+        """Like `change`, for persistent values."""
         if self.values is None:
             self.change(changes_from(values), late=late)
             return
@@ -101,7 +101,7 @@ class KnownState:
             self.late_values.update(values)
 
     def written(self) -> None:
-        """Know that the table has all of it."""
+        """Record that the table is up to date."""
         self.late_values.clear()
         for spot in self.late:
             if self.entries[spot] is None:
@@ -109,21 +109,21 @@ class KnownState:
         self.late.clear()
 
     def unwritten(self, place: Place) -> StateChanges:
-        """Return what the table has otherwise."""
+        """Return the changes that the table does not have yet."""
         if self.values is None:
             return EntryChanges(place, {spot: self.entries[spot] for spot in self.late}, self.late)
         return ValueChanges(place, {key: self.values[key] for key in self.late_values})
 
 
 class RememberedState:
-    """All states as the last committed transaction has left them."""
+    """The cache of all states, as of the last committed transaction."""
 
     def __init__(self) -> None:
         self._known: dict[Place, KnownState] = {}
         self._characters = 0
 
     def of(self, place: Place) -> KnownState:
-        """Return what is known of one state."""
+        """Return the cache of one named state."""
         known = self._known.get(place)
         if known is None:
             known = self._known[place] = KnownState()
@@ -131,7 +131,7 @@ class RememberedState:
 
     @property
     def is_full(self) -> bool:
-        """Whether there is so much that it has to be forgotten."""
+        """Whether the cache has exceeded its limits and must be cleared."""
         values = sum([len(known.values or ()) for known in self._known.values()])
         count = sum([len(known.entries) for known in self._known.values()])
         count += values // VALUES_PER_ENTRY
@@ -139,26 +139,26 @@ class RememberedState:
 
     @property
     def late_entries(self) -> int:
-        """How many entries the table has otherwise."""
+        """The number of entries that are not up to date in the table."""
         return sum([len(known.late) + len(known.late_values) for known in self._known.values()])
 
     @property
     def late(self) -> Sequence[StateChanges]:
-        """What the table has otherwise."""
+        """The changes that the table does not have yet."""
         found = self._known.items()
         return [one.unwritten(place) for place, one in found if one.late or one.late_values]
 
     def know(self, read: Read) -> None:
-        """Know what a transaction has read that is committed."""
+        """Cache what a committed transaction has read."""
         known = self.of(read.place)
         known.change(read.entries, late=False)
         known.taken_until, known.is_dated = read.taken_until, read.is_dated
         self._characters += sum([len(one.value) for one in read.entries.values() if one])
 
     def take_over(self, changes: StateChanges, *, late: bool) -> None:
-        """Know what a transaction has left that is committed."""
+        """Cache what a committed transaction has changed."""
         known = self.of(changes.place)
-        # Those of values that were replaced are still counted: all is forgotten a little early.
+        # Replaced values are not subtracted, so the cache is cleared slightly early.
         if isinstance(changes, ValueChanges):
             known.change_values(changes.values, late=late)
             values = changes.values.values()
@@ -169,7 +169,7 @@ class RememberedState:
             self._characters += sum([len(one.value) for one in changes.changes.values() if one])
 
     def forget(self, stage: str, changed: Changed) -> None:
-        """Know nothing of what another process has changed; nothing may be late."""
+        """Invalidate the entries that another process has changed. No entry may be late."""
         place, earliest = (stage, changed.name), changed.earliest
         known = self._known.get(place)
         if known is None:
@@ -188,22 +188,22 @@ class RememberedState:
             known.is_dated = not any(FOREVER // 2 < (end or 0) < FOREVER for end in changed.ends)
 
     def count(self, characters: int) -> None:
-        """Count keys and values that were read and put into `KnownState.values`."""
+        """Add the size of keys and values that were read into `KnownState.values`."""
         self._characters += characters
 
     def written(self) -> None:
-        """Know that the table has everything."""
+        """Record that the table is up to date."""
         for known in self._known.values():
             known.written()
 
     def clear(self) -> None:
-        """Know nothing."""
+        """Empty the cache."""
         self._known.clear()
         self._characters = 0
 
 
 def forms_of(keys: Sequence[str]) -> list[Key]:
-    """Return keys of the table as `KnownState.values` has them."""
+    """Convert stored keys to the form that `KnownState.values` uses."""
     return [
         (key[1:-1] if "\\" not in key else key_of(key))
         if key[0] == '"'

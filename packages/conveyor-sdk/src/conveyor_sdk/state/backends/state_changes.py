@@ -1,4 +1,4 @@
-"""What has changed of a state: on its way into the table, the memory, and SQLite's log."""
+"""Sets of state changes, as they are applied to the table, the cache and SQLite's log."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ _PUT_VALUES = (
     f"INSERT INTO {STATE} SELECT ?, ?, key, 0, {FOREVER}, value FROM json_each(?) WHERE true"  # noqa: S608
     " ON CONFLICT (stage, name, key, start) DO UPDATE SET value = excluded.value"
 )
-"""Puts all of them at once: a statement for each would let others have Python each time."""
+"""Writes all values in one statement, because each statement releases and reacquires the GIL."""
 
 
 class EntryChanges(NamedTuple):
-    """Entries that have changed; see `write_changes`."""
+    """Changed entries of one state; see `write_changes`."""
 
     place: Place
     changes: Changes
@@ -39,33 +39,33 @@ class EntryChanges(NamedTuple):
 
     @property
     def entries(self) -> int:
-        """How many have changed."""
+        """The number of changed entries."""
         return len(self.changes)
 
     def write(self, connection: HandlerConnection) -> None:
-        """Write them into the table."""
+        """Write the changes to the table."""
         write_changes(connection.executemany, self.place, self.changes, self.ends)
 
     def columns(self) -> list[object]:
-        """Return how they are written down: keys and starts that are gone, and fields of others."""
+        """Return the log form: the keys and starts of deleted entries, then the others' columns."""
         there = [entry for entry in self.changes.values() if entry is not None]
         gone = [spot for spot, entry in self.changes.items() if entry is None]
         return [*self.place, gone, *zip(*there, strict=True)]
 
 
 class ValueChanges(NamedTuple):
-    """The same for values that last until they are deleted."""
+    """Changed persistent values of one state."""
 
     place: Place
     values: Values
 
     @property
     def entries(self) -> int:
-        """How many have changed."""
+        """The number of changed values."""
         return len(self.values)
 
     def write(self, connection: HandlerConnection) -> None:
-        """Write them into the table."""
+        """Write the changes to the table."""
         gone = {key: value for key, value in self.values.items() if value == GONE}
         if gone:
             write_changes(connection.executemany, self.place, changes_from(gone), {})
@@ -73,7 +73,7 @@ class ValueChanges(NamedTuple):
         connection.execute(_PUT_VALUES, (*self.place, json_text.dumps(there).decode()))
 
     def columns(self) -> list[object]:
-        """Return how they are written down: keys and values."""
+        """Return the log form: the keys and the values."""
         return [*self.place, list(self.values), list(self.values.values())]
 
 
@@ -81,7 +81,7 @@ StateChanges = EntryChanges | ValueChanges
 
 
 def changes_of(stage: str, name: str, *columns: Any) -> StateChanges:
-    """Return what `columns` has written."""
+    """Rebuild changes from the log form that `columns` returns."""
     if len(columns) == 2:
         keys, values = (
             [tuple(one) if type(one) is list else one for one in some] for some in columns
@@ -94,7 +94,7 @@ def changes_of(stage: str, name: str, *columns: Any) -> StateChanges:
 
 
 def latest(changes: Sequence[StateChanges]) -> list[StateChanges]:
-    """Return what is left of changes, in order, if each entry is to be written once."""
+    """Merge a sequence of changes, so that each entry is written only once."""
     found: dict[Place, StateChanges] = {}
     for one in changes:
         before = found.get(one.place, one)

@@ -1,8 +1,9 @@
-"""Which entries the latest commits of a stage have changed: the table `conveyor_state_commits`.
+"""The table `conveyor_state_commits`, which lists the entries that recent commits changed.
 
-What for: processes that share a state forget only what others have changed, and see whether a call
-has read any of it (`optimistic_states`). A row leads from one version of the stage to a later one
-(`versioned_states`). Nobody has to write one: where a version is missing, all may have changed.
+Processes that share state use it to invalidate only those entries, and to detect conflicts
+(`optimistic_states.py`). A row describes the step from one version of the stage to a later one
+(`versioned_states.py`). Rows are optional: if one is missing, readers assume that everything
+changed.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ CREATE = (
     " (stage text, version bigint, before bigint, changed text, PRIMARY KEY (stage, version))",
 )
 VERSIONS_KEPT = 500
-"""Rows of older ones are removed. A commit takes one or two for each state that it changes."""
+"""Rows for older versions are deleted. A commit uses one or two versions per changed state."""
 ENTRIES_MAX = 20_000
-"""A commit that changes more has no row."""
+"""A commit that changes more entries writes no row."""
 _ADD = (
     f"WITH old AS (DELETE FROM {COMMITS} WHERE stage = %s AND version <= %s)"  # noqa: S608
     f" INSERT INTO {COMMITS} VALUES (%s, %s, %s, %s) ON CONFLICT (stage, version)"
@@ -37,13 +38,13 @@ _BETWEEN = (
 
 
 class Changed(NamedTuple):
-    """Entries of one state that a commit has changed.
+    """The entries of one state that a commit has changed.
 
     Attributes:
-        name: Of the state.
-        keys: Of the entries.
-        starts: Of each.
-        ends: Of each since then; None: it is gone.
+        name: The state's name.
+        keys: The key of each entry.
+        starts: The start time of each entry.
+        ends: The new end time of each entry, or None if it was deleted.
     """
 
     name: str
@@ -53,13 +54,13 @@ class Changed(NamedTuple):
 
     @classmethod
     def of(cls, name: str, changes: Changes) -> Changed:
-        """Return what others have to know of changes."""
+        """Summarize changes for other processes."""
         ends = [None if entry is None else entry.end for entry in changes.values()]
         return cls(name, [key for key, _ in changes], [start for _, start in changes], ends)
 
     @property
     def earliest(self) -> int | None:
-        """The first of their ends; None: all are gone."""
+        """The earliest end time, or None if all the entries were deleted."""
         return min([end for end in self.ends if end is not None], default=None)
 
 
@@ -70,7 +71,7 @@ def add(
     version: int,
     changed: Sequence[Changed],
 ) -> None:
-    """List all that has changed from one version to another one, unless it is too much."""
+    """Store the list of changes between two versions, unless it is too long."""
     if version > before and sum([len(one.keys) for one in changed]) <= ENTRIES_MAX:
         text = json.dumps(changed, separators=(",", ":"))
         connection.execute(_ADD, (stage, version - VERSIONS_KEPT, stage, version, before, text))
@@ -79,7 +80,7 @@ def add(
 def between(
     connection: psycopg.Connection, stage: str, known: int, latest: int
 ) -> list[Changed] | None:
-    """Return what has changed from one version to another one, in order; None: nobody knows."""
+    """Return the changes between two versions in order, or None if any are missing."""
     if known == latest:
         return []
     rows = connection.execute(_BETWEEN, (stage, known, latest)).fetchall()

@@ -1,15 +1,14 @@
-"""States in a SQLite file: changes are written down with each commit, and into the table later.
+"""State in a SQLite file, written to a log at each commit and to the table later.
 
-To change an entry of a table costs some ten times as much as to write the change down in a row with
-others, and calls of one stage often change the same entries. So a commit adds one row to
-`conveyor_state_log`. The table `conveyor_state` gets what the last of them have left, all at once:
-before anybody reads the table by SQL, when there is much of it, and some seconds after the last
-change. Meanwhile the process remembers it (`remembered_state`).
+Updating a table entry costs about ten times as much as logging the change in a row with others, and
+a stage's calls often change the same entries. Each commit therefore appends one row to
+`conveyor_state_log`. The net changes are applied to `conveyor_state` in bulk: before a SQL query
+reads the table, when the log is large, and a few seconds after the last change. Until then the
+cache serves them (`state_cache.py`).
 
-That holds while one process writes into the file. What another one finds written down it puts into
-the table first, and where several take turns, each writes into the table at once. Whoever changes
-the table by other means while something is written down is refused by the database: the change
-would be lost.
+This applies while a single process writes to the file. A process that finds another one's log
+applies it first, and processes that alternate write directly to the table. While the log is not
+empty, triggers reject other changes to the table, because they would be lost.
 """
 
 from __future__ import annotations
@@ -27,49 +26,53 @@ from conveyor_sdk.values import json_text
 
 LOG = f"{STATE}_log"
 LOG_CHARACTERS_MAX = 16_000_000
-"""Beyond it the table gets what is written down."""
+"""When the log exceeds this size, it is applied to the table."""
 LOG_ENTRIES_MAX = 20_000
-"""So it does beyond so many changes if nearly all are of different entries: to wait for more of
-them would save nothing, and one call would have to write them all."""
+"""The log is also applied beyond this many changes, if nearly all affect different entries. Waiting
+would then save nothing, and would leave one call to write them all.
+"""
 _REFUSAL = (
     "the service has changes that are not in this table yet: pause its pipelines and try again"
     " after some seconds; a handler calls state.save() first"
 )
 CREATE = f"CREATE TABLE IF NOT EXISTS {LOG} (number INTEGER PRIMARY KEY, changes TEXT)"
 _GUARDS = {what: f"{STATE}_before_{what.lower()}" for what in ("INSERT", "UPDATE", "DELETE")}
-"""Triggers that refuse what others change. They are there as long as anything is written down: to
-have them look for that themselves would cost as much as the changes of the table."""
+"""Triggers that reject outside changes. They exist only while the log is not empty, because
+checking the log in a trigger would cost as much as the change itself.
+"""
 
 
 class LoggedState(TransactionStates):
-    """The states in one file, through one connection; used by its transactions, one by one.
+    """The states in one SQLite file, shared by the successive transactions of one connection.
 
-    Each transaction begins with `begin`; `write_down` is the last thing before its commit, and then
-    comes `committed` or `failed`.
+    A transaction calls `begin` first, `write_down` just before its commit, and finally `committed`
+    or `failed`.
     """
 
     def __init__(self, connection: HandlerConnection) -> None:
         super().__init__(RememberedState())
         self._connection = connection
         self._version: int | None = None
-        """Of the file, when what is remembered was right; None: it may be wrong."""
+        """The file's data version at which the cache was valid, or None if it may be stale."""
         self._latest = 0
-        """Version at the beginning of this transaction."""
+        """The file's data version when this transaction began."""
         self._characters = self._entries = 0
-        """That are written down, and that the table has not got."""
+        """The size of the logged changes that the table does not have yet."""
         self._texts: list[str] = []
-        """Of the changes of this transaction, in order, until the table gets them."""
+        """The log form of this transaction's changes, in order, until they are written to the
+        table.
+        """
 
     @property
     def is_late(self) -> bool:
-        """Whether the table has not all changes that are committed."""
+        """Whether the table lacks some committed changes."""
         return self._characters > 0
 
     def begin(self, *, others_write: bool) -> None:
         """Begin a transaction.
 
         Args:
-            others_write: Statements of handlers may have changed the table through this connection.
+            others_write: Whether handlers may have changed the table through this connection.
         """
         self._changes, self._reads = [], []
         self._in_table = self._forgets = False
@@ -84,7 +87,7 @@ class LoggedState(TransactionStates):
 
     @property
     def _is_long(self) -> bool:
-        """Whether so much is written down that the table has to get it."""
+        """Whether the log is large enough to be applied to the table."""
         different = self._entries > LOG_ENTRIES_MAX and (
             self._remembered.late_entries > 0.9 * self._entries
         )
@@ -92,13 +95,13 @@ class LoggedState(TransactionStates):
 
     def _add(self, changes: StateChanges) -> None:
         if changes.entries and not self._in_table:
-            del self._texts[len(self._changes) :]  # of parts that were taken back
-            # What has no form in JSON fails here, with its record, and not all at the commit.
+            del self._texts[len(self._changes) :]  # Drop the changes that were rolled back.
+            # Encode now, so that an invalid value fails its own record instead of the commit.
             self._texts.append(json_text.dumps(changes.columns()).decode())
         super()._add(changes)
 
     def settle(self) -> None:
-        """Have the table as it would be without a log, for the rest of the transaction."""
+        """Apply the log, and write directly to the table for the rest of the transaction."""
         if self._in_table:
             return
         self._in_table = True
@@ -106,7 +109,7 @@ class LoggedState(TransactionStates):
         self._write(self._changes)
 
     def write_down(self) -> None:
-        """Write down what the table does not get."""
+        """Append this transaction's changes to the log, unless they are in the table."""
         if self._changes and not self._in_table:
             text = f"[{','.join(self._texts[: len(self._changes)])}]"
             if not self._characters:
@@ -120,14 +123,14 @@ class LoggedState(TransactionStates):
             self._entries += sum([one.entries for one in self._changes])
 
     def committed(self) -> None:
-        """Remember what the transaction has left."""
+        """Update the cache after a commit."""
         if self._in_table:
             self._characters = self._entries = 0
         super().committed()
         self._version = self._latest
 
     def failed(self) -> None:
-        """Look at the file again: nobody knows whether the transaction is in it."""
+        """Invalidate the cache, because it is unknown whether the transaction committed."""
         self._version = None
 
     def _read_log(self) -> Sequence[StateChanges]:

@@ -1,7 +1,7 @@
-"""The table `conveyor_state`, in which the states of stages stand beside the user's own tables.
+"""The table `conveyor_state`, which stores the state of stages beside the user's tables.
 
-An entry has a name (which state of the stage it is of), a key, and a stretch of event time: that of
-its window, or until when it is kept. Keys and values are JSON, so that they can be read by SQL.
+An entry has a name, which identifies one of the stage's states, a key, and an interval of event
+time: its window, or its lifetime. Keys and values are JSON, so that they can be queried with SQL.
 """
 
 from __future__ import annotations
@@ -11,19 +11,20 @@ from typing import Any, NamedTuple
 
 STATE = "conveyor_state"
 WATERMARK = ""
-"""The name of the entry that ends at the latest watermark; those of users are not empty."""
+"""The name of the entry whose end is the latest watermark. User-defined names are never empty."""
 SEEKS = "seeks of the sources"
-"""The name of the entry with the `Call.seeks` that the watermark belongs to. No checkpoint has it:
-a restore leaves it empty, so that the restored watermark outlasts the restore's own seek."""
+"""The name of the entry that holds the `Call.seeks` to which the watermark belongs. Checkpoints
+omit it. A restore leaves it empty, so that the restored watermark survives the restore's own seek.
+"""
 
 Place = tuple[str, str]
-"""Stage and name of a state."""
+"""The stage and name that identify a state."""
 Spot = tuple[str, int]
-"""Key and start of an entry, by which a state has it once."""
+"""The key and start time that identify an entry within a state."""
 
 
 class Entry(NamedTuple):
-    """One entry; see the module."""
+    """One row of the state table, without its stage and name."""
 
     key: str
     start: int
@@ -34,21 +35,21 @@ class Entry(NamedTuple):
 ExecuteEach = Callable[[str, Sequence[Sequence[Any]]], object]
 """Runs a statement once for each row of values."""
 Changes = Mapping[Spot, Entry | None]
-"""Entries as they are by then; None: there is none any more."""
+"""The new content of changed entries. None marks a deleted entry."""
 
 WITHIN = f"FROM {STATE} WHERE stage = ? AND name = ?"
-"""The part of a query that names the entries of one state, by its `Place`."""
+"""The query fragment that selects the entries of one state. Its parameters are a `Place`."""
 PUT = (
     f"INSERT INTO {STATE} VALUES (?, ?, ?, ?, ?, ?)"  # noqa: S608
     " ON CONFLICT (stage, name, key, start)"
     " DO UPDATE SET until = excluded.until, value = excluded.value"
 )
-"""Makes an entry of a stage, or replaces the one with the same name, key and start."""
+"""Inserts an entry, or replaces the one with the same stage, name, key and start."""
 _PUT_WITH_SAME_END = PUT.replace(" until = excluded.until,", "")
-"""Does the same with one that keeps its end: the index of ends is left alone, at half the cost."""
+"""Like `PUT` for an entry whose end is unchanged. Skipping the index on `until` halves the cost."""
 ENTRIES_WITH_END = f"SELECT 1 {WITHIN} AND until < ? LIMIT 1"
 FIRST_END = f"SELECT until {WITHIN} AND until IS NOT NULL ORDER BY until LIMIT 1"
-"""For `min` PostgreSQL reads all entries of a stage of which it has no statistics yet."""
+"""Avoids `min`, for which PostgreSQL scans all entries of a stage that has no statistics yet."""
 SAMPLE = f"SELECT start, until {WITHIN} AND until IS NOT NULL ORDER BY until LIMIT 1"
 """Shows whether a state has entries. No result depends on it, so it cannot cause a conflict."""
 _DELETE = f"DELETE FROM {STATE} WHERE stage = ? AND name = ? AND key = ? AND start = ?"  # noqa: S608
@@ -60,13 +61,13 @@ def write_changes(
     changes: Changes,
     ends: Mapping[Spot, int | None],
 ) -> None:
-    """Write changes of a state into the table.
+    """Write the changes of one state to the table.
 
     Args:
-        execute_each: Of the transaction.
-        place: Which state.
-        changes: Of it.
-        ends: Those that entries have in the table, as far as they are known.
+        execute_each: The transaction's `execute_each`.
+        place: The state's stage and name.
+        changes: The changed entries.
+        ends: The entries' current end times in the table, where known.
     """
     gone, same_end, others = [], [], []
     for spot in sorted(changes):

@@ -29,11 +29,11 @@ class CanonicalKey(str):
 
 
 def key_text(key: Hashable) -> str:
-    """Return the text of a key. Equal numbers of one type, and `1` and `1.0`, have the same text.
+    """Encode a key. Equal numbers of one type, and `1` and `1.0`, have the same text.
 
     Raises:
-        TypeError: The key has no JSON form.
-        ValueError: The same.
+        TypeError: The key's type has no JSON form.
+        ValueError: The key's value has no JSON form.
     """
     if type(key) is int:
         return str(key)
@@ -83,24 +83,24 @@ def _hashable(value: object) -> object:
 
 
 def value_text(value: object) -> str:
-    """Return a value as it is stored.
+    """Encode a value for storage.
 
     Raises:
-        TypeError: It has no JSON form, or a dictionary in it has keys that are not strings: it
-            would come back with other keys.
-        ValueError: It has no JSON form.
+        TypeError: The value has no JSON form, or contains a dictionary with non-string keys, which
+            JSON would change.
+        ValueError: The value has no JSON form.
     """
-    if type(value) is int:  # as counts are, which change most often
+    if type(value) is int:  # The fast path for counters, which change most often.
         return str(value)
     changed_type(value)
     return json_text.dumps(value).decode()
 
 
 def changed_type(value: object) -> type | None:
-    """Return a type in a value that JSON does not preserve; None: the value comes back unchanged.
+    """Return a type within `value` that JSON does not preserve, or None if there is none.
 
     Raises:
-        TypeError: A dictionary in it has keys that are not strings.
+        TypeError: The value contains a dictionary with non-string keys.
     """
     kind = type(value)
     if kind in _PLAIN:
@@ -108,7 +108,9 @@ def changed_type(value: object) -> type | None:
     if isinstance(value, dict):
         for key in value:
             if not isinstance(key, str):
-                raise TypeError(f"{key!r} is a dictionary's key, which has to be text, as in JSON")
+                raise TypeError(
+                    f"the dictionary key {key!r} must be a string, because state is stored as JSON"
+                )
         inner: Iterable[object] = value.values()
     elif isinstance(value, list | tuple):
         inner = value

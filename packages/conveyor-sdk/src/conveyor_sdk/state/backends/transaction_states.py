@@ -1,7 +1,7 @@
-"""The states of stages as a transaction sees and changes them, through what is remembered of them.
+"""A transaction's view of state, through the process's cache.
 
-The table has each change at once, unless a subclass puts that off (`state_log`). What a transaction
-has read and changed is remembered for the next ones when it is committed.
+Changes are written to the table immediately, unless a subclass defers them (`state_log.py`). When
+the transaction commits, its reads and changes are added to the cache.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from conveyor_sdk.state.backends.state_table import STATE, Changes, Place, Spot
 
 
 class TransactionStates(ABC):
-    """See the module.
+    """Base class for a transaction's cached access to state.
 
     Args:
-        remembered: What is known of the states when a transaction begins.
+        remembered: The cache as of the start of the transaction.
     """
 
     def __init__(self, remembered: RememberedState) -> None:
         self._remembered = remembered
         self._changes: list[StateChanges] = []
-        """Of this transaction, in order."""
+        """This transaction's changes, in order."""
         self._reads: list[Read] = []
         self._in_table = True
-        """Whether the table has all changes, and gets those that follow at once."""
+        """Whether the table is up to date and receives further changes immediately."""
         self._forgets = False
 
     @abstractmethod
@@ -38,21 +38,21 @@ class TransactionStates(ABC):
 
     @abstractmethod
     def _has_ends(self, place: Place) -> bool:
-        """Whether the table has entries of a state that do not last until they are deleted."""
+        """Return whether the table has entries of this state that are not persistent values."""
 
     def of(self, place: Place) -> KnownState:
-        """Return what need not be read of a state."""
+        """Return the cached entries of a state."""
         if self._changes or self._forgets:
-            self.settle()  # for what has changed in this transaction, the table knows
+            self.settle()  # The cache lacks this transaction's changes, so use the table.
             return KnownState()
         known = self._remembered.of(place)
         known.use_entries()
         return known
 
     def values(self, place: Place) -> dict[Key, Value] | None:
-        """Return what is remembered of a state if all of it lasts until it is deleted, else None.
+        """Return a state's cached values, or None unless all its entries are persistent.
 
-        What is read of the table beside it is to be added to it.
+        The caller adds values that it reads from the table to this dictionary.
         """
         if self._changes or self._forgets:
             return None
@@ -65,11 +65,11 @@ class TransactionStates(ABC):
         return known.values
 
     def count_read(self, characters: int) -> None:
-        """Count what was added to `values`: too much is forgotten."""
+        """Count the size of what was added to `values` towards the cache's limit."""
         self._remembered.count(characters)
 
     def know(self, read: Read) -> None:
-        """Remember what was read, if this transaction is committed."""
+        """Cache what was read, if this transaction commits."""
         self._reads.append(read)
 
     def change(self, place: Place, changes: Changes, ends: Mapping[Spot, int | None]) -> None:
@@ -77,7 +77,7 @@ class TransactionStates(ABC):
         self._add(EntryChanges(place, changes, ends))
 
     def change_values(self, place: Place, values: Values) -> None:
-        """Change one of which `values` has returned something."""
+        """Change a state for which `values` returned a dictionary."""
         self._add(ValueChanges(place, values))
 
     def _add(self, changes: StateChanges) -> None:
@@ -87,24 +87,24 @@ class TransactionStates(ABC):
         if self._in_table:
             self._write([changes])
 
-    def settle(self) -> None:  # noqa: B027 - here it has them
-        """Have all changes in the table, for the rest of the transaction."""
+    def settle(self) -> None:  # noqa: B027 - the table is already up to date
+        """Keep the table up to date for the rest of the transaction."""
 
     def prepare(self, statement: str) -> None:
-        """Have the table ready for a statement that goes past this."""
-        if f"{STATE} " in statement:  # and not only the tables beside it
+        """Bring the table up to date for a statement that bypasses the cache."""
+        if f"{STATE} " in statement:  # The space excludes tables whose names only start the same.
             self.settle()
             if not statement.startswith("SELECT"):
                 self.forget()
 
     def forget(self) -> None:
-        """Remember nothing when this transaction is committed: some entries change by SQL."""
+        """Clear the cache at the commit, because SQL is changing entries directly."""
         self.settle()
         self._forgets = True
 
     @contextmanager
     def part(self) -> Iterator[None]:
-        """Enclose a part of the transaction that is taken back if it raises anything."""
+        """Act as a savepoint: an exception discards the block's reads and changes."""
         before = len(self._changes), len(self._reads), self._in_table
         try:
             yield
@@ -115,13 +115,13 @@ class TransactionStates(ABC):
             raise
 
     def committed(self) -> None:
-        """Remember what the transaction has left."""
+        """Update the cache after a commit."""
         remembered = self._remembered
         if self._in_table:
             remembered.written()
             if self._forgets or remembered.is_full:
                 remembered.clear()
-                return  # values that were taken over into nothing would stay entries for good
+                return  # Values added to an empty cache would permanently take the form of entries.
         if not self._forgets:
             for read in self._reads:
                 remembered.know(read)

@@ -1,9 +1,9 @@
-"""States in PostgreSQL: a process remembers them as long as nobody else changes them.
+"""State in PostgreSQL, cached for as long as no other process changes it.
 
-Whoever changes the table `conveyor_state`, by whatever means, makes the version of the stage one
-higher: triggers do it, in `conveyor_state_versions`. So a transform that is the only one with its
-state reads each entry once. Where there are several, each says which entries it has changed
-(`state_commits`), and the others read those again.
+Triggers increment the stage's version in `conveyor_state_versions` on every change to
+`conveyor_state`, whatever its origin. A transform that is the only user of its state therefore
+reads each entry once. When several processes share state, each lists the entries that it changed
+(`state_commits.py`), and the others reread only those.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ CREATE = (
 )
 _VERSIONS = f"SELECT stage, version FROM {VERSIONS} WHERE stage IN (%s, %s)"  # noqa: S608
 _RESTS = " (rests)"
-"""Behind a stage's name, for the row that counts how often its calls were fenced."""
+"""The suffix of the stage name for the row that counts how often the stage was fenced."""
 _COUNT_REST = (
     f"INSERT INTO {VERSIONS} VALUES (%s, 1)"  # noqa: S608
     f" ON CONFLICT (stage) DO UPDATE SET version = {VERSIONS}.version + 1"
@@ -70,7 +70,9 @@ _DELETE = (
     " WHERE stage = %s AND name = %s AND key = gone.key AND start = gone.start)"
     " FROM unnest(%s::text[], %s::bigint[]) AS gone (key, start)))"
 )
-"""Each is sought by itself: without statistics a join compares each with all of the state."""
+"""Looks each entry up separately. Without statistics, a join would scan the whole state for
+each.
+"""
 _LOCK = "SELECT pg_advisory_xact_lock(%s)"
 _LOCK_IF_FREE = "SELECT pg_try_advisory_xact_lock(%s)"
 
@@ -78,13 +80,13 @@ Rows = Sequence[Sequence[Any]]
 
 
 class StageMemory:
-    """What the latest transaction of this process has left of a stage's states.
+    """A process's cache of one stage's state.
 
     Attributes:
-        lock: Held by whoever has the states, until it has left something here.
-        remembered: None: nothing.
-        version: Of the stage when that was right.
-        contention: What it has seen of other processes.
+        lock: Held by the transaction that uses the cache, until it has stored its result.
+        remembered: The cached state, if any.
+        version: The stage's version at which the cache was valid.
+        contention: What this process has observed of other processes.
     """
 
     def __init__(self) -> None:
@@ -95,15 +97,15 @@ class StageMemory:
 
 
 class VersionedStates(TransactionStates):
-    """The states of one stage within one transaction, which keeps others from changing them.
+    """One stage's state in a transaction that holds the stage lock.
 
     Args:
-        connection: The transaction's.
-        stage: With its pipeline.
-        turn: The number of the advisory lock by which transactions of the stage take turns.
-        memory: What a former transaction has left; it is taken out.
-        fence: Of the call.
-        has_commits: The table of `state_commits` is there.
+        connection: The transaction's connection.
+        stage: The stage's name, qualified by its pipeline.
+        turn: The key of the stage lock, an advisory lock that serializes the stage's transactions.
+        memory: The stage's cache. This object takes over its content.
+        fence: The call's fence.
+        has_commits: Whether the table `conveyor_state_commits` exists.
     """
 
     def __init__(
@@ -124,22 +126,22 @@ class VersionedStates(TransactionStates):
         self._has_commits = has_commits
         self._contention = memory.contention
         self._version = memory.version
-        """Of the stage before the changes of this transaction."""
+        """The stage's version before this transaction's changes."""
         self._is_new = memory.remembered is None
         self._written: list[tuple[str, Changes]] = []
         memory.remembered = None
 
     def begin(self) -> None:
-        """Wait for the turn.
+        """Wait for the stage lock.
 
         Raises:
-            Busy: See `Fence`.
+            Busy: The call has been fenced.
         """
         self._catch_up(self._take_turn())
         self._fence.check()
 
     def _take_turn(self) -> int:
-        """Wait for the turn, and return the version; what changes it by hand waits from then on."""
+        """Take the stage lock and return the version. Its row lock blocks manual changes too."""
         if self._connection.execute(_LOCK_IF_FREE, (self._turn,)).fetchone() != (True,):
             self._contention.noticed()
             self._connection.execute(_LOCK, (self._turn,))
@@ -154,7 +156,7 @@ class VersionedStates(TransactionStates):
         return version
 
     def _catch_up(self, latest: int) -> Sequence[Changed] | None:
-        """Forget what others have changed until a version, and return it; None: it may be all."""
+        """Invalidate and return others' changes up to `latest`. None means that all may differ."""
         known, self._version = self._version, latest
         is_new, self._is_new = self._is_new, False
         if is_new or known == latest:
@@ -174,7 +176,7 @@ class VersionedStates(TransactionStates):
             self._remembered.forget(self.stage, one)
 
     def execute(self, statement: str, values: Sequence[object]) -> Rows:
-        """Run a statement with `?` for its values; return the rows that it gives."""
+        """Run a statement with `?` placeholders and return its rows."""
         self.prepare(statement)
         return self._run(statement, values)
 
@@ -182,7 +184,7 @@ class VersionedStates(TransactionStates):
         return rows_of(self._connection, statement, values)
 
     def finish(self) -> tuple[RememberedState, int]:
-        """Return what is remembered if the transaction is committed now, and its version."""
+        """Return the cache and version that will be valid if the transaction commits now."""
         self.settle()
         version = self._latest()
         if self._has_commits and self._contention.is_shared and self._can_be_listed:
@@ -193,7 +195,9 @@ class VersionedStates(TransactionStates):
 
     @property
     def _can_be_listed(self) -> bool:
-        """Whether keys and ends say all that has changed: not so of the end of input."""
+        """Whether keys and end times describe all changes. They cannot describe the end of
+        input.
+        """
         watermarks = [
             entry for name, some in self._written if name == WATERMARK for entry in some.values()
         ]
@@ -220,7 +224,7 @@ class VersionedStates(TransactionStates):
         for statement, rows in ((_DELETE, gone), (_PUT, there)):
             if rows:
                 columns = map(list, zip(*sorted(rows), strict=True))
-                # A plan to delete that was made for a small table would go on reading all of it.
+                # A prepared plan made for a small table would keep scanning all of it.
                 prepare = False if statement is _DELETE else None
                 self._connection.execute(statement, (*place, *columns), prepare=prepare)
         self._written.append((place[1], changes))
@@ -230,16 +234,16 @@ class VersionedStates(TransactionStates):
 
 
 def count_rest(connection: psycopg.Connection, stage: str) -> None:
-    """Close the `Fence` of each call of a stage that has begun; for whoever has the turn."""
+    """Fence every running call of a stage. The caller must hold the stage lock."""
     connection.execute(_COUNT_REST, (stage + _RESTS,))
 
 
 def entries_of(changes: StateChanges) -> Changes:
-    """Return changes as the table gets them."""
+    """Convert changes to table entries."""
     return changes.changes if isinstance(changes, EntryChanges) else changes_from(changes.values)
 
 
 def rows_of(connection: psycopg.Connection, statement: str, values: Sequence[object]) -> Rows:
-    """Run a statement with `?` for its values; return the rows that it gives."""
+    """Run a statement with `?` placeholders and return its rows."""
     found = connection.execute(statement.replace("?", "%s"), values)
     return found.fetchall() if found.description else ()

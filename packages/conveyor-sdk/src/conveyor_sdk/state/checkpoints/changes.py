@@ -1,8 +1,8 @@
-"""What has changed in a stage's state since a moment, so that a checkpoint reads nothing else.
+"""The changes to a stage's state since a mark, for incremental checkpoints.
 
-Whoever takes a checkpoint names its moment by a *mark*, and with the next one asks for the changes
-since then. Several places may have checkpoints of one stage: each goes on from its own mark. From
-the first mark on, the database notes what changes (`databases.noted_changes`).
+Each checkpoint names its point in time with a *mark*, and the next checkpoint requests the changes
+since that mark. Several checkpoint locations can follow one stage, each from its own mark. The
+database tracks changes from the first mark on (`backends/change_tracking.py`).
 """
 
 from __future__ import annotations
@@ -15,11 +15,13 @@ from conveyor_sdk.state.backends.change_tracking import CHANGES, MARKS
 from conveyor_sdk.state.backends.state_table import SEEKS, STATE
 
 MARKS_MAX = 16
-"""Of a stage: for a further one, the oldest that nobody asks for is forgotten."""
+"""The maximum number of marks per stage. A new mark evicts the oldest one that was not
+requested.
+"""
 
 
 class Change(NamedTuple):
-    """An entry that has changed; see `entries`. Without a value there is none any more."""
+    """A changed entry. A `value` of None means that the entry was deleted."""
 
     name: str
     key: str
@@ -28,8 +30,8 @@ class Change(NamedTuple):
     value: str | None
 
 
-class UnknownMoment(Exception):  # noqa: N818 - says what is the matter
-    """Changes since a moment were asked for, and they are not known any more."""
+class UnknownMoment(Exception):  # noqa: N818 - internal signal
+    """The changes since the requested mark are no longer known."""
 
 
 def mark(
@@ -40,24 +42,25 @@ def mark(
     *,
     at_rest: bool = True,
 ) -> str | None:
-    """Name the present moment.
+    """Create a mark for the present state.
 
     Args:
-        transaction: That has nothing else to do.
-        stage: With its pipeline.
-        new: The name, which no other moment has.
-        known: Names of former moments, the one that is liked best first.
-        at_rest: Nothing changes until all is read that is to be read of this moment.
+        transaction: A transaction that is used for nothing else.
+        stage: The stage's name, qualified by its pipeline.
+        new: A unique name for the mark.
+        known: The names of earlier marks, in order of preference.
+        at_rest: Whether the state stays unchanged until the caller has finished reading it.
 
     Returns:
-        The first of those since which all changes are known; empty: none is. None: this database
-        cannot note changes, so nobody needs to ask again.
+        The first mark in `known` since which all changes are known, or an empty string if there is
+            none. None if this database cannot track changes at all.
     """
     transaction.take_state(stage)
     if not transaction.note_changes():
         return None
     if at_rest:
-        transaction.settle_state()  # else changes come into the table later, and are noted then
+        # Otherwise logged changes would reach the table later and be tracked as new.
+        transaction.settle_state()
     numbers = _numbers(transaction, stage)
     since = next((one for one in known if one in numbers), "")
     others = sorted(number for one, number in numbers.items() if one != since)
@@ -69,9 +72,9 @@ def mark(
 
 
 def forget(transaction: SqlTransaction, stage: str, old: Sequence[str]) -> None:
-    """Forget moments, and the changes that nobody can ask for any more.
+    """Delete marks, and the tracked changes that no remaining mark needs.
 
-    The latest one stays while there are others: numbers are used once.
+    The latest mark stays while others exist, so that its number is not reused.
     """
     transaction.take_state(stage)
     if not transaction.note_changes():
@@ -92,13 +95,13 @@ def forget(transaction: SqlTransaction, stage: str, old: Sequence[str]) -> None:
 
 
 def latest(transaction: SqlTransaction, stage: str) -> str:
-    """Return the latest moment of a stage that has any."""
+    """Return the latest mark of a stage, which must have one."""
     numbers = _numbers(transaction, stage)
     return max(numbers, key=numbers.__getitem__)
 
 
 def repeat(transaction: SqlTransaction, stage: str, moment: str) -> None:
-    """Have a moment be the present one: the state is once more as it was then."""
+    """Make a mark the latest one, because the state has been restored to it."""
     latest = max(_numbers(transaction, stage).values()) + 1
     transaction.execute(
         f"UPDATE {MARKS} SET number = ?, made = ? WHERE stage = ? AND mark = ?",  # noqa: S608
@@ -107,7 +110,7 @@ def repeat(transaction: SqlTransaction, stage: str, moment: str) -> None:
 
 
 def begin_anew(transaction: SqlTransaction, stage: str) -> None:
-    """Forget all moments of a stage, as before another state takes the place of its own."""
+    """Delete all marks and tracked changes of a stage, as before its state is replaced."""
     if transaction.note_changes():
         for table in (MARKS, CHANGES):
             transaction.execute(f"DELETE FROM {table} WHERE stage = ?", (stage,))  # noqa: S608
@@ -116,19 +119,19 @@ def begin_anew(transaction: SqlTransaction, stage: str) -> None:
 def read(
     transaction: SqlTransaction, stage: str, since: str, after: Sequence[object], most: int
 ) -> Sequence[Change]:
-    """Return what has changed since a moment, in order; none: that was all.
+    """Return the next page of changes since a mark, in order. An empty page is the end.
 
-    What has changed since the latest moment may be missing.
+    Changes made after the latest mark may be missing.
 
     Args:
-        transaction: To read in.
-        stage: With its pipeline.
-        since: The moment.
-        after: Name, key and start of an entry: return what comes behind it; empty: begin.
-        most: So many at a time.
+        transaction: The transaction to read in.
+        stage: The stage's name, qualified by its pipeline.
+        since: The mark.
+        after: The name, key and start of the last entry read, or empty for the first page.
+        most: The page size.
 
     Raises:
-        UnknownMoment: They are not known.
+        UnknownMoment: The mark is unknown.
     """
     transaction.take_state(stage)
     number = _number(transaction, stage, since)
@@ -145,10 +148,10 @@ def read(
 
 
 def condition(transaction: SqlTransaction, stage: str, since: str) -> tuple[str, Sequence[object]]:
-    """Return SQL that holds for the entries that have changed since a moment, and its values.
+    """Return a SQL condition, and its parameters, for the entries changed since a mark.
 
     Raises:
-        UnknownMoment: They are not known.
+        UnknownMoment: The mark is unknown.
     """
     return (
         f"(name, key, start) IN (SELECT name, key, start FROM {CHANGES}"  # noqa: S608
@@ -160,12 +163,14 @@ def condition(transaction: SqlTransaction, stage: str, since: str) -> tuple[str,
 def _number(transaction: SqlTransaction, stage: str, moment: str) -> int:
     number = _numbers(transaction, stage).get(moment)
     if number is None:
-        raise UnknownMoment(f"changes since the checkpoint {moment} are not known: read all")
+        raise UnknownMoment(
+            f"changes since the checkpoint {moment} are not known; read the full state instead"
+        )
     return number
 
 
 def _numbers(transaction: SqlTransaction, stage: str) -> dict[str, int]:
-    """Return the number of each moment."""
+    """Return the number of each mark."""
     found = transaction.execute(f"SELECT mark, number FROM {MARKS} WHERE stage = ?", (stage,))  # noqa: S608
     return {str(mark): int(number) for mark, number in found}
 

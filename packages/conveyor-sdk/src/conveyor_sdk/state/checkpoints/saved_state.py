@@ -1,7 +1,7 @@
-"""The whole state of a stage, as a checkpoint reads and replaces it while the stage rests.
+"""Reads and replaces a stage's whole state while the stage is paused and drained.
 
-Each call is a transaction of its own, so whoever shares the database waits for milliseconds. What
-is written is put aside, and takes the place of the old state at once when all of it is there.
+Each call is a separate transaction, so other users of the database wait only milliseconds. Restored
+entries are staged under another name, and replace the old state atomically once all have arrived.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from conveyor_sdk.state.checkpoints.changes import Change
 
 ENTRIES_MAX = 5_000
 CHARACTERS_MAX = 1_000_000
-"""Of the values of one answer together; one is returned, however long it is."""
+"""The limit on the total size of one response. A response always has at least one entry."""
 ENTRIES_AT_ONCE = 500
-"""So many are read at a time: those that have no room are read again for the next answer."""
+"""The number of entries per query. Entries that do not fit are read again for the next response."""
 _ASIDE = " (put aside)"
-"""Behind a stage's name; no stage is called so."""
+"""The suffix of the stage name for staged entries. No real stage has such a name."""
 _SAVED = f"FROM {STATE} WHERE stage = ? AND name != '{SEEKS}'"
 _COUNT = f"SELECT count(*) {_SAVED}"
 _DELETE = f"DELETE FROM {STATE} WHERE stage = ?"  # noqa: S608
@@ -29,7 +29,7 @@ _MOVE = f"UPDATE {STATE} SET stage = ? WHERE stage = ?"  # noqa: S608
 
 
 class SavedEntry(NamedTuple):
-    """One entry of the table; see `entries`."""
+    """One entry of the state table, without its stage."""
 
     name: str
     key: str
@@ -39,22 +39,22 @@ class SavedEntry(NamedTuple):
 
 
 Fields = tuple[str, str, int, int, str]
-"""Those of a `SavedEntry`."""
+"""The fields of a `SavedEntry`."""
 E = TypeVar("E", SavedEntry, Change)
 Place = tuple[()] | tuple[str, str, int]
-"""Name, key and start of an entry; empty: before all."""
+"""The name, key and start of an entry. The empty tuple precedes all entries."""
 
 
-class IncompleteState(Exception):  # noqa: N818 - says what is the matter
-    """Fewer entries were put aside than there should be, or more."""
+class IncompleteState(Exception):  # noqa: N818 - internal signal
+    """The number of staged entries is wrong, or the state changed during the restore."""
 
 
 def read(
     transaction: SqlTransaction, stage: str, after: SavedEntry | None = None
 ) -> Sequence[SavedEntry]:
-    """Return entries of a stage in order, from behind one of them on; none: that was all.
+    """Return the next page of a stage's entries, in order. An empty page is the end.
 
-    What has changed since the latest moment that was marked may be missing.
+    Changes made after the latest mark may be missing.
     """
     transaction.take_state(stage)
 
@@ -73,18 +73,18 @@ def read(
 def read_changes(
     transaction: SqlTransaction, stage: str, since: str, after: SavedEntry | None = None
 ) -> Sequence[Change]:
-    """Return what has changed since a moment, in the same way; see `changes.read`."""
+    """Like `read`, but return only the changes since a mark; see `changes.read`."""
     return _that_fit(
         lambda place, most: changes.read(transaction, stage, since, place, most), after
     )
 
 
 def _that_fit(some: Callable[[Place, int], Sequence[E]], after: SavedEntry | None) -> Sequence[E]:
-    """Return as many entries as one answer has room for.
+    """Return as many entries as fit in one response.
 
     Args:
-        some: Returns at most so many that come behind a place.
-        after: Begin behind this one; None: with the first.
+        some: Returns up to a given number of entries after a given place.
+        after: The last entry already returned, or None to start with the first.
     """
     taken: list[E] = []
     place: Place = () if after is None else after[:3]
@@ -105,7 +105,7 @@ def _that_fit(some: Callable[[Place, int], Sequence[E]], after: SavedEntry | Non
 def put_aside(
     transaction: SqlTransaction, stage: str, entries: Sequence[Fields], *, first: bool
 ) -> None:
-    """Write entries beside the state of a stage; the first of them without those of before."""
+    """Stage entries for a restore. With `first`, discard previously staged entries."""
     transaction.take_state(stage)
     if first:
         transaction.execute(_DELETE, (stage + _ASIDE,))
@@ -114,26 +114,26 @@ def put_aside(
 
 
 def replace(transaction: SqlTransaction, stage: str, total: int, mark: str = "") -> None:
-    """Have what was put aside take the place of the state. It may be asked for once more.
+    """Replace the state with the staged entries. This is idempotent.
 
     Args:
-        transaction: That has nothing else to do.
-        stage: With its pipeline.
-        total: So many entries were put aside.
-        mark: Of the moment at which the state was like this; see `changes`.
+        transaction: A transaction that is used for nothing else.
+        stage: The stage's name, qualified by its pipeline.
+        total: The expected number of staged entries.
+        mark: The mark of the restored state; see `changes.py`.
 
     Raises:
-        IncompleteState: It has not so many entries.
+        IncompleteState: The number of staged entries differs from `total`.
     """
     transaction.fence_calls(stage)
     ((aside,),) = transaction.execute(_COUNT, (stage + _ASIDE,))
     if not aside:
         ((known,),) = transaction.execute(_COUNT, (stage,))
-        if known == total:  # this was done, and the answer was lost
+        if known == total:  # This is a retry after a lost response.
             _keep_watermark(transaction, stage)
             return
     if aside != total:
-        raise IncompleteState(f"{aside} entries have arrived of {total}")
+        raise IncompleteState(f"{aside} of {total} entries have arrived")
     changes.begin_anew(transaction, stage)
     transaction.execute(_DELETE, (stage,))
     transaction.execute(_MOVE, (stage, stage + _ASIDE))
@@ -143,34 +143,33 @@ def replace(transaction: SqlTransaction, stage: str, total: int, mark: str = "")
 
 
 def replace_changes(transaction: SqlTransaction, stage: str, total: int, since: str) -> None:
-    """Have what was put aside take the place of what has changed since a moment, and of no more.
-
-    So a state goes back to that moment. It may be asked for once more.
+    """Roll the state back to a mark, replacing only the changed entries. This is idempotent.
 
     Args:
-        transaction: That has nothing else to do.
-        stage: With its pipeline.
-        total: So many entries were put aside: those of that moment that have changed since.
-        since: The moment.
+        transaction: A transaction that is used for nothing else.
+        stage: The stage's name, qualified by its pipeline.
+        total: The expected number of staged entries: those that existed at the mark and have
+            changed since.
+        since: The mark.
 
     Raises:
-        IncompleteState: It has not so many entries; or more has changed since a later moment, at
-            which the caller has asked what differs.
-        UnknownMoment: Nobody knows what has changed.
+        IncompleteState: The number of staged entries differs from `total`, or the state has changed
+            since the caller asked what differs.
+        UnknownMoment: The mark is unknown.
     """
     transaction.fence_calls(stage)
     changed, values = changes.condition(transaction, stage, since)
     ((aside,),) = transaction.execute(_COUNT, (stage + _ASIDE,))
     if not aside and not changes.read(transaction, stage, since, (), 1):
         _keep_watermark(transaction, stage)
-        return  # nothing differs, or this was done and the answer was lost
+        return  # Nothing differs, or this is a retry after a lost response.
     if aside != total:
-        raise IncompleteState(f"{aside} entries have arrived of {total}")
+        raise IncompleteState(f"{aside} of {total} entries have arrived")
     latest = changes.latest(transaction, stage)
     if latest != since and changes.read(transaction, stage, latest, (), 1):
         raise IncompleteState(
-            f"the state of {stage} has changed while it was restored, and is left as it is:"
-            " repeat the restore"
+            f"the state of {stage} changed during the restore and was not replaced; repeat the "
+            "restore"
         )
     transaction.execute(f"{_DELETE} AND {changed}", (stage, *values))
     transaction.execute(_MOVE, (stage, stage + _ASIDE))
@@ -179,5 +178,5 @@ def replace_changes(transaction: SqlTransaction, stage: str, total: int, since: 
 
 
 def _keep_watermark(transaction: SqlTransaction, stage: str) -> None:
-    """Have the next call take the restored watermark, whatever seeks there were until then."""
+    """Make the next call use the restored watermark, regardless of earlier seeks."""
     transaction.execute(PUT, (stage, SEEKS, "", 0, FOREVER, ""))
