@@ -1,1 +1,1 @@
-"""Where the log lives: the port, and its adapters for SQLite and memory."""
+"""Durable storage of the log, the vote and snapshots, in SQLite or in memory."""

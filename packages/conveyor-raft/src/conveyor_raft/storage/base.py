@@ -1,9 +1,12 @@
-"""The port to the disk: what a node needs from the place where its log lives.
+"""The interface between a node and its storage.
 
-Rules kept: one `write` at a time, whole or not at all, durable on return; a write that fails is
-final, because after a failed flush nobody knows what is on the disk, so every later call fails as
-well, save on a full disk, which has kept everything that was there before; what `open` returns is
-what was acknowledged, or it says that something of it may be lost (`LoadedState.suspect`).
+Every storage guarantees the following:
+
+* Writes are performed one at a time. Each is atomic, and durable on return.
+* A failed write is final and all later calls fail too, because the disk's contents are unknown
+after a failed flush. The exception is a full disk, which keeps all earlier data.
+* `open` returns everything that was acknowledged, or reports that data may be lost
+(`LoadedState.suspect`).
 """
 
 from __future__ import annotations
@@ -25,10 +28,10 @@ COPIED_REMEDY = (
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """What a data directory says at start; without a cluster id the node is empty.
+    """The stored state of a node at startup. Without a cluster ID, the node is empty.
 
-    `suspicion`: what is lost, if `loaded` is suspect. `copied`: that the directory is a copy is the
-    only reason, and nothing is missing from what was copied.
+    If `loaded` is suspect, `suspicion` describes the loss. `copied` means that the only reason is
+    that the directory is a copy, and that the copy itself is complete.
     """
 
     incarnation: Incarnation
@@ -39,79 +42,83 @@ class Stored:
 
     @property
     def explanation(self) -> str:
-        """The suspicion, and what can be done about it beside waiting for a leader."""
+        """The suspicion, followed by the remedy for a copied directory."""
         return f"{self.suspicion}; {COPIED_REMEDY}" if self.copied else self.suspicion
 
 
 class LogStorage(Protocol):
-    """Where the log, the vote, the identity and the snapshots of one node live."""
+    """The protocol for storing the log, vote, identity and snapshots of one node.
+
+    Each write is atomic, and durable on return. To test an implementation, use `STORAGE_CHECKS`
+    from `conveyor_raft.testing.conformance`.
+    """
 
     @property
     def snapshots(self) -> SnapshotStore:
-        """The bytes of the snapshots; a `Write` says which of them counts."""
+        """The store for snapshot data. A `Write` selects the current snapshot."""
         ...
 
     async def open(self, node_id: int) -> Stored:
-        """Take possession, make the directory if there is none, and return what it remembers.
+        """Lock the storage, create it if necessary, and return its contents.
 
         Raises:
-            Locked: another process has it.
-            WrongIdentity: it belongs to another node, or another release has written it.
-            Corrupt: not even the vote, or whose it was, is known.
-            Failed: the disk cannot be used.
+            Locked: Another process is using it.
+            WrongIdentity: It belongs to another node, or an incompatible release wrote it.
+            Corrupt: The vote or the node's identity is lost.
+            Failed: The disk cannot be used.
         """
         ...
 
     async def form(self, cluster_id: ClusterId, first: LoadedState) -> None:
-        """Make an empty node a member: write the cluster id and the first state in one step."""
+        """Atomically write the cluster ID and the initial state of an empty node."""
         ...
 
     async def write(self, write: Write) -> None:
-        """Perform one write of the core, in the order in which the core numbers them.
+        """Perform one write from the core. Writes arrive in the order of their IDs.
 
-        A write that names a snapshot makes it the node's snapshot; a log that ends before it, or
-        disagrees with it, is dropped. Its bytes must have been put before.
+        A write that names a snapshot makes it the current one, and discards a log that ends before
+        it or conflicts with it. The snapshot's data must already be in `snapshots`.
 
         Raises:
-            DiskFull: nothing of it was written; the same write may be tried again.
-            Failed: nothing is known about the write, and the storage is of no more use.
+            DiskFull: Nothing was written. The same write can be retried.
+            Failed: The outcome is unknown, and the storage can no longer be used.
         """
         ...
 
     async def compact(self, through: LogIndex) -> bool:
-        """Free some of what lies at or below the index; return whether there is more to free.
+        """Delete some entries up to `through`, and return whether more remain.
 
-        Each call is short, so that a write need not wait for long.
+        Each call is short, so that it does not delay a write.
         """
         ...
 
     async def maintain(self, *, idle: bool) -> None:
-        """Do what is best done between writes; `idle`: no write is expected soon."""
+        """Do housekeeping between writes. `idle` means that no write is expected soon."""
         ...
 
     async def trust(self) -> None:
-        """Forget the suspicion that `open` has told: what may be lost was regained, durably."""
+        """Clear the suspicion that `open` reported, once the node has durably caught up."""
         ...
 
     async def close(self) -> None:
-        """Let go of it. Safe to call twice, and after a failure."""
+        """Release the storage. It is safe to call this twice or after a failure."""
         ...
 
 
 @runtime_checkable
 class FastAppendStorage(Protocol):
-    """A `LogStorage` that can begin most writes without a task that waits for them."""
+    """A `LogStorage` that can start most writes without a task to await them."""
 
     @property
     def is_restless(self) -> bool:
-        """Whether `maintain` has something to do that must not wait for a pause."""
+        """Whether `maintain` has work that cannot wait until the node is idle."""
         ...
 
     def append(self, write: Write, done: Callable[[bool], None]) -> bool:
-        """Begin a write, and return true; or do nothing, and return false: then it is for `write`.
+        """Start a write and return True, or return False if it needs `write` instead.
 
-        `done` is called on the event loop, and told whether the write is durable. If it is not, the
-        same write goes to `write`, which raises what is in its way. Nothing else is asked of the
-        storage meanwhile.
+        `done` is called on the event loop with whether the write is durable. If it is not, the
+        caller passes the same write to `write`, which raises the error. The caller makes no other
+        calls meanwhile.
         """
         ...

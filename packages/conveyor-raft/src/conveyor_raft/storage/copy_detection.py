@@ -1,19 +1,18 @@
-"""Is a file the one that was written, or a copy of it?
+"""Detects whether a data directory is a copy.
 
-What for: a copy lacks what its original promised after it was made, and its content cannot say so.
-What the disk knows of a file does: a program that copies files cannot take that along.
+A copy lacks whatever its original acknowledged afterwards, and its contents cannot reveal that.
+File metadata can, because copying tools cannot preserve it. The best available indicator decides:
 
-Rules kept: the best sign that the disk has decides.
+1. The birth time. A copy has its own, even if it replaces the original. Remounting the disk
+preserves it.
+2. Otherwise, the status change time of the marker file `ORIGINAL`, which is never modified. If it
+matches, the file is the original. A mismatch is inconclusive, because the directory's owner may
+have changed.
+3. Then the inode number, although a copy can reuse that of a just-deleted file. It is ignored on
+FUSE, where each mount may renumber its files from 1.
 
-1. The time of birth. A copy has one of its own, also where it takes the place of its original; a
-   file whose disk is mounted again, or elsewhere, keeps it.
-2. Else the last change of the status of `ORIGINAL`, a file that nobody touches. If it is the same,
-   so is the file. It may be another one because somebody gave the directory to another user.
-3. Then the number of the inode, which may be that of a file that was deleted a moment ago. It says
-   nothing on FUSE, where each mount may number its files anew, from 1.
-
-A disk may make up its times from those that any program can set: that is found out by setting them.
-It may also keep them less exactly than it says at first.
+Some file systems derive these times from ones that any program can set, which is detected by
+setting those. Some also store times with less precision than they first report.
 """
 
 from __future__ import annotations
@@ -33,23 +32,23 @@ _MAGIC = b"CVPLACE1"
 _LAYOUT = struct.Struct("<8sqq")
 _SECOND = 1_000_000_000
 _LONG_AGO = 5_000 * 86_400 * _SECOND
-_EMPTY_PATH, _ASK_THE_SERVER, _BIRTH = 0x1000, 0x2000, 0x800  # of statx(2)
-_FUSE = 0x65735546  # of statfs(2)
+_EMPTY_PATH, _ASK_THE_SERVER, _BIRTH = 0x1000, 0x2000, 0x800  # See statx(2).
+_FUSE = 0x65735546  # See statfs(2).
 
 
 class _FileIdentity(NamedTuple):
-    """Moments in nanoseconds since 1970; 0: the disk does not know."""
+    """Times in nanoseconds since the Unix epoch, or 0 if the file system lacks them."""
 
     born: int = 0
     mark_changed: int = 0
 
 
 def note_place(file: int, directory: Path) -> bytes:
-    """Return what an open file has to say within it to be told from a copy: 56 bytes.
+    """Return the 56 bytes to store in an open file to distinguish it from a copy.
 
-    Its time of modification is lost, so write to it afterwards.
+    This overwrites the file's modification time, so write to the file afterwards.
     """
-    with suppress(PermissionError):  # Who may write to a file need not own it.
+    with suppress(PermissionError):  # Write access does not imply ownership.
         os.utime(file, ns=(_LONG_AGO, _LONG_AGO))
     born = _genuine(_birth(file))
     signs = _FileIdentity(born, 0 if born else _mark(directory))
@@ -58,7 +57,7 @@ def note_place(file: int, directory: Path) -> bytes:
 
 
 def is_original(path: Path, inode: int, note: bytes) -> bool:
-    """Tell whether a file is the one that had this inode and this note when it was written."""
+    """Return whether a file is the original that recorded this inode and note."""
     then = _signs(note)
     with path.open("rb") as file:
         born, status = _birth(file.fileno()), os.fstat(file.fileno())
@@ -71,7 +70,7 @@ def is_original(path: Path, inode: int, note: bytes) -> bool:
 
 
 def _signs(note: bytes) -> _FileIdentity:
-    """Return what a note says; nothing if it is none, as in files of the first release."""
+    """Parse a note. Files from the first release have none, which gives zeros."""
     body, digest = note[: _LAYOUT.size], note[_LAYOUT.size : _LAYOUT.size + 32]
     if body[:8] != _MAGIC or hashlib.sha256(body).digest() != digest:
         return _FileIdentity()
@@ -79,7 +78,7 @@ def _signs(note: bytes) -> _FileIdentity:
 
 
 def _mark(directory: Path) -> int:
-    """Return when the mark was changed last; make it if there is none."""
+    """Return the marker file's status change time, creating the file if necessary."""
     path = directory / MARK
     try:
         if not path.exists():
@@ -87,11 +86,11 @@ def _mark(directory: Path) -> int:
             os.utime(path, ns=(_LONG_AGO, _LONG_AGO))
         return _genuine(path.stat().st_ctime_ns)
     except OSError:
-        return 0  # The disk is full: the next start tries again.
+        return 0  # The disk is full. The next start retries.
 
 
 def _is_fuse(path: Path) -> bool:
-    """Tell whether a program serves the file system, and not the kernel."""
+    """Return whether the path is on a FUSE file system."""
     statfs = getattr(ctypes.CDLL(None), "statfs", None)
     answer = ctypes.create_string_buffer(256)
     found = sys.platform == "linux" and statfs is not None and not statfs(bytes(path), answer)
@@ -99,8 +98,8 @@ def _is_fuse(path: Path) -> bool:
 
 
 def _birth(file: int) -> int:
-    """Return when an open file was made."""
-    if seconds := getattr(os.fstat(file), "st_birthtime", None):  # not on Linux
+    """Return the birth time of an open file, or 0 if it is unknown."""
+    if seconds := getattr(os.fstat(file), "st_birthtime", None):  # Not available on Linux.
         return int(seconds * _SECOND)
     statx = getattr(ctypes.CDLL(None), "statx", None)
     answer = ctypes.create_string_buffer(256)
@@ -112,10 +111,10 @@ def _birth(file: int) -> int:
 
 
 def _genuine(moment: int) -> int:
-    """Return a moment, or 0 if it follows the one that was set."""
+    """Return a time, or 0 if it merely mirrors the modification time that was set."""
     return moment if moment > _LONG_AGO + 2 * _SECOND else 0
 
 
 def _same(then: int, now: int) -> bool:
-    """Tell whether a disk means the same moment; FAT keeps two seconds, others hundredths."""
+    """Compare times, allowing for rounding to 2 s on FAT and to 10 ms elsewhere."""
     return then == now or (now % (_SECOND // 100) == 0 and 0 <= then - now < 2 * _SECOND)

@@ -1,15 +1,15 @@
-"""A SQLite database that means what it says: every promise is asked for, and read back.
+"""Opens a SQLite database with verified durability settings.
 
-Rules kept: WAL with `synchronous=FULL`, so that a commit has been flushed when it returns; an
-exclusive lock, so that nobody else is in; no checkpoint inside a commit. Defaults are fixed when
-SQLite is compiled, so a library elsewhere may answer something else: such a database is refused.
+The database uses WAL mode with `synchronous=FULL`, so a commit is flushed when it returns. It holds
+an exclusive lock and never checkpoints inside a commit. SQLite builds differ in their defaults, so
+each setting is read back, and a mismatch is an error.
 
-A database file is never replaced: SQLite would apply a write-ahead log that was left beside it to
-the new content. The one that counts has a number, which the vote files know; a new one gets a new
-name (`database_path`), is flushed, and only then counts.
+A database file is never replaced, because SQLite would apply a leftover write-ahead log to the new
+contents. Databases are numbered instead, and the vote files name the current one. A new database
+gets a new name (`database_path`) and is flushed before it becomes current.
 
-Layout: `identity` (one row: format, node, incarnation, cluster, snapshot, and their SHA-256) and
-`log` (first index, last index, CRC of the row before, CRC, frames).
+Tables: `identity` (one row with the format, node, incarnation, cluster, snapshot and their SHA-256
+digest) and `log` (first index, last index, CRC of the previous row, CRC, frames).
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ CREATE TABLE IF NOT EXISTS log (
   before INTEGER NOT NULL, chain INTEGER NOT NULL, frames BLOB NOT NULL);
 """
 DURABLE: Pragmas = (
-    # The order matters: exclusive before WAL means no shared-memory file, and no second opener.
+    # The order matters: locking before WAL avoids the shared-memory file and a second opener.
     ("locking_mode", "EXCLUSIVE", "exclusive"),
     ("journal_mode", "WAL", "wal"),
     ("synchronous", "FULL", 2),
@@ -47,17 +47,17 @@ DURABLE: Pragmas = (
     ("journal_size_limit", WAL_BYTES_MAX, WAL_BYTES_MAX),
     ("mmap_size", 0, 0),
     ("temp_store", "MEMORY", 2),
-    ("secure_delete", 0, 0),  # Debian's default is to write zeros over each page that is freed
+    ("secure_delete", 0, 0),  # Debian's default overwrites every freed page with zeros.
     ("trusted_schema", 0, 0),
     ("cell_size_check", 1, 1),
     ("fullfsync", 1, 1),
     ("checkpoint_fullfsync", 1, 1),
 )
-"""What acknowledged entries depend on: name, setting, and what SQLite must answer."""
+"""The pragmas that durability depends on: name, value, and the expected read-back."""
 
 
 class LogConnection(sqlite3.Connection):
-    """A connection that tells, in its own thread, when a statement has left everything flushed."""
+    """A connection that calls `flushed` in its thread after each completed transaction."""
 
     flushed: Callable[[], None] | None = None
 
@@ -72,17 +72,17 @@ class LogConnection(sqlite3.Connection):
 async def connect(
     path: Path, flushed: Callable[[], None], pragmas: Pragmas = DURABLE
 ) -> DatabaseThread:
-    """Open or make the database of one log.
+    """Open or create the database of one log.
 
-    `flushed` is called in the thread of the connection, before the caller of a statement goes on.
+    `flushed` is called in the connection's thread before the statement's caller resumes.
 
     Raises:
-        Failed: SQLite does not accept a setting that acknowledged entries depend on.
-        sqlite3.Error: the file is no database, or somebody else has it.
+        Failed: SQLite does not accept a setting that durability depends on.
+        sqlite3.Error: The file is not a database, or another process has locked it.
     """
     database = await DatabaseThread.open(partial(_make, path, flushed))
     try:
-        # Of a new file only, and before anything is written to it.
+        # This takes effect only on a new file, before the first write.
         await database.fetch("PRAGMA auto_vacuum = INCREMENTAL")
         for name, value, _ in pragmas:
             await database.fetch(f"PRAGMA {name} = {value}")
@@ -91,9 +91,9 @@ async def connect(
             if rows and rows[0][0] != expected:
                 row = rows[0]
                 raise Failed(
-                    f"SQLite answers {name}={row[0]} for {path}, {expected} is needed for"
-                    " acknowledged entries to survive a power cut; use a local file system"
-                    " that supports it"
+                    f"SQLite reports {name}={row[0]} for {path}, but {expected} is required for "
+                    "acknowledged entries to survive a power failure; use a local file system "
+                    "that supports it"
                 )
         await database.run_script(_SCHEMA)
     except BaseException:
@@ -103,14 +103,14 @@ async def connect(
 
 
 def database_path(directory: Path, number: int) -> Path:
-    """Return the file of a numbered database."""
+    """Return the path of a numbered database."""
     return directory / (f"raft.{number}.db" if number else "raft.db")
 
 
 def identity_row(
     node_id: int, incarnation: bytes, cluster_id: bytes | None, snapshot: bytes | None
 ) -> tuple[object, ...]:
-    """Return the row that says whose database it is, and which snapshot counts."""
+    """Return the row that identifies the database's owner and the current snapshot."""
     digest = hashlib.sha256(struct.pack("<QQ", FORMAT, node_id) + incarnation)
     for part in (cluster_id, snapshot):
         digest.update(b"-" if part is None else struct.pack("<Q", len(part)) + part)

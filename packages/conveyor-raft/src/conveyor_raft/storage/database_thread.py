@@ -1,11 +1,9 @@
-"""`DatabaseThread`: one SQLite connection, and the only thread that uses it.
+"""`DatabaseThread`: one SQLite connection and the only thread that uses it.
 
-What for: a flush blocks, and the event loop must not. What is handed over is done in order; whoever
-handed it over is called back on the loop, in the same round in which the loop hears of it. A future
-and a task would take two more rounds, and a write by itself costs little more than such rounds. The
-thread has a bell of its own (`_LoopWaker`), because `call_soon_threadsafe` costs the loop more
-than most
-of what it is called for.
+A flush blocks, so it cannot run on the event loop. Jobs run in order, and each callback runs in the
+same loop iteration that learns of its completion. A future and a task would take two more
+iterations, which cost almost as much as the write itself. The thread wakes the loop through
+`_LoopWaker`, because `call_soon_threadsafe` costs more than most of these callbacks.
 """
 
 from __future__ import annotations
@@ -24,15 +22,15 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 Done = Callable[[Any, BaseException | None], None]
-"""Is given the result, or what was raised instead."""
+"""A callback that receives a job's result or its exception."""
 _ROWS_AT_ONCE = 64
 _ONE = (1).to_bytes(8, sys.byteorder)
-"""What makes an event descriptor readable, and a pipe as well."""
+"""A value that makes both an eventfd and a pipe readable."""
 _Job = tuple[Callable[[], Any], Done]
 
 
 class DatabaseThread:
-    """Make one with `open`. `close` ends the thread; so does the end of the program."""
+    """Create an instance with `open`. The thread ends on `close` or at process exit."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -42,9 +40,9 @@ class DatabaseThread:
 
     @classmethod
     async def open(cls, connect: Callable[[], sqlite3.Connection]) -> DatabaseThread:
-        """Start the thread, and have it open the connection; raise what that raises."""
+        """Start the thread and open the connection in it, propagating any error."""
         database = cls()
-        # A program whose event loop has ended without closing this must end all the same.
+        # A daemon thread lets the process exit even if `close` is never called.
         Thread(target=database._work, name="raft database", daemon=True).start()
         try:
             database._connection = await database.call(connect)
@@ -55,10 +53,10 @@ class DatabaseThread:
 
     @property
     def connection(self) -> sqlite3.Connection:
-        """The connection, for functions that run in the thread.
+        """The connection, for use by functions that run in the thread.
 
         Raises:
-            ValueError: it is closed.
+            ValueError: The connection is closed.
         """
         if self._connection is None:
             raise ValueError("the database is closed")
@@ -66,29 +64,29 @@ class DatabaseThread:
 
     @property
     def in_transaction(self) -> bool:
-        """Whether a transaction is open; ask it when nothing is under way."""
+        """Whether a transaction is open. Valid only while no job is running."""
         return self.connection.in_transaction
 
     def hand_over(self, function: Callable[[], Any], done: Done) -> None:
-        """Have the function run after all earlier ones; then `done` is called on the event loop."""
+        """Queue a function for the thread. `done` is then called on the event loop."""
         self._jobs.put((function, done))
 
     async def call(self, function: Callable[[], T]) -> T:
-        """Return what the function returns in the thread; it runs even if the caller gives up."""
+        """Run a function in the thread. It completes even if the caller is canceled."""
         future: asyncio.Future[T] = self._loop.create_future()
         self.hand_over(function, partial(_settle, future))
         return await future
 
     def begin(self, statement: str, values: Sequence[object], done: Done) -> None:
-        """Have one statement run to its last row; then `done` is called on the event loop."""
+        """Queue one statement to run to completion. `done` is called on the event loop."""
         self.hand_over(partial(_fetch, self.connection, statement, values), done)
 
     async def fetch(self, statement: str, values: Sequence[object] = ()) -> list[Any]:
-        """Run one statement to its last row, and return the rows."""
+        """Run one statement to completion and return its rows."""
         return await self.call(partial(_fetch, self.connection, statement, values))
 
     async def rows(self, query: str) -> AsyncIterator[Any]:
-        """Yield the rows that a query finds, a few at a time; it is ended when the caller ends."""
+        """Yield a query's rows, fetching them in batches. The cursor is closed on exit."""
         cursor = await self.call(partial(self.connection.execute, query))
         try:
             while found := await self.call(partial(cursor.fetchmany, _ROWS_AT_ONCE)):
@@ -98,11 +96,11 @@ class DatabaseThread:
             self.hand_over(cursor.close, _ignore)
 
     async def run_script(self, statements: str) -> None:
-        """Run statements whose rows nobody wants, each to its end."""
+        """Run several statements to completion and discard their rows."""
         await self.call(partial(self.connection.executescript, statements))
 
     async def close(self) -> None:
-        """Close the connection after everything that was handed over, and end the thread."""
+        """Close the connection after all queued jobs, and end the thread."""
         connection, self._connection = self._connection, None
         if connection is not None:
             try:
@@ -111,7 +109,7 @@ class DatabaseThread:
                 self._end()
 
     def _end(self) -> None:
-        """End the thread; nobody waits for it any more."""
+        """End the thread without waiting for it."""
         self._bell.unhook()
         self._jobs.put(None)
 
@@ -125,12 +123,12 @@ class DatabaseThread:
             except BaseException as raised:
                 error = raised
             ring(done, result, error)
-            del function, done, job, result, error  # Nothing is kept alive while this waits.
+            del function, done, job, result, error  # Hold no references while idle.
         self._bell.close()
 
 
 class _LoopWaker:
-    """Has the event loop call what a thread has ended. Only that thread rings and closes it."""
+    """Runs a thread's callbacks on the event loop. Only that thread rings and closes it."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -143,22 +141,22 @@ class _LoopWaker:
         loop.add_reader(self._reads, self._answer)
 
     def ring(self, done: Done, result: Any, error: BaseException | None) -> None:
-        """In the thread: have `done` called with how its work has ended."""
+        """Schedule `done` with a job's outcome. Called in the thread."""
         self._ended.append((done, result, error))
         os.write(self._writes, _ONE)
 
     def unhook(self) -> None:
-        """On the loop: hear it no more."""
+        """Stop listening for wake-ups. Called on the loop."""
         if not self._loop.is_closed():
             self._loop.remove_reader(self._reads)
 
     def close(self) -> None:
-        """In the thread, at its end: nobody rings any more."""
+        """Close the descriptors. Called in the thread when it ends."""
         for number in {self._reads, self._writes}:
             os.close(number)
 
     def _answer(self) -> None:
-        """Call everybody whose work has ended by now."""
+        """Run the callbacks of all completed jobs."""
         os.read(self._reads, len(_ONE))
         ended = self._ended
         while ended:
@@ -167,12 +165,12 @@ class _LoopWaker:
                 done(result, error)
             except Exception as raised:
                 self._loop.call_exception_handler(
-                    {"message": "what follows a write has failed", "exception": raised}
+                    {"message": "the callback of a database write failed", "exception": raised}
                 )
 
 
 def _ignore(result: object, error: BaseException | None) -> None:
-    """Nobody waits for this."""
+    """Discard a job's outcome."""
 
 
 def _settle(future: asyncio.Future[T], result: T, error: BaseException | None) -> None:

@@ -1,7 +1,7 @@
-"""The data directory itself: made durably, and used by one process at a time.
+"""Durable creation and exclusive locking of the data directory.
 
-Rules kept: the lock is the kernel's (`flock`), so it ends with the process however it ends, and a
-lock file that was left behind never keeps a node from starting. Forked children have no part in it.
+The lock uses `flock`, so it is released however the process ends, and a leftover lock file never
+prevents a start. Forked children do not inherit it.
 """
 
 from __future__ import annotations
@@ -19,25 +19,26 @@ from conveyor_raft.support.forks import disown_descriptor, own_descriptor
 _MOVES = {
     errno.EACCES: "run this as the user that owns it, or with sudo",
     errno.EPERM: "run this as the user that owns it, or with sudo",
-    errno.EROFS: "mount it for writing",
-    errno.ENOSPC: "make room",
-    errno.EDQUOT: "make room",
+    errno.EROFS: "mount it read-write",
+    errno.ENOSPC: "free up disk space",
+    errno.EDQUOT: "free up disk space",
 }
 
 
 def refusal(path: Path, error: OSError) -> Failed:
-    """Return what it means that the system does not let this process use a directory or file."""
-    move = _MOVES.get(error.errno or 0, "correct the disk")
+    """Convert an `OSError` on a path to a `Failed` error with a remedy."""
+    move = _MOVES.get(error.errno or 0, "check the disk")
     return Failed(f"cannot use {path}: {error}; {move}")
 
 
 def make_directory(path: Path) -> list[Path]:
-    """Make the directory and its parents, for the owner alone, and make the names durable.
+    """Durably create a directory and its parents, accessible only to the owner.
 
-    Returns those that were not there before.
+    Returns:
+        The directories that were created.
 
     Raises:
-        Failed: it cannot be made, or cannot be written.
+        Failed: The directory cannot be created or is not writable.
     """
     missing = [folder for folder in (path, *path.parents) if not folder.exists()]
     try:
@@ -46,9 +47,12 @@ def make_directory(path: Path) -> list[Path]:
                 folder.mkdir(mode=0o700)
             fsync_directory(folder.parent)
     except OSError as error:
-        raise Failed(f"cannot make the data directory {path}: {error}") from error
+        raise Failed(f"cannot create the data directory {path}: {error}") from error
     if not path.is_dir() or not os.access(path, os.W_OK | os.X_OK):
-        raise Failed(f"{path} is not a directory that this process may write; correct it")
+        raise Failed(
+            f"{path} is not a directory that this process may write to; check the path and its "
+            "permissions"
+        )
     return missing
 
 
@@ -60,28 +64,29 @@ class DirectoryLock:
         self._handle: int | None = None
 
     def acquire(self) -> None:
-        """Take the lock.
+        """Acquire the lock.
 
         Raises:
-            Locked: a process has it, which the text names.
-            Failed: this process cannot lock anything there.
+            Locked: Another process holds it. The message gives its ID.
+            Failed: The lock file cannot be opened or locked.
         """
         try:
             handle = self._take(os.O_RDWR | os.O_CREAT)
         except OSError as error:
             raise refusal(self._path.parent, error) from error
-        with contextlib.suppress(OSError):  # It is for people; the lock is the kernel's.
+        with contextlib.suppress(OSError):  # The process ID is only informational.
             os.ftruncate(handle, 0)
             os.pwrite(handle, str(os.getpid()).encode(), 0)
 
     def acquire_to_read(self) -> bool:
-        """Take the lock for a look; return whether there is one.
+        """Acquire the lock for reading if possible, and return whether it is held.
 
-        On a read-only disk none can be made. One that a node has left there is taken, so that a
-        node is noticed which writes to the same disk through another mount.
+        On a read-only disk, the lock file cannot be created. An existing one is locked, to detect a
+        node that writes to the same disk through another mount.
 
         Raises:
-            Locked, Failed: as for `acquire`.
+            Locked: See `acquire`.
+            Failed: See `acquire`.
         """
         try:
             read_only = os.statvfs(self._path.parent).f_flag & os.ST_RDONLY
@@ -95,19 +100,19 @@ class DirectoryLock:
         return self._handle is not None
 
     def _take(self, flags: int) -> int:
-        """Open the file and lock it; return the handle."""
+        """Open and lock the file, and return its descriptor."""
         handle = os.open(self._path, flags, 0o600)
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             owner = os.read(handle, 32).decode(errors="replace").strip() or "unknown"
             os.close(handle)
-            who = f"the process {owner}"
+            who = f"process {owner}"
             if owner.isdecimal() and not _is_alive(int(owner)):
-                who = f"a process that {who} has left behind (`fuser {self._path}` names it)"
+                who = f"a process that {who} left behind (find it with `fuser {self._path}`)"
             raise Locked(
-                f"{self._path.parent} is in use by {who};"
-                " stop it, or give this node a data directory of its own"
+                f"{self._path.parent} is in use by {who}; stop it, or give this node its own data "
+                "directory"
             ) from error
         except OSError:
             os.close(handle)
@@ -117,10 +122,10 @@ class DirectoryLock:
         return handle
 
     def release(self) -> None:
-        """Give the lock back, if it is held."""
+        """Release the lock, if it is held."""
         if self._handle is not None:
             disown_descriptor(self._handle)
-            with contextlib.suppress(OSError):  # For copies that were made past `forks`.
+            with contextlib.suppress(OSError):  # A child may have inherited it despite `forks`.
                 fcntl.flock(self._handle, fcntl.LOCK_UN)
             os.close(self._handle)
             self._handle = None

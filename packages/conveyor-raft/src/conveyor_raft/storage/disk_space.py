@@ -1,13 +1,13 @@
-"""Room on the disk: whether it is used up, and a little that is kept for the day when it is.
+"""Detects a full disk, and reserves a little space for that case.
 
-What for: a full disk is no broken one. What was there before is kept, nothing of the write that
-failed counts, and it may be tried again when there is room.
+A full disk is recoverable: existing data is intact, the failed write has no effect, and it can be
+retried when there is space.
 
-* SQLite tells a full disk apart from other failures, but not an exceeded quota (EDQUOT): that is an
-  I/O error to it, and it keeps the reason to itself. So the file system is asked by a small write
-  of our own, which is flushed, because network file systems refuse no earlier.
-* File systems that copy on write (btrfs, ZFS) need new room to replace what is there, and so a node
-  could not even start on a full one, to say what is wrong. `Reserve` is room for that.
+* SQLite distinguishes a full disk from other failures, but reports an exceeded quota (`EDQUOT`) as
+a generic I/O error. So this module probes the file system with a small write. It flushes that
+write, because network file systems report the error only then.
+* Copy-on-write file systems (btrfs, ZFS) need free space even to overwrite data, so on a full disk
+a node could not start and report the problem. `Reserve` holds space for that.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from pathlib import Path
 from conveyor_raft.errors import DiskFull
 
 NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT})
-"""What the system answers when the disk, or somebody's share of it, is used up."""
+"""The error numbers for a full disk and an exceeded quota."""
 RESERVE = "RESERVE"
 _PERHAPS_FULL = {
     sqlite3.SQLITE_IOERR_WRITE,
@@ -32,15 +32,15 @@ _BYTES = 64 * 1024
 
 
 def no_room(what: str, directory: Path) -> DiskFull:
-    """Return the error that says what has no room, and what to do."""
+    """Return the `DiskFull` error for `what`, with a remedy."""
     return DiskFull(
-        f"no space is left for the {what} in {directory}; free some on its disk, or raise the"
-        " quota, and delete nothing in it"
+        f"no space is left for the {what} in {directory}; free up disk space or raise the quota, "
+        "but do not delete anything in that directory"
     )
 
 
 def found_no_room(error: Exception, directory: Path) -> bool:
-    """Return whether an error of SQLite means that nothing more fits into a directory."""
+    """Return whether a SQLite error means that the directory's disk or quota is full."""
     code = getattr(error, "sqlite_errorcode", 0)
     if code & 0xFF == sqlite3.SQLITE_FULL:
         return True
@@ -48,7 +48,7 @@ def found_no_room(error: Exception, directory: Path) -> bool:
 
 
 def is_full(directory: Path) -> bool:
-    """Write a little into a file that nobody else sees, and that is gone afterwards."""
+    """Return whether a small write to a temporary file fails for lack of space."""
     path = directory / f"room-{os.getpid()}"
     try:
         handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
@@ -64,23 +64,23 @@ def is_full(directory: Path) -> bool:
 
 
 class Reserve:
-    """A file that takes room until that is needed. Blocking: call it from a thread."""
+    """A file that holds space until it is needed. Its methods block; use a thread."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / RESERVE
 
     def keep(self) -> None:
-        """Make the file, if there is none and room for it; it need not be durable."""
+        """Create the file if it is missing and there is space. It need not be durable."""
         if self._path.exists():
             return
         try:
-            self._path.write_bytes(os.urandom(_BYTES))  # Nothing that could be compressed.
+            self._path.write_bytes(os.urandom(_BYTES))  # Random data cannot be compressed.
         except OSError:
             with suppress(OSError):
                 self._path.unlink()
 
     def spend_if_full(self) -> bool:
-        """Give the room back if there is no other; return whether there was any."""
+        """Delete the file if the disk is full, and return whether that freed space."""
         if not self._path.exists() or not is_full(self._path.parent):
             return False
         self._path.unlink()

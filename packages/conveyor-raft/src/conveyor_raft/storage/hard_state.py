@@ -1,31 +1,31 @@
-"""The vote, and what is known about the log, in two small files outside SQLite.
+"""Stores the term, the vote and the log's watermark in two small files outside SQLite.
 
-What for: SQLite ends the recovery of its write-ahead log at the first damaged frame and silently
-drops what follows. A voter that lost acknowledged entries that way could vote a committed entry out
-of existence. So the vote never goes through SQLite, and beside it stands the *seal*: an index, and
-the CRC of the log up to there, that surely was durable once. A log that ends below the seal, or is
-another one at the seal, has lost something.
+SQLite ends the recovery of its write-ahead log at the first damaged frame and silently drops the
+rest. A voter that lost acknowledged entries that way could elect a leader that lacks a committed
+entry. So the vote is not stored in SQLite, and next to it is the *seal*: an index that is known to
+have been durable, and the log's CRC at that index. A log that ends before the seal, or has another
+CRC there, has lost data.
 
-Rules kept:
+Invariants:
 
-* Two files, `hard.0` and `hard.1`. A record is written to the first, flushed, written to the
-  second, flushed, and only then acted upon: a torn write ruins a slot whose twin is whole, and
-  damage at rest, a flipped bit or a lost file, takes nothing that the twin does not have.
-* After every flush of the log the seal is written to the first slot, and not flushed: that is one
-  small write, the seal is true whenever it is there, and if a power cut takes it, the second slot
-  stands. `sync` flushes it at leisure. It is lowered, in both, before the log is cut below it.
-* Each is 4 KiB of real bytes from the beginning, so that a vote needs no new block on a full disk,
-  and the record takes one sector of it, which disks write whole or not at all.
-* A slot knows its own place on the disk (`place`): a directory that was copied from elsewhere, a
-  restored backup or a clone, may lack what its original promised after the copy was made.
-* Both unreadable means that the vote is lost: `Corrupt`.
+* There are two slots, `hard.0` and `hard.1`. A record is written and flushed to the first, then to
+the second, and only then acted on. A torn write, a flipped bit or a lost file therefore always
+leaves an intact copy.
+* After every log flush, the seal is written to the first slot without a flush. Any stored seal is
+true, and if a power failure destroys it, the second slot applies. `sync` flushes it later. The seal
+is lowered in both slots before the log is truncated below it.
+* Each file is preallocated with 4 KiB, so a vote needs no new block on a full disk. The record
+fills one sector, which disks write atomically.
+* A slot records its own identity on disk (`copy_detection`), because a copied, restored or cloned
+directory may lack what its original acknowledged later.
+* If both slots are unreadable, the vote is lost and loading raises `Corrupt`.
 
-Layout of a slot (little-endian): the record, padded with zeros to 480 bytes, and the SHA-256 of
-these. Any release can tell a record of another release, by its magic, from damage. The next sector
-says what tells the file from a copy; releases that do not know it leave it alone.
+A slot is the little-endian record, padded with zeros to 480 bytes, followed by its SHA-256 digest.
+The magic bytes let any release distinguish another format from damage. The next sector holds the
+data for copy detection, which older releases leave alone.
 
-Theory: Raft §5.2 (a vote must survive a restart); Alagappan et al., "Protocol-Aware Recovery for
-Consensus-Based Storage" (FAST 2018), for telling a crash from a corruption.
+See Raft §5.2 (a vote must survive a restart) and, for distinguishing crashes from corruption,
+Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018).
 """
 
 from __future__ import annotations
@@ -57,10 +57,12 @@ _NOBODY = -1
 
 @dataclass(frozen=True, slots=True)
 class HardRecord:
-    """What this node has promised, and what is known about its log.
+    """The node's identity, term and vote, and what is known about its log.
 
-    `database`: which of the numbered databases holds the log. `suspicion`: why the node may have
-    lost something that it promised; empty if it has not. `copied`: that is the only reason.
+    Attributes:
+        database: The number of the database that holds the log.
+        suspicion: Why the node may have lost acknowledged data, or an empty string.
+        copied: Whether the only reason for the suspicion is that the directory is a copy.
     """
 
     node_id: int
@@ -109,8 +111,8 @@ def _unpack(data: bytes, path: Path) -> _Slot | None:
         return None
     if body[:8] != _MAGIC:
         raise WrongIdentity(
-            f"{path} was written by another release (format {body[:8].decode(errors='replace')},"
-            f" this one knows {_MAGIC.decode()}); run the release that wrote it"
+            f"{path} was written by another release (format {body[:8].decode(errors='replace')}, "
+            f"but this release supports {_MAGIC.decode()}); run the release that wrote it"
         )
     (_, counter, inode, node_id, incarnation, cluster_length, cluster_id, *rest) = (
         _LAYOUT.unpack_from(body)
@@ -133,7 +135,7 @@ def _unpack(data: bytes, path: Path) -> _Slot | None:
 
 
 class HardStateFiles:
-    """The pair of slots in one directory. Blocking: call it from a thread."""
+    """The two slots of one directory. The methods block, so call them in a thread."""
 
     def __init__(self, directory: Path) -> None:
         self._paths = (directory / "hard.0", directory / "hard.1")
@@ -143,34 +145,34 @@ class HardStateFiles:
         self._inodes: list[int] = []
         self._record = HardRecord(0, b"")
         self._seal: tuple[int, int] | None = None
-        """What was noted since that record was written."""
+        """The seal noted since `_record` was written, if any."""
         self._noted = bytearray(_RECORD_BYTES)
-        """What the first slot is to say when a seal is noted, but for the digest."""
-        # A store whose caller gave up goes on in its thread; nobody may close the file under it.
+        """The first slot's contents without the digest, which `note_seal` updates in place."""
+        # A write continues in its thread after its caller is canceled, so `close` must wait.
         self._busy = threading.Lock()
 
     @property
     def record(self) -> HardRecord:
-        """What the slots say, or said last."""
+        """The most recent record, including the latest seal."""
         record, seal = self._record, self._seal
         return record if seal is None else replace(record, seal_index=seal[0], seal_chain=seal[1])
 
     def load(self) -> HardRecord | None:
-        """Return the newest readable record, or None when there are no files yet.
+        """Return the newest readable record, or None if there are no files yet.
 
         Raises:
-            Corrupt: there are files, and neither can be read.
-            WrongIdentity: another release has written them.
+            Corrupt: The files exist, but neither is readable.
+            WrongIdentity: An incompatible release wrote them.
         """
         present = {path: path.read_bytes() for path in self._paths if path.exists()}
         slots = {path: slot for path in present if (slot := _unpack(present[path], path))}
         if not slots:
             if not present or not any(self._directory.glob("raft*.db")):
-                return None  # Nothing yet, or a crash came before the first record was whole.
+                return None  # A new node, or a crash before the first record was complete.
             raise Corrupt(
-                f"neither {self._paths[0]} nor {self._paths[1].name} can be read, so this node no"
-                " longer knows whom it voted for; move the data directory away, remove the node"
-                " from the cluster and add it under a new id"
+                f"neither {self._paths[0]} nor {self._paths[1].name} can be read, so this node "
+                "has lost its vote; move the data directory away, remove the node from the "
+                "cluster and add it under a new ID"
             )
         path = max(slots, key=lambda path: slots[path].counter)
         self._counter, inode, record = slots[path]
@@ -181,13 +183,13 @@ class HardStateFiles:
         return record
 
     def settle(self, record: HardRecord) -> None:
-        """Write what was loaded, or a first record, to both slots anew; durable on return.
+        """Durably write the loaded record, or the first one, to both slots.
 
-        What a slot says may be in memory only: its last flush may have failed before the restart.
+        Loaded data may exist only in the page cache, if a flush failed before the restart.
 
         Raises:
-            DiskFull: there is no room for it; it may be tried again.
-            Failed: the disk refused.
+            DiskFull: There is no space. The call can be retried.
+            Failed: The write failed.
         """
         slots = [
             _unpack(path.read_bytes(), path) if path.exists() else None for path in self._paths
@@ -203,22 +205,23 @@ class HardStateFiles:
                 note = note_place(handle, self._directory)
                 self._write(number, record)
                 if os.fstat(handle).st_size < _FILE_BYTES:
-                    # Not zeros: those need no blocks on some file systems.
+                    # Not zeros, because some file systems allocate no blocks for those.
                     os.pwrite(handle, b"\xa5" * (_FILE_BYTES - _SECTOR_BYTES), _SECTOR_BYTES)
                 os.fsync(handle)
                 if os.pread(handle, len(note), _SECTOR_BYTES) != note:
-                    # Not earlier: a copy must have said so before it passes for an original.
+                    # Write this last: a copy must be durably marked as suspect before it takes on
+                    # its own identity.
                     os.pwrite(handle, note, _SECTOR_BYTES)
                     os.fsync(handle)
             fsync_directory(self._directory)
             self._remember(record)
 
     def store(self, record: HardRecord) -> None:
-        """Replace the record in both slots; durable on return.
+        """Durably replace the record in both slots.
 
         Raises:
-            DiskFull: there is no room for it; nothing was promised, and it may be tried again.
-            Failed: the disk refused; what a slot holds now is unknown, and the node must stop.
+            DiskFull: There is no space. Nothing was acknowledged, and the call can be retried.
+            Failed: The write failed. The slots' contents are unknown, and the node must stop.
         """
         with self._busy, self._final():
             if not self._handles:
@@ -230,9 +233,9 @@ class HardStateFiles:
             self._remember(record)
 
     def note_seal(self, index: int, chain: int) -> None:
-        """Write down, without a flush, that the log is durable up to the index.
+        """Record, without a flush, that the log is durable up to `index`.
 
-        Each write of the log waits for this, so the slot is changed in its place.
+        Every log write waits for this, so it updates the encoded slot in place.
         """
         with self._busy:
             if not self._handles:
@@ -245,18 +248,18 @@ class HardStateFiles:
             try:
                 os.pwrite(self._handles[0], body + hashlib.sha256(body).digest(), 0)
             except OSError as error:
-                # If there is no room for it, the seal is an older one, and as true.
+                # On a full disk, the older seal remains and is still true.
                 if error.errno not in NO_ROOM:
                     raise self._refused(error) from error
 
     def sync(self) -> None:
-        """Flush the seals that were noted."""
+        """Flush the latest seal."""
         with self._busy, self._final():
             if self._handles:
                 flush(self._handles[0])
 
     def close(self) -> None:
-        """Close the files, after a store that is under way."""
+        """Close the files, after any write in progress."""
         with self._busy:
             while self._handles:
                 os.close(self._handles.pop())
@@ -268,14 +271,14 @@ class HardStateFiles:
             os.pwrite(self._handles[number], _pack(slot), 0)
 
     def _remember(self, record: HardRecord) -> None:
-        """Both slots say this, durably."""
+        """Remember the record that is now durable in both slots."""
         self._record, self._seal = record, None
         slot = _Slot(self._counter, self._inodes[0], record)
         self._noted[:] = _pack(slot)[:_RECORD_BYTES]
 
     @contextlib.contextmanager
     def _taking_room(self) -> Iterator[None]:
-        """Tell a full disk from a broken one."""
+        """Convert out-of-space errors to `DiskFull`."""
         try:
             yield
         except OSError as error:
@@ -285,7 +288,7 @@ class HardStateFiles:
 
     @contextlib.contextmanager
     def _final(self) -> Iterator[None]:
-        """Let whatever else the disk refuses be final."""
+        """Convert any other `OSError` to the fatal `Failed`."""
         try:
             yield
         except OSError as error:
@@ -296,12 +299,12 @@ class HardStateFiles:
 
 
 def flush(handle: int) -> None:
-    """Make the bytes of a file durable."""
+    """Flush a file's data to disk."""
     getattr(os, "fdatasync", os.fsync)(handle)
 
 
 def fsync_directory(path: Path) -> None:
-    """Make the names in a directory durable."""
+    """Flush a directory's entries to disk."""
     handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(handle)

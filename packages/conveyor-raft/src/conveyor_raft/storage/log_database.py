@@ -1,14 +1,13 @@
-"""One connection to the database of a log, and what its failures mean.
+"""The connection to a log's database, and the handling of its failures.
 
-Rules kept:
+Invariants:
 
-* Every statement is run to its last row at once. SQLite commits a statement only when no earlier
-  one that may write is unfinished, and a checkpoint counts as such: the later one would return
-  without an error, and without a flush.
-* A statement runs to its end even if its caller gives up, and then nothing may follow it.
-* A statement that finds no room is taken back, and may be tried again once the write-ahead log has
-  been begun anew. Whatever else SQLite or the file system refuses is final, because after a failed
-  flush nobody knows what is on the disk.
+* Every statement runs to its last row immediately. SQLite does not commit a statement while an
+earlier one that may write, including a checkpoint, is unfinished. The later statement would return
+without an error and without a flush.
+* A statement completes even if its caller is canceled, and no other may follow it then.
+* A statement that runs out of space is rolled back, and can be retried once the write-ahead log has
+been reset. Any other error is final, because the disk's contents are unknown after a failed flush.
 """
 
 from __future__ import annotations
@@ -29,12 +28,12 @@ from conveyor_raft.storage.hard_state import HardStateFiles
 
 Statement = tuple[str, Sequence[object]]
 FREE_PAGES_MAX = 16_384
-"""Of 4 KiB each: what a log takes by default before it is cut."""
+"""In 4 KiB pages. This is the default size of the log between two compactions."""
 _PAGES_AT_ONCE = 256
 
 
 class LogDatabase:
-    """The database in one file. `failure`: why nothing is accepted any more."""
+    """One database file. Once `failure` is set, it accepts no more statements."""
 
     def __init__(self, hard: HardStateFiles) -> None:
         self._hard = hard
@@ -42,35 +41,35 @@ class LogDatabase:
         self.path = Path()
         self.failure: Failed | None = None
         self.seal: tuple[LogIndex, int] | None = None
-        """How far the log reaches, and its CRC there, when the next statement is flushed."""
+        """The log's last index and CRC to record once the next statement is flushed."""
         self._refused: BaseException | None = None
-        """How a statement that was only begun has failed."""
+        """The error of a statement that was started with `begin`."""
         self.wal_is_stale = False
-        """Whether the write-ahead log must be begun anew before anything is written."""
+        """Whether the write-ahead log must be reset before the next write."""
 
     @property
     def connection(self) -> DatabaseThread:
-        """The connection; raise if there is none."""
+        """The open connection. Raises `Failed` if the database is closed."""
         if self._connection is None:
             raise Failed("the storage is closed")
         return self._connection
 
     @property
     def is_usable(self) -> bool:
-        """Whether it is open, and has not failed."""
+        """Whether the database is open and has not failed."""
         return self._connection is not None and self.failure is None
 
     @property
     def is_ready(self) -> bool:
-        """Whether `prepare` has nothing to say."""
+        """Whether a write can start without calling `prepare`."""
         return self.is_usable and self._refused is None and not self.wal_is_stale
 
     async def open(self, path: Path, pragmas: Pragmas) -> None:
-        """Open or make the file.
+        """Open or create the file.
 
         Raises:
-            Failed: it does not accept a setting that acknowledged entries depend on.
-            sqlite3.Error: the file is no database, or somebody else has it.
+            Failed: SQLite does not accept a setting that durability depends on.
+            sqlite3.Error: The file is not a database, or another process has locked it.
         """
         self.path = path
         self.failure = self.seal = self._refused = None
@@ -78,7 +77,7 @@ class LogDatabase:
         self._connection = await connect(path, self._flushed, pragmas)
 
     async def close(self) -> None:
-        """Close it, if it is open."""
+        """Close the database if it is open."""
         connection, self._connection = self._connection, None
         if connection is not None:
             await connection.close()
@@ -86,13 +85,14 @@ class LogDatabase:
     async def run(
         self, statement: str, values: Sequence[object] = (), *, stepwise: bool = False
     ) -> None:
-        """Run one statement; flushed on return, unless a transaction is open.
+        """Run one statement. It is flushed on return, unless a transaction is open.
 
-        `stepwise`: it takes steps that have no result, and Python ends others after the first.
+        Use `stepwise` for a statement with several steps that return no rows, which Python would
+        otherwise end after the first step.
 
         Raises:
-            DiskFull: there was no room, and nothing of the transaction was written.
-            Failed: everything else.
+            DiskFull: There was no space, and the transaction was rolled back.
+            Failed: Any other error occurred.
         """
         if self.failure is not None:
             raise self.failure
@@ -105,9 +105,9 @@ class LogDatabase:
             await self._refuse(error)
 
     def begin(self, statement: str, values: Sequence[object], done: Callable[[bool], None]) -> None:
-        """Begin one statement, and say on the event loop whether it was flushed.
+        """Start one statement, and call `done` on the event loop with whether it was flushed.
 
-        If it was not, `prepare` raises what `run` would have raised.
+        After a failure, `prepare` raises the error that `run` would have raised.
         """
 
         def ended(result: object, error: BaseException | None) -> None:
@@ -117,38 +117,38 @@ class LogDatabase:
         self.connection.begin(statement, values, ended)
 
     async def _refuse(self, error: BaseException) -> NoReturn:
-        """Raise what it means that a statement ended like this."""
+        """Raise the storage error that corresponds to a statement's exception."""
         if not isinstance(error, sqlite3.Error | OSError | ValueError):
-            self.failure = error if isinstance(error, Failed) else None  # the seal
+            self.failure = error if isinstance(error, Failed) else None  # From writing the seal.
             raise error
         directory = self.path.parent
         if await asyncio.to_thread(found_no_room, error, directory):
             await self._undo()
             raise no_room("log", directory) from error
-        remedy = "Make room on" if await asyncio.to_thread(is_full, directory) else "Repair"
+        remedy = "Free up space on" if await asyncio.to_thread(is_full, directory) else "Repair"
         self.failure = Failed(
-            f"{self.path} refused a write: {error}; what it holds now is not known, so this"
-            f" node stops. {remedy} the disk and start it again"
+            f"cannot write to {self.path}: {error}; its contents are now unknown, so this node "
+            f"stops. {remedy} the disk and restart the node"
         )
         raise self.failure from error
 
     async def transaction(self, *statements: Statement) -> None:
-        """Run all statements, or none; flushed on return."""
+        """Run the statements in one transaction, which is flushed on return."""
         await self.run("BEGIN IMMEDIATE")
         for statement, values in statements:
             await self.run(statement, values)
         await self.run("COMMIT")
 
     async def fetch(self, statement: str, values: Sequence[object] = ()) -> list[sqlite3.Row]:
-        """Return what a query finds."""
+        """Run a query and return its rows."""
         return await self.connection.fetch(statement, values)
 
     async def prepare(self) -> None:
-        """Make sure that something may be written.
+        """Check that the database accepts writes.
 
         Raises:
-            DiskFull: there has been no room since a write found none.
-            Failed: nothing may be written any more.
+            DiskFull: The disk is still full after an earlier write ran out of space.
+            Failed: The database has failed.
         """
         if self.failure is not None:
             raise self.failure
@@ -161,9 +161,9 @@ class LogDatabase:
                 raise no_room("log", self.path.parent)
 
     async def renew_wal(self) -> None:
-        """Begin a new write-ahead log, so that nothing of an earlier crash is left behind its end.
+        """Reset the write-ahead log, so that no frames from an earlier crash remain in it.
 
-        On a full disk that has to wait, and so have writes.
+        On a full disk, this is postponed, and so are all writes.
         """
         try:
             await self.run("PRAGMA wal_checkpoint(TRUNCATE)")
@@ -172,9 +172,9 @@ class LogDatabase:
             self.wal_is_stale = True
 
     async def let_shrink(self) -> None:
-        """Let the file give back what is free in it; files of the first release are written anew.
+        """Enable incremental vacuum, which requires rewriting files of the first release.
 
-        On a full disk that has to wait for another start.
+        On a full disk, this is postponed until the next start.
         """
         if not await self._number("auto_vacuum"):
             with suppress(DiskFull):
@@ -182,9 +182,9 @@ class LogDatabase:
                 await self.run("VACUUM")
 
     async def shrink(self) -> int:
-        """Give some free pages back, at the next checkpoint; return how many.
+        """Release some free pages at the next checkpoint, and return their number.
 
-        As many stay as the log fills again before it is cut the next time.
+        Enough free pages are kept for the log to refill before its next compaction.
         """
         free = await self._number("freelist_count")
         if free <= FREE_PAGES_MAX:
@@ -196,7 +196,7 @@ class LogDatabase:
         return int((await self.fetch(f"PRAGMA {pragma}"))[0][0])
 
     def whole(self) -> Self:
-        """If the caller gives up, what it began goes on in its thread: let nothing follow it."""
+        """Guard an operation: if its caller is canceled, mark the database as failed."""
         return self
 
     def __enter__(self) -> None:
@@ -207,13 +207,13 @@ class LogDatabase:
             self.failure = Failed("a write was interrupted; open the storage again")
 
     async def _undo(self) -> None:
-        """Leave the transaction that found no room; it was not committed."""
+        """Roll back the transaction that ran out of space."""
         self.seal, self.wal_is_stale = None, True
         if self.connection.in_transaction:
             await self.connection.fetch("ROLLBACK")
 
     def _flushed(self) -> None:
-        """In the thread of the connection: what was committed is durable."""
+        """Record the seal after a commit. Called in the connection's thread."""
         if self.seal is not None:
             seal, self.seal = self.seal, None
             self._hard.note_seal(*seal)

@@ -1,7 +1,7 @@
-"""A log that lives as long as its object: for tests, and for clusters that may forget.
+"""In-memory storage, for tests and for clusters that can afford to lose their state.
 
-Rules kept: the same as on disk, save durability. The object may be opened again after `close`,
-which is how a test restarts a node.
+It gives the same guarantees as disk storage, except durability. A test can restart a node by
+opening the same object again after `close`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from conveyor_raft.storage.snapshots import MemorySnapshots
 
 
 class MemoryLogStorage:
-    """A `LogStorage` in memory."""
+    """A `LogStorage` that keeps everything in memory. It can be reopened after `close`."""
 
     def __init__(self) -> None:
         self.snapshots = MemorySnapshots()
@@ -33,17 +33,19 @@ class MemoryLogStorage:
         self._frames: list[Frame] = []
 
     async def open(self, node_id: int) -> Stored:
-        """Return what is remembered."""
+        """Return the stored state."""
         if self._open:
             raise Locked("this storage is already open; close the node that uses it first")
         if self._node_id not in (None, node_id):
-            raise WrongIdentity(f"this storage belongs to node {self._node_id}, not to {node_id}")
+            raise WrongIdentity(
+                f"this storage belongs to node {self._node_id}, not to node {node_id}"
+            )
         self._open, self._node_id = True, node_id
         loaded = LoadedState(self._hard_state, self._snapshot, tuple(self._frames))
         return Stored(self._incarnation, self._cluster_id, loaded)
 
     async def form(self, cluster_id: ClusterId, first: LoadedState) -> None:
-        """Keep the cluster id and the first state."""
+        """Store the cluster ID and the initial state."""
         self._cluster_id = cluster_id
         self._hard_state, self._frames = first.hard_state, list(first.frames)
 
@@ -63,15 +65,15 @@ class MemoryLogStorage:
         self._frames.extend(write.frames)
 
     async def compact(self, through: LogIndex) -> bool:
-        """Forget the frames that end at or below the index."""
+        """Delete the frames that end at or before `through`."""
         self._frames = [frame for frame in self._frames if frame.last_index > through]
         return False
 
     async def maintain(self, *, idle: bool) -> None:
-        """Nothing to do."""
+        """Do nothing."""
 
     async def trust(self) -> None:
-        """Memory is never suspected."""
+        """Do nothing, because memory storage is never suspect."""
 
     async def close(self) -> None:
         """Allow another `open`."""
@@ -79,7 +81,7 @@ class MemoryLogStorage:
 
 
 def covers(frames: Sequence[Frame], snapshot: SnapshotMeta) -> bool:
-    """Tell whether the log contains the snapshot's last entry, so that what follows it is good."""
+    """Return whether the log contains the snapshot's last entry, and so continues it."""
     for frame in frames:
         if frame.first_index <= snapshot.index <= frame.last_index:
             return frame.term == snapshot.term
@@ -87,7 +89,7 @@ def covers(frames: Sequence[Frame], snapshot: SnapshotMeta) -> bool:
 
 
 def keep_before(frames: Sequence[Frame], index: LogIndex) -> list[Frame]:
-    """Return the frames up to, and without, the index; the one that holds it is cut."""
+    """Return the frames before an index, splitting the frame that contains it."""
     kept = [frame for frame in frames if frame.first_index < index]
     if kept and kept[-1].last_index >= index:
         kept[-1] = kept[-1].slice(kept[-1].first_index, LogIndex(index - 1))

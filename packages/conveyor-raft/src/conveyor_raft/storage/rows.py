@@ -1,8 +1,8 @@
-"""Rows of the log table: runs of frames, chained by a CRC, appended by one statement.
+"""The rows of the log table: runs of frames that are chained by a CRC.
 
-Rules kept: a row holds whole frames and at most 256 KiB of them (a single larger frame stands
-alone), so that reading a piece of the log never moves much more than was asked for; the CRC of a
-row covers the checksums of its frames and the CRC of the row before.
+A row holds whole frames of at most 256 KiB in total, or one larger frame, so that a partial read
+never loads much more than it needs. A row's CRC covers the checksums of its frames and the CRC of
+the previous row.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ _CRC_BYTES = 4
 
 
 class Row(NamedTuple):
-    """One row, as it is inserted."""
+    """One row of the log table."""
 
     first: LogIndex
     last: LogIndex
     before: int
-    """The CRC of the row before."""
+    """The CRC of the previous row."""
     chain: int
     data: bytes
 
 
 def chain_crc(frames: Iterable[Frame], before: int) -> int:
-    """Return the CRC of a row: over the checksums of its frames, from the row before."""
+    """Return the CRC over the frames' checksums, continuing from the previous row's CRC."""
     return zlib.crc32(b"".join([frame.data[:_CRC_BYTES] for frame in frames]), before)
 
 
 def group_rows(frames: Iterable[Frame], before: int) -> list[Row]:
-    """Group consecutive frames into rows, chained from the row before them."""
+    """Group consecutive frames into rows, chained to the CRC `before`."""
     groups: list[list[Frame]] = []
     room = 0
     for frame in frames:
@@ -54,7 +54,7 @@ def group_rows(frames: Iterable[Frame], before: int) -> list[Row]:
 
 
 def insert_statement(rows: Sequence[Row]) -> list[tuple[str, Sequence[object]]]:
-    """Return the one statement that appends all rows, or none if there are none."""
+    """Return a list with one statement that appends all rows, or an empty list."""
     if not rows:
         return []
     places = ", ".join(["(?, ?, ?, ?, ?)"] * len(rows))

@@ -1,14 +1,13 @@
-"""What a database of the log proves when it is opened, and what is missing from it.
+"""Verifies a log's database when it is opened, and salvages the valid part.
 
-What for: after a crash everything that was acknowledged is there. After damage (a flipped bit, a
-file cut short, an older copy put in its place) some of it is not, and the node must know. This
-module reads what can be read, keeps the longest part that is proven, and says in words what is
-wrong with the rest.
+After a crash, all acknowledged data is present. After damage, such as a flipped bit, a truncated
+file or a restored older copy, some is missing, and the node must know. This module keeps the
+longest verified part and describes what is wrong with the rest.
 
-Rules kept: a row counts if its frames' checksums hold, it follows the row before, and the chain of
-CRCs runs through it; a log counts if it begins at 1 or where the snapshot ends, and if it reaches
-the seal with the seal's CRC; the row of the identity counts if its digest holds. A file system that
-refuses to read is no damage but an error, and nothing is decided on it.
+A row is valid if its frames' checksums match, it follows the previous row, and the CRC chain is
+unbroken. A log is valid if it starts at index 1 or at the end of the snapshot, and reaches the seal
+with the seal's CRC. The identity row is valid if its digest matches. An I/O error is not treated as
+damage; it propagates.
 """
 
 from __future__ import annotations
@@ -32,19 +31,20 @@ from conveyor_raft.storage.snapshots import decode_meta
 from conveyor_raft.storage.wal import WalFrames
 
 DAMAGE = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}
-"""What SQLite answers to a file that is not what it has written.
+"""The SQLite error codes that indicate a damaged file.
 
-An `SQLITE_ERROR` too: what is asked of it is always right, so a format or a table that it does not
-know is damage.
+`SQLITE_ERROR` is included because the queries are known to be valid, so an unknown format or table
+means damage.
 """
 
 
 @dataclass(slots=True)
 class Contents:
-    """The part of a log that is proven.
+    """The verified part of a log.
 
-    `loss`: what acknowledged part may be missing, empty if nothing is. `unsound`: the file must not
-    be written to, although everything may have been read from it.
+    Attributes:
+        loss: A description of acknowledged data that may be missing, or an empty string.
+        unsound: Whether the file must not be written to, even if it was completely readable.
     """
 
     cluster_id: bytes | None = None
@@ -57,18 +57,18 @@ class Contents:
 
     @property
     def last_index(self) -> LogIndex:
-        """Where the proven part ends."""
+        """The last index of the verified part."""
         last = self.rows[-1].last if self.rows else LogIndex(0)
         return last if self.snapshot is None else max(last, self.snapshot.index)
 
     def lose(self, what: str) -> None:
-        """Note a loss; the first one is the one to tell."""
+        """Record a loss. Only the first one is reported."""
         self.loss = self.loss or what
         self.unsound = True
 
 
 def is_damage(error: sqlite3.Error) -> bool:
-    """Whether the file is damaged, rather than the disk, or the file system, refusing."""
+    """Return whether an error indicates a damaged file rather than a failing disk."""
     return (getattr(error, "sqlite_errorcode", 0) & 0xFF) in DAMAGE
 
 
@@ -80,11 +80,11 @@ async def read_contents(
     check: Callable[[SnapshotMeta], Awaitable[object]],
     wal: WalFrames,
 ) -> Contents:
-    """Read and prove what is in a database that was just opened; `check` reads a snapshot through.
+    """Read and verify a newly opened database. `check` verifies a snapshot's data.
 
     Raises:
-        WrongIdentity: it belongs to another node, or another release has written it.
-        sqlite3.Error: the disk, not the database, is at fault.
+        WrongIdentity: It belongs to another node, or an incompatible release wrote it.
+        sqlite3.Error: The disk failed.
     """
     contents = Contents()
     try:
@@ -112,13 +112,13 @@ async def read_contents(
 async def _check_structure(
     database: DatabaseThread, path: Path, contents: Contents, wal: WalFrames
 ) -> None:
-    """Ask SQLite how much of the write-ahead log it took, and whether the pages hang together."""
+    """Check how much of the write-ahead log SQLite recovered, and the page structure."""
     try:
         rows = await database.fetch("PRAGMA wal_checkpoint(PASSIVE)")
     except sqlite3.Error as error:
         if not found_no_room(error, path.parent):
             raise
-        rows = []  # A full disk keeps the node from this proof only.
+        rows = []  # On a full disk, skip only this check.
     if rows and wal.lost_after(max(0, rows[0][1])):
         contents.lose(f"the write-ahead log of {path} was damaged after it had been flushed")
     answers = await database.fetch("PRAGMA quick_check(1)")
@@ -138,27 +138,27 @@ async def _read_identity(
     form, node_id, incarnation, cluster_id, snapshot, digest = rows[0]
     try:
         sound = identity_row(node_id, incarnation, cluster_id, snapshot)[-1] == digest
-    except Exception:  # any value of any type may stand there
+    except Exception:  # A damaged row can hold values of any type.
         sound = False
     if not sound:
         contents.lose(f"the identity in {path} is damaged")
         return
     if (node_id, incarnation) != (record.node_id, record.incarnation):
         raise WrongIdentity(
-            f"{path} belongs to node {node_id} and another data directory than the vote files"
-            " beside it; put the files back that belong together"
+            f"{path} belongs to node {node_id} and comes from another data directory than the "
+            "vote files next to it; restore the files that belong together"
         )
     if form != FORMAT:
         raise WrongIdentity(
-            f"{path} was written by another release (format {form}, this one knows {FORMAT});"
-            " run the release that wrote it"
+            f"{path} was written by another release (format {form}, but this release supports "
+            f"{FORMAT}); run the release that wrote it"
         )
     contents.cluster_id = cluster_id
     contents.snapshot = None if snapshot is None else decode_meta(snapshot)
 
 
 async def _read_rows(database: DatabaseThread, path: Path, contents: Contents) -> None:
-    """Read rows as long as they are proven."""
+    """Read rows up to the first invalid one."""
     async for first, last, linked, chain, data in database.rows(
         "SELECT first, last, before, chain, frames FROM log ORDER BY first"
     ):
@@ -201,7 +201,7 @@ def _continues(frames: list[Frame], snapshot: SnapshotMeta) -> bool:
 
 
 def _check_seal(contents: Contents, path: Path, record: HardRecord) -> None:
-    """Compare with what is known to have been durable."""
+    """Compare the log with the seal and the stored term."""
     seal, rows = LogIndex(record.seal_index), contents.rows
     if contents.last_index < seal:
         contents.lose(
@@ -209,7 +209,7 @@ def _check_seal(contents: Contents, path: Path, record: HardRecord) -> None:
             " acknowledged"
         )
     elif (
-        record.seal_chain  # else the seal is where a snapshot ends, whatever the log holds there
+        record.seal_chain  # Zero means that the seal is at a snapshot, which has no CRC.
         and rows
         and rows[0].first <= seal <= rows[-1].last
         and (seal, record.seal_chain) not in {(row.last, row.chain) for row in rows}

@@ -1,17 +1,17 @@
-"""`SnapshotFiles`: snapshots on disk, a directory for each.
+"""`SnapshotFiles`: snapshots on disk, one directory each.
 
-Rules kept:
+Invariants:
 
-* A snapshot is two files, `data` with the bytes of the state machine as they are and `about` with
-  what they stand for, their length and their SHA-256. Both are written in a directory with a
-  temporary name, flushed, read again and compared; then the directory is renamed and its parent
-  flushed. Nobody refers to a snapshot before that.
-* A snapshot never changes and never replaces another: the pointer to the one that counts is the log
-  storage's, and moves in the same transaction that cuts the log. Directories that it does not
-  name are left-overs of a crash.
-* Nothing is ever in memory as a whole, whatever its size.
+* A snapshot consists of `data`, with the state machine's bytes, and `about`, with the metadata,
+length and SHA-256 digest. Both are written to a temporary directory, flushed, read back and
+verified. The directory is then renamed and its parent flushed. Nothing refers to the snapshot
+before that.
+* A snapshot is immutable and never replaces another. The log storage holds the pointer to the
+current one and moves it in the transaction that truncates the log. Other directories are leftovers
+from a crash.
+* A snapshot is never held in memory as a whole.
 
-Theory: Pillai et al., "All File Systems Are Not Created Equal" (OSDI 2014), for the steps.
+The steps follow Pillai et al., "All File Systems Are Not Created Equal" (OSDI 2014).
 """
 
 from __future__ import annotations
@@ -48,19 +48,19 @@ class SnapshotFiles:
         self._numbers = itertools.count()
 
     async def put(self, meta: SnapshotMeta, captured: Captured) -> None:
-        """Write a snapshot; durable and verified on return."""
+        """Write a snapshot. It is durable and verified on return."""
         await asyncio.to_thread(self._put, meta, captured)
 
     async def open(self, meta: SnapshotMeta) -> OpenSnapshot:
-        """Return the snapshot, read through and compared with its digest."""
+        """Verify a snapshot against its digest and open it."""
         return await asyncio.to_thread(_open, self.path(meta), meta)
 
     def spool(self) -> DataFile:
-        """Make room for a snapshot that arrives."""
+        """Create a spool for an incoming snapshot."""
         return DataFile(self.directory / f"incoming-{next(self._numbers)}{_TEMPORARY}")
 
     async def adopt(self, meta: SnapshotMeta, pieces: Pieces) -> None:
-        """Keep what arrived; durable and verified on return."""
+        """Store a received snapshot. It is durable and verified on return."""
         assert isinstance(pieces, DataFile)
         await asyncio.to_thread(self._adopt, meta, pieces)
 
@@ -69,12 +69,12 @@ class SnapshotFiles:
         await asyncio.to_thread(self._prune, self.path(keep).name)
 
     def sweep(self) -> None:
-        """Delete what a crash left half written; only before anything is written or arrives."""
+        """Delete temporary files left by a crash. Call this only before any write."""
         for path in self.directory.glob(f"*{_TEMPORARY}"):
             _remove(path)
 
     def path(self, meta: SnapshotMeta) -> Path:
-        """Return where a snapshot is kept; names sort by index."""
+        """Return a snapshot's directory. The names sort by index."""
         return self.directory / f"snap-{meta.index:020d}-{meta.term:020d}"
 
     def _put(self, meta: SnapshotMeta, captured: Captured) -> None:
@@ -104,7 +104,7 @@ class SnapshotFiles:
             fsync_directory(self.directory)
         except (OSError, Corrupt) as error:
             _give_up(file)
-            raise Failed(f"cannot keep the snapshot {final}: {error}") from error
+            raise Failed(f"cannot store the snapshot {final}: {error}") from error
 
     def _prune(self, newest: str) -> None:
         for path in self.directory.glob("snap-*"):
@@ -113,7 +113,7 @@ class SnapshotFiles:
 
 
 class DataFile(io.RawIOBase):
-    """The bytes of a snapshot that is not finished; a file to write to, and `Pieces`."""
+    """The data of an unfinished snapshot, usable as a writable file and as `Pieces`."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
@@ -125,11 +125,11 @@ class DataFile(io.RawIOBase):
         self._size = 0
 
     def writable(self) -> bool:
-        """Say that it takes bytes."""
+        """Return True."""
         return True
 
     def write(self, data: bytes | bytearray | memoryview) -> int:  # type: ignore[override]
-        """Append the bytes, all of them."""
+        """Append all the bytes."""
         self._file.write(data)
         self._digest.update(data)
         self._size += len(data)
@@ -140,12 +140,12 @@ class DataFile(io.RawIOBase):
         self.write(data)
 
     def discard(self) -> None:
-        """Forget everything that was written."""
+        """Delete everything that was written."""
         self.close()
         _remove(self.folder)
 
     def finish(self, meta: SnapshotMeta) -> None:
-        """Write what the data stand for, and flush everything to the disk."""
+        """Write the metadata and flush both files."""
         self._file.flush()
         os.fsync(self._file.fileno())
         encoded = encode_meta(meta)
@@ -158,14 +158,14 @@ class DataFile(io.RawIOBase):
         self.close()
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close the file."""
         if not self.closed:
             self._file.close()
         super().close()
 
 
 def _open(folder: Path, meta: SnapshotMeta) -> OpenSnapshot:
-    """Return the snapshot in a directory, read through and compared."""
+    """Verify and open the snapshot in a directory."""
     try:
         about = (folder / "about").read_bytes()
         file = (folder / "data").open("rb")
@@ -186,7 +186,7 @@ def _open(folder: Path, meta: SnapshotMeta) -> OpenSnapshot:
 
 
 def _check_about(about: bytes, meta: SnapshotMeta, folder: Path) -> tuple[int, bytes]:
-    """Return the size and the digest that `about` names."""
+    """Verify the `about` file and return the size and digest in it."""
     encoded = encode_meta(meta)
     content, seal = about[:-32], about[-32:]
     if hashlib.sha256(content).digest() == seal and len(content) >= _ABOUT.size:
@@ -205,7 +205,7 @@ def _usable(folder: Path, meta: SnapshotMeta) -> bool:
 
 
 def _give_up(file: DataFile | None) -> None:
-    """Forget what could not be finished; on a full disk closing a file fails as well."""
+    """Discard an unfinished file. On a full disk, even closing it can fail."""
     if file is not None:
         with contextlib.suppress(OSError):
             file.discard()

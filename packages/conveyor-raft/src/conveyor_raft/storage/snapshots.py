@@ -1,14 +1,12 @@
-"""The port to where snapshots are kept, and the one that forgets.
+"""The `SnapshotStore` protocol and its in-memory implementation.
 
-What for: a snapshot replaces the log before it, so losing or garbling it loses everything in it; it
-may be larger than memory, so it is written, sent and read as a file.
+A snapshot replaces the log before it (Raft §7), so losing it loses all that data. It may be larger
+than memory, so it is written, sent and read as a file.
 
-Rules kept: a snapshot is whole, durable and checked before anybody refers to it; every opening
-checks the SHA-256; what is unreadable is reported and never a reason to delete something. Which
-snapshot is *the* snapshot of a node is said by its log storage, in the same transaction that cuts
-the log. `storage.snapshot_files` keeps them on disk.
-
-Theory: Raft §7.
+A snapshot is complete, durable and verified before anything refers to it, and its SHA-256 digest is
+checked on every open. An unreadable snapshot is reported, but never causes a deletion. The log
+storage selects the current snapshot, in the transaction that truncates the log.
+`storage.snapshot_files` is the implementation on disk.
 """
 
 from __future__ import annotations
@@ -32,24 +30,24 @@ _META_VERSION = 1
 
 
 def encode_meta(meta: SnapshotMeta) -> bytes:
-    """Return the meta as bytes, for files, tables and messages alike."""
+    """Encode snapshot metadata for files, tables and messages."""
     head = _META.pack(_META_VERSION, meta.index, meta.term, meta.timestamp_ms)
     return head + meta.membership.encode()
 
 
 def decode_meta(data: bytes) -> SnapshotMeta:
-    """Return the meta of `encode_meta`.
+    """Decode snapshot metadata.
 
     Raises:
-        Corrupt: the bytes are none.
+        Corrupt: The data is not valid metadata.
     """
     if len(data) < _META.size:
-        raise Corrupt("the description of a snapshot is cut short")
+        raise Corrupt("the snapshot's metadata is truncated")
     version, index, term, timestamp_ms = _META.unpack_from(data)
     if version != _META_VERSION:
         raise Corrupt(
-            f"the snapshot has version {version}, this release knows {_META_VERSION};"
-            " run the release that wrote it"
+            f"the snapshot has version {version}, but this release supports {_META_VERSION}; run "
+            "the release that wrote it"
         )
     membership = Membership.decode(data[_META.size :])
     return SnapshotMeta(LogIndex(index), Term(term), timestamp_ms, membership)
@@ -57,9 +55,9 @@ def decode_meta(data: bytes) -> SnapshotMeta:
 
 @dataclass(slots=True)
 class OpenSnapshot:
-    """A snapshot that was found whole, to be read once; `with` closes it.
+    """A verified snapshot that is open for reading. Use `with` to close it.
 
-    `digest` is the SHA-256 of its `size` bytes.
+    `digest` is the SHA-256 digest of its `size` bytes.
     """
 
     file: BinaryIO
@@ -79,26 +77,26 @@ class OpenSnapshot:
 
 
 class SnapshotStore(Protocol):
-    """Where the bytes of snapshots are kept."""
+    """The protocol for storing snapshot data."""
 
     async def put(self, meta: SnapshotMeta, captured: Captured) -> None:
-        """Keep what a state machine handed over, durably. Nothing refers to it yet.
+        """Durably store a captured state, without making it the current snapshot.
 
         Raises:
-            Failed: the disk refused, or the state machine could not write it.
+            Failed: The write or the state machine's writer failed.
         """
         ...
 
     async def open(self, meta: SnapshotMeta) -> OpenSnapshot:
-        """Return the snapshot; raise `Corrupt` if it is not what was put."""
+        """Open a snapshot, or raise `Corrupt` if it is missing or damaged."""
         ...
 
     def spool(self) -> Pieces:
-        """Make room for a snapshot that arrives piece by piece; pieces come from any thread."""
+        """Create a spool for an incoming snapshot. Any thread may append to it."""
         ...
 
     async def adopt(self, meta: SnapshotMeta, pieces: Pieces) -> None:
-        """Keep what arrived in a spool of this store, as `put` would."""
+        """Store the contents of one of this store's spools, like `put`."""
         ...
 
     async def prune(self, keep: SnapshotMeta) -> None:
@@ -107,28 +105,28 @@ class SnapshotStore(Protocol):
 
 
 class MemorySnapshots:
-    """A `SnapshotStore` that forgets when the process ends."""
+    """A `SnapshotStore` in memory."""
 
     def __init__(self) -> None:
         self._data: dict[tuple[int, int], bytes] = {}
 
     async def put(self, meta: SnapshotMeta, captured: Captured) -> None:
-        """Keep the bytes."""
+        """Store a snapshot."""
         self._data[meta.last_id] = snapshot_bytes(captured)
 
     async def open(self, meta: SnapshotMeta) -> OpenSnapshot:
-        """Return the bytes as a file."""
+        """Open a snapshot as an in-memory file."""
         data = self._data.get(meta.last_id)
         if data is None:
-            raise Corrupt(f"the snapshot at index {meta.index} is gone")
+            raise Corrupt(f"the snapshot at index {meta.index} is missing")
         return OpenSnapshot(io.BytesIO(data), len(data), hashlib.sha256(data).digest())
 
     def spool(self) -> MemoryPieces:
-        """Make room."""
+        """Create a spool for an incoming snapshot."""
         return MemoryPieces()
 
     async def adopt(self, meta: SnapshotMeta, pieces: Pieces) -> None:
-        """Keep what arrived."""
+        """Store a received snapshot."""
         assert isinstance(pieces, MemoryPieces)
         self._data[meta.last_id] = bytes(pieces.data)
 

@@ -1,29 +1,28 @@
-"""`SQLiteLogStorage`: the log of one node in SQLite, flushed before anybody hears of it.
+"""`SQLiteLogStorage`: a node's log in SQLite, flushed before it is acknowledged.
 
-What for: an entry that was acknowledged is on this disk, whatever happens to the process or the
-power, and a log that has lost something does not pass for a whole one.
+An acknowledged entry survives a crash or a power failure, and a log that has lost data is never
+mistaken for a complete one.
 
-Rules kept:
+Design:
 
-* WAL with `synchronous=FULL`: a commit has been flushed when it returns. Every pragma is read back,
-  and a database that answers something else is refused (`database`).
-* `locking_mode=EXCLUSIVE`, and a lock file beside it: one process, one connection, one thread.
-* One hop and one statement per flush, however many entries it holds; a row is a run of frames of at
-  most 256 KiB, because a row for each entry costs five times as much. Reads and deletions go row by
-  row, or a few at a time, so that a flush never waits for long.
-* No checkpoint inside a commit: `maintain` checkpoints when the node is idle, or when the WAL has
-  grown beyond a few MiB. SQLite then begins it anew in the same blocks, and a flush that does not
-  make a file longer costs the file system half as much.
-* The vote is written first and the log second: a term is never less durable than an entry of it.
-  After every flush the seal says how far the log reaches (`hard_state`).
-* At the start everything is proven (`salvage`). What a crash leaves is whole. A log that has lost
-  something is rebuilt from what is proven, in a database of a new name, and the node is SUSPECT
-  from then on, across restarts, until `trust`. What was found is flushed anew before it is
-  believed: a flush that failed before the restart may have left it in memory only.
-* A full disk refuses the write, keeps what is there, and may be tried again. Every other failure is
-  final.
+* WAL mode with `synchronous=FULL` flushes each commit before it returns. Every pragma is read back
+and verified (`database`).
+* `locking_mode=EXCLUSIVE` and a lock file ensure one process, one connection and one thread.
+* A flush takes one thread handoff and one statement, however many entries it holds. A row is a run
+of frames of at most 256 KiB, because one row per entry costs five times as much. Reads and
+deletions handle a few rows at a time, so they never delay a flush for long.
+* Commits never checkpoint. `maintain` does that when the node is idle or the WAL exceeds a few MiB.
+SQLite then reuses the WAL's blocks, and a flush that does not extend a file costs half as much.
+* The vote is written before the log, so a term is never less durable than its entries. After every
+flush, the seal records the end of the log (`hard_state`).
+* Everything is verified at startup (`salvage`). A crash leaves a valid log. A log that has lost
+data is rebuilt from its valid part in a new database, and the node stays suspect across restarts
+until `trust` is called. Loaded data is flushed again before it is relied on, because a flush that
+failed before the restart may have left it only in the page cache.
+* On a full disk, a write is rejected and can be retried. Every other failure is final.
 
-The directory: `raft.db` (`raft.N.db` after the Nth damage), `hard.0`, `hard.1`, `snap-*/`, `LOCK`.
+The directory contains `raft.db` (`raft.N.db` after the Nth rebuild), `hard.0`, `hard.1`, `snap-*/`
+and `LOCK`.
 """
 
 from __future__ import annotations
@@ -71,7 +70,10 @@ _Span = tuple[LogIndex, LogIndex, int]
 
 
 class SQLiteLogStorage:
-    """The `LogStorage` of a real node, in one directory."""
+    """The default durable `LogStorage`, which keeps a node's data in one directory.
+
+    Every write is flushed before it is acknowledged, and all data is verified at startup.
+    """
 
     pragmas: Pragmas = DURABLE
 
@@ -83,7 +85,7 @@ class SQLiteLogStorage:
         self._reserve = Reserve(self.directory)
         self._database = LogDatabase(self._hard)
         self._rows: list[_Span] = []
-        """First index, last index and CRC of every row."""
+        """The first index, last index and CRC of every row."""
         self._snapshot: SnapshotMeta | None = None
         self._cluster_id: bytes | None = None
         self._synced_seal = 0
@@ -96,7 +98,7 @@ class SQLiteLogStorage:
         return database_path(self.directory, self._record.database)
 
     async def open(self, node_id: int) -> Stored:
-        """Lock the directory, prove everything in it, and return what it remembers."""
+        """Lock the directory, verify its contents and return them."""
         await asyncio.to_thread(make_directory, self.directory)
         try:
             self._lock.acquire()
@@ -114,8 +116,8 @@ class SQLiteLogStorage:
             if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_BUSY:
                 raise Locked(f"another program has {path} open; close it") from error
             raise Failed(
-                f"{path} cannot be used: {error}; correct the disk, its free space or the"
-                " permissions, and start again"
+                f"{path} cannot be used: {error}; check the disk, its free space and the "
+                "permissions, and restart the node"
             ) from error
         except OSError as error:
             await self.close()
@@ -125,7 +127,7 @@ class SQLiteLogStorage:
             raise
 
     async def form(self, cluster_id: ClusterId, first: LoadedState) -> None:
-        """Write the cluster id and the first state in one transaction."""
+        """Write the cluster ID and the initial state in one transaction."""
         with self._database.whole():
             hard = first.hard_state
             await self._store_hard(term=hard.term, voted_for=hard.voted_for)
@@ -136,18 +138,18 @@ class SQLiteLogStorage:
             )
             self._cluster_id = cluster_id
             self._remember(rows)
-            with suppress(DiskFull):  # The database knows it; the next start tries again.
+            with suppress(DiskFull):  # The database has the ID, and the next start retries.
                 await self._store_hard(cluster_id=cluster_id)
 
     async def write(self, write: Write) -> None:
-        """Perform one write; durable on return."""
+        """Perform one write. It is durable on return."""
         with self._database.whole():
             await self._perform(write)
 
     def append(self, write: Write, done: Callable[[bool], None]) -> bool:
-        """Begin a write that only adds entries; tell whether it is one, and nothing is in its way.
+        """Start a write if it only appends entries and the database is ready.
 
-        See `FastAppendStorage`.
+        See `FastAppendStorage.append`.
         """
         database = self._database
         if (
@@ -171,16 +173,17 @@ class SQLiteLogStorage:
 
     @property
     def is_restless(self) -> bool:
-        """Whether `maintain` has something to do that must not wait for a pause."""
+        """Whether `maintain` has work that cannot wait until the node is idle."""
         return (
             self._wal_bytes >= _WAL_BYTES_BUSY
             or time.monotonic() - self._sealed_at >= _SEAL_INTERVAL_SECONDS
         )
 
     async def compact(self, through: LogIndex) -> bool:
-        """Delete some rows that end at or below the index, then let the file shrink somewhat.
+        """Delete some rows that end at or before `through`, then shrink the file a little.
 
-        Return whether there is more to do.
+        Returns:
+            Whether there is more to do.
         """
         gone = sum(last <= through for _, last, _ in self._rows[: _COMPACT_ROWS + 1])
         with self._database.whole():
@@ -195,29 +198,29 @@ class SQLiteLogStorage:
         return pages > 0
 
     async def maintain(self, *, idle: bool) -> None:
-        """Flush the seal, and checkpoint the WAL when it is time."""
+        """Flush the seal, and checkpoint the WAL if it is due."""
         if self._database.is_usable:
             with self._database.whole():
                 await self._maintain(idle)
 
     async def trust(self) -> None:
-        """Forget the suspicion: the node has again what it may have lost."""
+        """Clear the suspicion, because the node has recovered any lost data."""
         with self._database.whole():
             await self._store_hard(suspicion="", copied=False)
             await asyncio.to_thread(self._drop_databases)
 
     async def close(self) -> None:
-        """Seal, close and unlock. Safe to call twice, and after a failure."""
+        """Flush the seal, close and unlock. It is safe to call this twice or after a failure."""
         try:
             await self.maintain(idle=True)
         except (Failed, DiskFull):
-            pass  # It is remembered, and whoever writes next is told; closing goes on.
+            pass  # The failure is recorded for the next writer, so continue closing.
         finally:
             await self._database.close()
             self._hard.close()
             self._lock.release()
 
-    # The names of the specification, for tools that look into a log.
+    # These methods have the specification's names, and serve tools that inspect a log.
 
     async def get(self, index: int) -> bytes | None:
         """Return the payload of one entry, or None if it is not retained."""
@@ -225,9 +228,9 @@ class SQLiteLogStorage:
         return payloads[0] if payloads else None
 
     async def get_range(self, first: int, last: int) -> list[bytes]:
-        """Return the payloads of the retained entries of a range, both ends included.
+        """Return the payloads of the retained entries from `first` to `last`, inclusive.
 
-        It reads row by row, so that a write that comes meanwhile waits for one of them at most.
+        Rows are read one at a time, so a concurrent write waits for at most one.
         """
         payloads: list[bytes] = []
         for start, end, _ in list(self._rows):
@@ -239,7 +242,7 @@ class SQLiteLogStorage:
         return payloads
 
     def last_index(self) -> LogIndex:
-        """Return the index of the last durable entry, 0 if there is none."""
+        """Return the index of the last durable entry, or 0 if there is none."""
         last = self._rows[-1][1] if self._rows else LogIndex(0)
         return last if self._snapshot is None else max(last, self._snapshot.index)
 
@@ -250,15 +253,15 @@ class SQLiteLogStorage:
         if record is None:
             if self._databases():
                 raise Corrupt(
-                    f"the vote files hard.0 and hard.1 of {self.directory} are missing, so the vote"
-                    " of this node is lost; restore them, or remove the node from the cluster and"
-                    " add it under a new id"
+                    f"the vote files hard.0 and hard.1 of {self.directory} are missing, so this "
+                    "node has lost its vote; restore them, or remove the node from the cluster "
+                    "and add it under a new ID"
                 )
             record = HardRecord(node_id, secrets.token_bytes(16))
         if record.node_id != node_id:
             raise WrongIdentity(
-                f"{self.directory} belongs to node {record.node_id}, and this is node {node_id};"
-                f" start it with the node id {record.node_id}, or with a data directory of its own"
+                f"{self.directory} belongs to node {record.node_id}, but this is node {node_id}; "
+                f"start it with the node ID {record.node_id}, or with its own data directory"
             )
         await asyncio.to_thread(self._hard.settle, record)
         contents = await self._examine()
@@ -276,7 +279,7 @@ class SQLiteLogStorage:
         return self._stored(contents)
 
     async def _examine(self) -> Contents:
-        """Open the database, and find out what it proves."""
+        """Open the database and verify its contents."""
         path = self.database_path
         wal = await asyncio.to_thread(WalFrames, path.with_name(path.name + "-wal"))
         try:
@@ -301,7 +304,7 @@ class SQLiteLogStorage:
             pass
 
     async def _rebuild(self, contents: Contents) -> None:
-        """Write what is proven to a new database; from then on it counts, and the node knows."""
+        """Write the verified contents to a new database, switch to it and record any loss."""
         await self._database.close()
         number = self._record.database + 1
         path = database_path(self.directory, number)
@@ -339,7 +342,7 @@ class SQLiteLogStorage:
         return sorted(self.directory.glob("raft*.db"))
 
     def _drop_databases(self, number: int | None = None) -> None:
-        """Delete the database of a number, or all that do not count."""
+        """Delete the database with this number, or else all except the current one."""
         for path in self._databases():
             if (path != self.database_path) if number is None else path.match(f"raft.{number}.db"):
                 for name in (path.name, path.name + "-wal", path.name + "-journal"):
@@ -362,7 +365,7 @@ class SQLiteLogStorage:
             self._remember(rows)
 
     async def _rewrite(self, write: Write) -> None:
-        """Perform the rare writes: those that cut the log, or name a snapshot."""
+        """Perform a write that truncates the log or installs a snapshot."""
         statements: list[tuple[str, Sequence[object]]] = []
         cut, snapshot = write.truncate_from, write.snapshot
         if snapshot is not None and self._snapshot and snapshot.index <= self._snapshot.index:
@@ -378,7 +381,7 @@ class SQLiteLogStorage:
             prefix = [frame for frame in prefix if not kept or frame.first_index > kept[-1][1]]
             statements.append(("DELETE FROM log WHERE last >= ?", (cut,)))
             if cut <= self._record.seal_index:
-                # Lowered before the cut: a crash in between must not look like a loss.
+                # Lower the seal first, so that a crash in between does not look like data loss.
                 index, chain = _seal_of(kept, self._snapshot)
                 await self._store_hard(seal_index=index, seal_chain=chain)
         rows = group_rows([*prefix, *write.frames], kept[-1][2] if kept else 0)
@@ -397,12 +400,12 @@ class SQLiteLogStorage:
             await self._hard_work(self._hard.sync)
             self._synced_seal, self._sealed_at = seal, now
         if self._wal_bytes >= (_WAL_BYTES_IDLE if idle else _WAL_BYTES_BUSY):
-            with suppress(DiskFull):  # Tried again after the next writes.
+            with suppress(DiskFull):  # Retried after the next writes.
                 await self._database.run("PRAGMA wal_checkpoint(PASSIVE)")
             self._wal_bytes = 0
 
     async def _frames_at(self, index: LogIndex) -> tuple[Frame, ...]:
-        """Return the frames of the row that holds the index."""
+        """Return the frames of the row that contains the index."""
         rows = await self._database.fetch(
             "SELECT frames FROM log WHERE first <= ? AND last >= ?", (index, index)
         )
@@ -444,7 +447,7 @@ class SQLiteLogStorage:
 
 
 def _seal_of(rows: Sequence[_Span], snapshot: SnapshotMeta | None) -> tuple[LogIndex, int]:
-    """Return how far a log reaches, and its CRC there."""
+    """Return a log's last index and its CRC at that index."""
     if rows:
         return rows[-1][1], rows[-1][2]
     return (LogIndex(0) if snapshot is None else snapshot.index), 0

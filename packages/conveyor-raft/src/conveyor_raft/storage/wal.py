@@ -1,18 +1,18 @@
-"""What a write-ahead log shows that SQLite does not say: a damaged end that was no torn end.
+"""Distinguishes corruption in a write-ahead log from a torn final write.
 
-What for: SQLite ends recovery at the first frame whose checksum differs and takes it for the end of
-a write that a crash has cut short. It may as well be a bit that flipped later, in a transaction
-that was acknowledged. One thing tells them apart: with `synchronous=FULL` a transaction is flushed
-before the next one is begun. So if the log goes on behind the end of a transaction that SQLite has
-refused, then that transaction was once whole on the disk, and it was damaged afterwards.
+SQLite ends recovery at the first frame with a bad checksum and assumes that a crash interrupted the
+write. The cause may instead be a bit that flipped later, in an acknowledged transaction. With
+`synchronous=FULL`, each transaction is flushed before the next one starts. So if frames follow the
+end of a transaction that SQLite rejected, that transaction was once complete and was damaged
+afterwards.
 
-Rules kept: only frames of the log's own generation count, which bear the salts of its header. For
-that to hold, every process begins with an empty write-ahead log (`SQLiteLogStorage` sees to it), so
-no frames of an earlier crash are left behind its end. A header that is damaged in front of frames
-says the same, because it is flushed before the first of them. The very last transaction remains: a
-flipped bit in it looks like a torn one, and only the seal (`hard_state`) can tell.
+Only frames with the salts of the current header are considered. Every process starts with an empty
+write-ahead log (`SQLiteLogStorage` ensures this), so no frames remain from an earlier crash. A
+damaged header followed by frames also indicates corruption, because the header is flushed before
+the first frame. A flipped bit in the very last transaction looks like a torn write; only the seal
+(`hard_state`) detects that.
 
-Source: https://sqlite.org/walformat.html
+See https://sqlite.org/walformat.html.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ _MAGIC = 0x377F0682
 
 
 class WalFrames:
-    """The frames of one write-ahead log as it lies there; read it before SQLite opens it."""
+    """The frame headers of a write-ahead log. Read them before SQLite opens the file."""
 
     def __init__(self, path: Path) -> None:
         self._salts: tuple[int, int] | None = None
-        self._frames: list[tuple[bool, tuple[int, int]]] = []  # ends a transaction, salts
+        self._frames: list[tuple[bool, tuple[int, int]]] = []  # (is a commit, salts)
         self.header_damaged = False
         if not path.exists():
             return
@@ -52,7 +52,7 @@ class WalFrames:
                 file.seek(position)
 
     def lost_after(self, recovered: int) -> bool:
-        """Whether something whole was there behind the frames that SQLite has recovered."""
+        """Return whether a once-complete transaction follows the frames SQLite recovered."""
         ended = False
         for ends, salts in self._frames[recovered:]:
             if salts != self._salts:

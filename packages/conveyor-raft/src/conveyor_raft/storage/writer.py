@@ -1,13 +1,13 @@
-"""The storage lane: one write in flight, and everything else in between.
+"""The storage writer: one write in flight, with maintenance between writes.
 
-Rules kept: writes go to the disk in the order of the core, one at a time; while one is in flight
-the core gathers the next, so the disk itself is the clock of the group commit, and nothing lingers.
-Compaction, snapshots and maintenance wait until no write does, or have one turn between two writes.
-What only adds entries is begun and reported without a task (`FastAppendStorage`).
-A full disk is waited
-for, the same write is tried again, and nothing is acknowledged meanwhile; any other failure ends
-the lane, and with it the node. While a write cannot be finished, because the disk is full or does
-not answer, `hindered` hears why, again and again, and an empty reason when it is finished.
+Writes reach the disk one at a time, in the core's order. While one is in flight, the core batches
+the next, so the disk's speed paces the group commit without any added delay. Compaction, snapshots
+and maintenance run when no write is waiting, or take one step between two writes. Plain appends
+start and complete without a task (`FastAppendStorage`).
+
+On a full disk, the same write is retried and nothing is acknowledged meanwhile. Any other failure
+stops the node. While a write is blocked by a full or stalled disk, `hindered` is called repeatedly
+with the reason, and with an empty string once it completes.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ from conveyor_raft.support.deadline_timer import DeadlineTimer
 _IDLE_SECONDS = 0.2
 _FULL_SECONDS = 0.25
 _LATELY = 5
-"""Writes; a disk is as slow as it was in the quickest of them, so a single slow one is none."""
+"""`flush_ms` is the minimum over this many writes, so one slow write does not count."""
 
 Chore = Callable[[], Awaitable[bool | None]]
-"""A chore that returns true is not finished: it is called again, after whatever waits."""
+"""A maintenance job. If it returns True, it is unfinished and is queued again."""
 
 
 class StorageWriter:
-    """Feeds one `LogStorage`; `written` is called after each durable write.
+    """Drives one `LogStorage` and calls `written` after each durable write.
 
-    `stall_seconds`: a write that takes longer is an obstacle.
+    A write that takes longer than `stall_seconds` is reported to `hindered`.
     """
 
     def __init__(
@@ -55,22 +55,22 @@ class StorageWriter:
         self._write: Write | None = None
         self._began = 0.0
         self._is_due = False
-        """Whether `maintain` has its turn before the next write."""
+        """Whether `maintain` must run before the next write."""
         self._chores: deque[Chore] = deque()
         self._wake: asyncio.Future[None] | None = None
         self.flushes = 0
         self.busy = False
-        """Whether a write is in flight or waits; hand over the next one when it is not."""
+        """Whether a write is in flight or queued. Submit the next one only when false."""
         self._obstacle = ""
         self._seconds: deque[float] = deque(maxlen=_LATELY)
 
     @property
     def flush_ms(self) -> int:
-        """How long a write has taken of late until it was durable; 0 before there were some."""
+        """The duration of the fastest recent write, or 0 until there are enough samples."""
         return int(min(self._seconds) * 1000) if len(self._seconds) == _LATELY else 0
 
     def submit(self, write: Write) -> None:
-        """Take the next write; the lane must not be busy."""
+        """Submit the next write. The writer must not be busy."""
         assert not self.busy
         self.busy = True
         rests = self._wake is not None and not self._wake.done()
@@ -79,12 +79,12 @@ class StorageWriter:
             self._rouse()
 
     def add_chore(self, chore: Chore) -> None:
-        """Do something with the storage when no write waits; the core asks for few such things."""
+        """Queue a maintenance job. The core requests few, so the queue needs no bound."""
         self._chores.append(chore)
         self._rouse()
 
     async def run(self) -> None:
-        """Work until cancelled, or until the disk fails."""
+        """Run until canceled or until the disk fails."""
         try:
             await self._work()
         finally:
@@ -94,7 +94,7 @@ class StorageWriter:
     async def _work(self) -> None:
         storage = self._storage
         restless = True
-        chore_is_next = False  # Writes that come without a pause must not keep chores from it.
+        chore_is_next = False  # Continuous writes must not starve the chores.
         while True:
             if self._is_due:
                 self._is_due = False
@@ -121,7 +121,7 @@ class StorageWriter:
                 restless = False
 
     def _append(self, write: Write) -> bool:
-        """Have the storage begin the write, if it can; then no task waits for it."""
+        """Try to start the write on the fast path, and return whether that worked."""
         if self._quick is None or not self._quick.append(write, partial(self._appended, write)):
             return False
         self._began = self._loop.time()
@@ -129,9 +129,9 @@ class StorageWriter:
         return True
 
     def _appended(self, write: Write, durable: bool) -> None:
-        """The storage has ended a write that no task waits for."""
+        """Handle the completion of a fast-path write."""
         if not durable:
-            self._write = write  # Performing it again says why.
+            self._write = write  # Repeating it on the slow path raises the error.
             self._rouse()
             return
         if self._obstacle:
@@ -146,14 +146,14 @@ class StorageWriter:
         self._end(write, now)
 
     def _end(self, write: Write, now: float) -> None:
-        """A write is durable."""
+        """Record and report a durable write."""
         self._seconds.append(now - self._began)
         self.flushes += 1
         self.busy = False
         self._written(write.write_id)
 
     async def _flush(self, write: Write) -> None:
-        """Perform a write, as often as it takes until there is room for it."""
+        """Perform a write, retrying while the disk is full."""
         self._began = self._loop.time()
         self._stalling.set(self._began + self._stall_seconds)
         try:
@@ -171,8 +171,8 @@ class StorageWriter:
 
     def _stall(self) -> None:
         if not self.busy:
-            return  # Only the next write moves the alarm that the last one has set.
-        self._hinder(self._obstacle or f"a flush takes longer than {self._stall_seconds:g} s")
+            return  # The timer of a completed write is left running until the next write.
+        self._hinder(self._obstacle or f"a flush is taking longer than {self._stall_seconds:g} s")
         self._stalling.set(self._loop.time() + self._stall_seconds)
 
     def _hinder(self, reason: str) -> None:
@@ -180,7 +180,7 @@ class StorageWriter:
         self._hindered(reason)
 
     async def _sleep(self, seconds: float | None) -> bool:
-        """Wait for work; return whether the time passed without any."""
+        """Wait for work, and return whether the timeout expired without any."""
         wake = self._wake = self._loop.create_future()
         self._idling.set(None if seconds is None else self._loop.time() + seconds)
         try:

@@ -1,1 +1,1 @@
-"""How nodes reach each other: the port, and its adapters for gRPC and memory."""
+"""Communication between nodes: the `RaftTransport` protocol and its implementations."""

@@ -1,10 +1,13 @@
-"""The port to the other nodes.
+"""The interface between a node and its transport.
 
-Rules kept: sending never waits and may lose, duplicate or reorder messages, which Raft allows; what
-waits for one peer is bounded, and one dead peer delays no other; a snapshot travels apart from the
-messages; nothing of another cluster, or from somebody else than it claims, reaches the receiver;
-whoever sends something can be answered, even if the members that this node knows do not include it:
-a node that was away must find a leader that it has never heard of.
+Every transport guarantees the following:
+
+* Sending never blocks. It may lose, duplicate or reorder messages, which Raft tolerates.
+* The queue for each peer is bounded, and a dead peer does not delay the others.
+* Snapshots are sent separately from messages.
+* Messages from another cluster or with a false sender never reach the receiver.
+* The node can respond to any sender, even one that is missing from its membership. A node that was
+unavailable must be able to follow a leader that joined meanwhile.
 """
 
 from __future__ import annotations
@@ -20,79 +23,86 @@ from conveyor_raft.storage.snapshots import OpenSnapshot
 
 
 class EntryTrace(NamedTuple):
-    """The W3C trace parent of one entry, for the few entries that are traced."""
+    """The W3C trace parent of a traced entry."""
 
     entry_index: LogIndex
     traceparent: str
 
 
 class Receiver(Protocol):
-    """The node, as its transport sees it. None of the plain methods may wait."""
+    """The callbacks through which a transport reaches its node. Plain methods never block."""
 
     def hello(self, asker: Member, *, joining: bool = False) -> Answer | None:
-        """Say who this node is; None until it knows. `joining`: the asker wants to be added."""
+        """Identify this node, or return None if not ready. `joining` requests admission."""
         ...
 
     def identity(self) -> Identity | None:
-        """Return who this node is within its cluster, or None while it has none."""
+        """Return this node's identity, or None if it has no cluster yet."""
         ...
 
     def receive(self, messages: Sequence[Message], traces: Sequence[EntryTrace] = ()) -> None:
-        """Take messages of one peer, in the order in which it sent them."""
+        """Accept messages from one peer, in the order in which they were sent."""
         ...
 
     def spool(self) -> Pieces:
-        """Make room for a snapshot that begins to arrive."""
+        """Create a spool for an incoming snapshot."""
         ...
 
     async def receive_snapshot(self, message: Message, pieces: Pieces) -> None:
-        """Keep the snapshot durably, and hand the message over; raise to refuse it."""
+        """Store a snapshot durably and deliver its message. Raise to reject it."""
         ...
 
     def peer_changed(self, peer: NodeId, *, up: bool) -> None:
-        """The connection to a peer came up or went down."""
+        """Report that the connection to a peer came up or went down."""
         ...
 
     def transport_failed(self, error: BaseException) -> None:
-        """Something that must not go wrong has gone wrong in the transport: stop the node."""
+        """Report a fatal transport error, which stops the node."""
         ...
 
 
 class RaftTransport(Protocol):
-    """How one node reaches the others."""
+    """The protocol for carrying messages between nodes.
+
+    Sending never blocks and may lose, duplicate or reorder messages. To test an implementation, use
+    `TRANSPORT_CHECKS` from `conveyor_raft.testing.conformance`.
+    """
 
     async def start(self, receiver: Receiver) -> str:
-        """Begin to listen; return the address that the others can use.
+        """Start listening and return the address that peers should use.
 
         Raises:
-            ListenError: the address cannot be bound.
+            ListenError: The address cannot be bound.
         """
         ...
 
     async def hello(self, address: str, own: Member, *, joining: bool = False) -> Answer:
-        """Ask who is there; raise `OSError` with the reason if nobody answers in time.
+        """Ask the node at an address to identify itself.
 
-        `joining`: this node wants to be added to the cluster of whoever is there. A member that
-        answers is reached there from then on, until `connect` says something new about it.
+        With `joining`, this node also asks to be added to that node's cluster. A member that
+        responds is reached at this address until `connect` changes its entry.
+
+        Raises:
+            OSError: There was no response in time.
         """
         ...
 
     def connect(self, identity: Identity, members: Sequence[Member]) -> None:
-        """Keep a connection to each of these members, itself left out, and to nobody else."""
+        """Maintain connections to exactly these members, excluding this node."""
         ...
 
     def send(self, message: Message, traces: Sequence[EntryTrace] = ()) -> None:
-        """Send a message to its addressee, soon or never."""
+        """Send a message on a best-effort basis, without blocking."""
         ...
 
     async def send_snapshot(self, message: Message, snapshot: OpenSnapshot) -> None:
-        """Return when the peer holds all of it; raise `OSError` if it does not."""
+        """Send a snapshot and wait until the peer has it. Raise `OSError` on failure."""
         ...
 
     async def close(self) -> None:
-        """Stop listening and let go of every peer. Safe to call twice."""
+        """Stop listening and close all connections. Calling this twice is safe."""
         ...
 
     def statistics(self) -> Mapping[str, int]:
-        """Return counters since the start."""
+        """Return the transport's counters."""
         ...

@@ -1,17 +1,18 @@
-"""What a certificate says about a node, and whether it may be believed.
+"""Parses and validates node certificates.
 
-What for: TLS by itself proves "signed by the authority" and nothing more; gRPC accepts an authority
-as a leaf, several names, and names that only look right. Here a certificate must name exactly one
-node of exactly this trust domain, in the form that other SPIFFE software uses too:
+TLS alone proves only that a trusted CA signed a certificate. gRPC also accepts a CA certificate as
+a leaf, multiple names, and look-alike names. Here, a certificate must identify exactly one node of
+this trust domain, in the SPIFFE format:
 
-* one URI, `spiffe://TRUST_DOMAIN/raft/node/ID`: the node's identity, compared as a whole;
-* the DNS name `node-ID.raft.TRUST_DOMAIN`: the same identity in the only form that a gRPC client in
-  Python can check. No such name is ever resolved, so nodes may move between addresses.
+* One URI, `spiffe://TRUST_DOMAIN/raft/node/ID`. This is the node's identity and must match exactly.
+* The DNS name `node-ID.raft.TRUST_DOMAIN`. This is the same identity in the only form that a Python
+gRPC client can check. The name is never resolved, so nodes can change addresses.
 
-Rules kept: whatever is not exactly of this form is refused, with the reason; nothing here opens a
-file or a socket, and the time is an argument (seconds of the wall clock).
+Any other form is rejected with a reason. The module does no I/O, and takes the time as an argument
+in Unix seconds.
 
-Source: the SPIFFE X.509-SVID standard, for one URI, a leaf that signs nothing, and path characters.
+The rules for the single URI, the non-signing leaf and the path characters come from the SPIFFE
+X.509-SVID standard.
 """
 
 from __future__ import annotations
@@ -37,16 +38,16 @@ _BLOCK = re.compile(rb"-----BEGIN [A-Z0-9 ]+-----.*?-----END [A-Z0-9 ]+-----", r
 
 
 def plain_pem(text: bytes) -> bytes:
-    """Return the blocks of a PEM text alone, each on lines of its own.
+    """Normalize a PEM text to its blocks, each on its own lines.
 
-    Editors and `cat` leave what one TLS library reads and the next does not: a byte order mark,
-    comments, CRLF, no end of line behind a block.
+    Editors and `cat` leave artifacts that only some TLS libraries accept: a byte order mark,
+    comments, CRLF, or a missing newline after a block.
     """
     return b"".join(block.replace(b"\r\n", b"\n") + b"\n" for block in _BLOCK.findall(text))
 
 
 def uri_of(trust_domain: str, node_id: int | str) -> str:
-    """Return the URI that a node's certificate must have, and no other."""
+    """Return the only URI that a node's certificate may have."""
     return f"spiffe://{trust_domain}/raft/node/{node_id}"
 
 
@@ -56,9 +57,9 @@ def dns_name_of(trust_domain: str, node_id: int | str) -> str:
 
 
 def node_id_in(uris: Sequence[str], trust_domain: str) -> NodeId:
-    """Return the node that the URIs of a certificate name; raise `ValueError` with the reason."""
+    """Return the node ID in a certificate's URIs, or raise `ValueError` with the reason."""
     if len(uris) != 1:
-        raise ValueError(f"it has {len(uris)} URIs, and must have exactly one")
+        raise ValueError(f"it has {len(uris)} URIs, but must have exactly one")
     start = uri_of(trust_domain, 0)[:-1]
     number = uris[0].removeprefix(start)
     if number == uris[0] or not _NODE_ID.fullmatch(number):
@@ -67,7 +68,7 @@ def node_id_in(uris: Sequence[str], trust_domain: str) -> NodeId:
 
 
 def is_of_another(uris: Sequence[str], trust_domain: str) -> bool:
-    """Whether the URIs of a certificate name somebody of a trust domain who is no node."""
+    """Return whether the URIs identify a member of the trust domain that is not a node."""
     if len(uris) != 1 or uris[0].startswith(uri_of(trust_domain, "")):
         return False
     start = f"spiffe://{trust_domain}/"
@@ -78,7 +79,7 @@ def is_of_another(uris: Sequence[str], trust_domain: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class PeerCertificate:
-    """A process's certificate with the intermediates that came with it; times in seconds."""
+    """A leaf certificate and its intermediates. Times are in Unix seconds."""
 
     uris: tuple[str, ...]
     dns_names: frozenset[str]
@@ -88,10 +89,10 @@ class PeerCertificate:
 
     @classmethod
     def read(cls, chain: Sequence[x509.Certificate]) -> PeerCertificate:
-        """Read the first certificate of a chain; raise `ValueError` if no process may have it."""
+        """Read a chain, or raise `ValueError` if its first certificate is not a valid leaf."""
         if not 0 < len(chain) <= _CHAIN_MAX:
             raise ValueError(
-                f"it is a chain of {len(chain)} certificates, 1 to {_CHAIN_MAX} may be"
+                f"its chain has {len(chain)} certificates, but must have 1 to {_CHAIN_MAX}"
             )
         leaf = chain[0]
         _check_leaf(leaf)
@@ -105,13 +106,13 @@ class PeerCertificate:
         )
 
     def distrusted(self, authorities: Sequence[x509.Certificate], now: float) -> str:
-        """Say why this certificate must not be believed now; nothing if it may be."""
+        """Return why the certificate is not trusted at `now`, or an empty string."""
         if now >= self.expires_at:
-            return f"it has expired {_ago(now - self.expires_at)} ago"
+            return f"it expired {_ago(now - self.expires_at)} ago"
         if now < self.valid_from:
-            return f"it is not valid before {_ago(self.valid_from - now)} from now"
+            return f"it will not be valid for another {_ago(self.valid_from - now)}"
         if not _leads_to(self.chain, authorities, now):
-            return "none of the authorities has issued it"
+            return "it was not issued by a trusted CA"
         return ""
 
 
@@ -123,12 +124,12 @@ class NodeCertificate(PeerCertificate):
 
     @classmethod
     def parse(cls, chain: Sequence[x509.Certificate], trust_domain: str) -> NodeCertificate:
-        """Read the first certificate of a chain; raise `ValueError` if no node may have it."""
+        """Parse a chain, or raise `ValueError` if its leaf is not a node certificate."""
         read = PeerCertificate.read(chain)
         node_id = node_id_in(read.uris, trust_domain)
         dns_name = dns_name_of(trust_domain, node_id)
         if dns_name not in read.dns_names:
-            raise ValueError(f"it lacks the DNS name {dns_name}, by which clients check it")
+            raise ValueError(f"it lacks the DNS name {dns_name}, which clients verify")
         return cls(read.uris, read.dns_names, read.valid_from, read.expires_at, read.chain, node_id)
 
 
@@ -137,7 +138,7 @@ def _check_leaf(leaf: x509.Certificate) -> None:
     usage = _extension(leaf, x509.KeyUsage)
     purposes = _extension(leaf, x509.ExtendedKeyUsage)
     if (constraints is not None and constraints.ca) or (usage is not None and usage.key_cert_sign):
-        raise ValueError("it is an authority's, and may not be a node's")
+        raise ValueError("it is a CA certificate, not a leaf certificate")
     needed = {ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH}
     if purposes is not None and not needed <= set(purposes):
         raise ValueError("its extended key usage must allow both clientAuth and serverAuth")
@@ -153,7 +154,7 @@ def _extension(certificate: x509.Certificate, kind: type[E]) -> E | None:
 def _leads_to(
     chain: Sequence[x509.Certificate], authorities: Sequence[x509.Certificate], now: float
 ) -> bool:
-    """Whether the chain leads from its first certificate to an authority that is valid."""
+    """Return whether the chain leads from its leaf to an unexpired trusted CA."""
     for certificate, issuer in zip(chain, [*chain[1:], None], strict=True):
         for authority in authorities:
             if _issued(certificate, authority) and now < authority.not_valid_after_utc.timestamp():
@@ -175,7 +176,7 @@ def _issued(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
 
 
 def _ago(seconds: float) -> str:
-    """Return a length of time in words."""
+    """Format a duration in a suitable unit."""
     for unit, length in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
         if seconds >= 2 * length:
             return f"{seconds / length:.0f} {unit}"

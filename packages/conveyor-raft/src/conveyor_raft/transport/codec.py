@@ -1,8 +1,8 @@
-"""Messages of the core as protobuf, and back.
+"""Conversion between the core's messages and protobuf.
 
-Rules kept: frames stay the bytes that they are in the log, so a follower parses none of the
-entries; the envelope (cluster, sender, incarnation, addressee) is said once for each stream, in its
-greeting, and put around every message that arrives on it; what cannot be decoded is `Corrupt`.
+Frames keep their log encoding, so a follower does not parse the entries. The envelope (cluster,
+sender, incarnation, recipient) is sent once per stream in its greeting, and is added to each
+message on arrival. Data that cannot be decoded raises `Corrupt`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _ANY = Incarnation(b"")
 def encode_greeting(
     identity: Identity, to: NodeId, to_incarnation: Incarnation = _ANY, raft_address: str = ""
 ) -> pb.Greeting:
-    """Return what begins a stream of a node that can be called at the address."""
+    """Create the first message of a stream. `raft_address` is the sender's address."""
     return pb.Greeting(
         cluster_id=identity.cluster_id,
         sender=identity.node_id,
@@ -47,7 +47,7 @@ def encode_greeting(
 
 
 def encode_message(message: m.Message, traces: Sequence[EntryTrace] = ()) -> pb.Message:
-    """Return a message without its envelope."""
+    """Encode a message without its envelope."""
     body = message.body
     wire = pb.Message(term=message.term)
     match body:
@@ -98,10 +98,10 @@ def encode_message(message: m.Message, traces: Sequence[EntryTrace] = ()) -> pb.
 
 
 def decode_message(wire: pb.Message, greeting: pb.Greeting) -> m.Message:
-    """Return the message within the envelope of its stream.
+    """Decode a message, taking the envelope from its stream's greeting.
 
     Raises:
-        Corrupt: the bytes are no message of this protocol.
+        Corrupt: The data is not a message of this protocol.
     """
     return m.Message(
         ClusterId(greeting.cluster_id),
@@ -115,7 +115,7 @@ def decode_message(wire: pb.Message, greeting: pb.Greeting) -> m.Message:
 
 
 def decode_traces(wire: pb.Message) -> list[EntryTrace]:
-    """Return the traces that came with the entries of a message."""
+    """Return the trace contexts attached to a message's entries."""
     if wire.WhichOneof("body") != "append_entries":
         return []
     return [EntryTrace(LogIndex(t.index), t.traceparent) for t in wire.append_entries.traces]
@@ -170,7 +170,9 @@ def _decode_body(wire: pb.Message) -> m.Body:
         case "term_notice":
             return m.TermNotice()
         case unknown:
-            raise Corrupt(f"a message has the body {unknown!r}, unknown to this release")
+            raise Corrupt(
+                f"a message has the body type {unknown!r}, which this release does not support"
+            )
 
 
 def _log_id(wire: pb.LogId) -> LogId:
@@ -178,7 +180,7 @@ def _log_id(wire: pb.LogId) -> LogId:
 
 
 def encode_member(member: Member) -> pb.Member:
-    """Return a member record."""
+    """Encode a member."""
     return pb.Member(
         node_id=member.node_id,
         raft_address=member.raft_address,
@@ -188,7 +190,7 @@ def encode_member(member: Member) -> pb.Member:
 
 
 def decode_member(wire: pb.Member) -> Member:
-    """Return a member record."""
+    """Decode a member."""
     return Member(
         NodeId(wire.node_id),
         wire.raft_address,
@@ -198,7 +200,7 @@ def decode_member(wire: pb.Member) -> Member:
 
 
 def encode_answer(answer: Answer) -> pb.HelloReply:
-    """Return an answer to Hello."""
+    """Encode a response to `Hello`."""
     return pb.HelloReply(
         member=encode_member(answer.member),
         boot=answer.boot,
@@ -208,7 +210,7 @@ def encode_answer(answer: Answer) -> pb.HelloReply:
 
 
 def decode_answer(wire: pb.HelloReply) -> Answer:
-    """Return an answer to Hello."""
+    """Decode a response to `Hello`."""
     return Answer(
         decode_member(wire.member),
         wire.boot,

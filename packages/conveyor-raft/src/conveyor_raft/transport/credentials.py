@@ -1,19 +1,19 @@
-"""`Credentials`: a node's certificate, key and authorities, from files that may be replaced.
+"""`Credentials`: a node's certificate, key and CAs, reloaded from their files.
 
-What for: certificates live for days or hours and are renewed by a machine; a node takes the new
-ones up by itself, without a restart and without a dropped stream.
+Certificates are often short-lived and renewed automatically. The node picks up new ones without a
+restart and without dropping a stream.
 
-Rules kept:
+Invariants:
 
-* What cannot be used is refused when the node is made, in words that name the file and the remedy;
-  what turns up later and cannot be used is reported and counted, and the node goes on with what it
-  has. The three files are replaced one after the other, so a moment of disagreement is normal.
-* New connections use the newest certificate at once. A connection of a peer whose certificate has
-  expired, whose authority is no longer trusted, or who is refused, is ended by this node.
-* TLS 1.3 on both sides, and a certificate is demanded of both (see `certificates`).
+* Unusable files are rejected when the node is created, with the file name and a remedy. If a reload
+finds unusable files, the node logs and counts the failure and keeps its current credentials. A
+brief mismatch is normal, because the three files are replaced one at a time.
+* New connections use the latest certificate immediately. The node closes the connection of a peer
+whose certificate has expired or was revoked, or whose CA is no longer trusted.
+* Both sides use TLS 1.3 and must present a certificate (see `certificates`).
 
-gRPC can renew what its server presents, and asks for it at each handshake, in a thread of its own;
-a client's credentials cannot change, so each peer makes a new channel (`peer.Peer.renew`).
+A gRPC server fetches its certificate on each handshake, in its own thread. A client's credentials
+cannot change, so each peer opens a new channel (`peer.Peer.renew`).
 """
 
 from __future__ import annotations
@@ -49,15 +49,15 @@ _WARN_LIFE_LEFT = 0.1
 
 
 class Credentials:
-    """The TLS identity of one node. `wall` is the clock that certificates mean."""
+    """The TLS identity of one node. `wall` returns the current Unix time."""
 
     def __init__(
         self, config: TlsConfig, node_id: NodeId, *, wall: Callable[[], float] = time.time
     ) -> None:
-        """Read and check the files.
+        """Read and validate the files.
 
         Raises:
-            TlsError: they cannot be used.
+            TlsError: The files cannot be used.
         """
         self._config = config
         self._node_id = node_id
@@ -70,47 +70,47 @@ class Credentials:
 
     @property
     def expires_at(self) -> float:
-        """When this node's own certificate expires, in seconds of the wall clock."""
+        """The expiry of this node's certificate, in Unix seconds."""
         return self._identity.certificate.expires_at
 
     @property
     def reload_seconds(self) -> float:
-        """How often to look at the files."""
+        """The interval at which to check the files for changes."""
         return self._config.reload_interval_ms / 1000
 
     # ------------------------------------------------------------------ renewal
 
     async def reload(self) -> bool:
-        """Take up what the files hold now, if it is new and good; tell whether it was."""
+        """Reload the files, and return whether they held new, valid credentials."""
         try:
             identity = await asyncio.to_thread(self._read)
         except TlsError as error:
             self.counters["tls_reloads_failed"] += 1
             if self._complaint != str(error):
                 self._complaint = str(error)
-                _logger.warning("node %s keeps the certificate it has: %s", self._node_id, error)
+                _logger.warning("node %s keeps its current certificate: %s", self._node_id, error)
             return False
         self._complaint = ""
         if identity == self._identity:
             return False
         self._identity = identity
         self.counters["tls_reloads"] += 1
-        _logger.info("node %s has a new certificate or new authorities", self._node_id)
+        _logger.info("node %s loaded a new certificate or new CAs", self._node_id)
         self.recheck()
         return True
 
     def recheck(self) -> None:
-        """Look at once whether the peers that are connected are still to be trusted."""
+        """Revalidate the certificates of all connected peers now."""
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
     def warn_if_old(self) -> None:
-        """Log that the node's own certificate ends soon, if it does and was not renewed."""
+        """Log a warning if the node's certificate is close to expiry."""
         own, now = self._identity.certificate, self._wall()
         left = own.expires_at - now
         if left < _WARN_LIFE_LEFT * (own.expires_at - own.valid_from):
             _logger.warning(
-                "the certificate %s ends in %d minutes and has not been renewed",
+                "the certificate %s expires in %d minutes and has not been renewed",
                 self._config.certificate,
                 left // 60,
             )
@@ -118,32 +118,32 @@ class Credentials:
     # ------------------------------------------------------------------ for gRPC
 
     def server(self) -> grpc.ServerCredentials:
-        """Return what a server presents and demands; it follows every renewal."""
+        """Return gRPC server credentials that follow every renewal."""
         return self_renewing(lambda: self._identity, TlsIdentity.server_configuration)
 
     def channel(
         self, address: str, to: NodeId, options: Mapping[str, int | str]
     ) -> grpc.aio.Channel:
-        """Return a channel to one node, and to nobody else, whoever is at the address."""
+        """Open a channel that connects only if the server has the certificate of `to`."""
         return self._identity.channel(address, to, options)
 
     # ------------------------------------------------------------------ for TCP connections
 
     def tcp_server(self) -> ssl.SSLContext:
-        """Return what a listener presents and demands until the next renewal.
+        """Return a server context, which is valid until the next renewal.
 
         Raises:
-            OSError: this machine cannot do it now.
+            OSError: The context could not be created.
         """
         context = self._context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_REQUIRED
         return context
 
     def tcp_client(self, to: NodeId) -> tuple[ssl.SSLContext, str]:
-        """Return what is presented to one node, and the name that it must have proved.
+        """Return a client context and the server name to verify for a node.
 
         Raises:
-            OSError: this machine cannot do it now.
+            OSError: The context could not be created.
         """
         name = dns_name_of(self._config.trust_domain, to)
         return self._context(ssl.PROTOCOL_TLS_CLIENT), name
@@ -155,13 +155,13 @@ class Credentials:
         context.load_verify_locations(cadata=self._identity.authorities_pem.decode())
         return context
 
-    # ------------------------------------------------------------------ the other end
+    # ------------------------------------------------------------------ peers
 
     def peer(self, context: AuthContext) -> NodeCertificate:
-        """Return the node at the other end of a connection to this node's server.
+        """Authenticate the client of a connection to this node's server.
 
         Raises:
-            ValueError: nobody of this cluster; the text says why.
+            ValueError: The client is not a trusted node. The message says why.
         """
         certificate = self._identity.peer(context, self._wall())
         if reason := self.refusal(certificate):
@@ -169,40 +169,40 @@ class Credentials:
         return certificate
 
     def refuse(self, node_ids: frozenset[int]) -> None:
-        """Believe no certificate of these nodes, instead of those before; their streams end."""
+        """Replace the set of revoked nodes, and close their streams."""
         if node_ids != self._refused:
             self._refused = node_ids
             self.recheck()
 
     def refusal(self, certificate: NodeCertificate) -> str:
-        """Say why a node is refused though its certificate is good; nothing if it is not."""
+        """Return why a node with a valid certificate is rejected, or an empty string."""
         if certificate.node_id not in self._refused:
             return ""
         return (
-            f"the certificates of node {certificate.node_id} were revoked; use those of a member,"
-            " or have this node added again"
+            f"the certificates of node {certificate.node_id} were revoked; use a current member's "
+            "certificate, or add the node again"
         )
 
     async def until_distrusted(self, certificate: NodeCertificate) -> str:
-        """Return, with the reason, as soon as a certificate of before must not be believed."""
+        """Wait until a peer's certificate is no longer trusted, and return the reason."""
         while True:
             if reason := self.refusal(certificate):
                 return reason
-            # What was valid once is not too early later, whatever a clock that is set back says.
+            # The certificate was valid before, so a clock that is set back must not invalidate it.
             now = max(self._wall(), certificate.valid_from)
             if reason := certificate.distrusted(self._identity.authorities, now):
-                return f"the certificate is not to be trusted any more: {reason}"
-            # The wall clock may be set, so look again before long.
+                return f"the certificate is no longer trusted: {reason}"
+            # The wall clock can jump, so check again periodically.
             seconds = min(certificate.expires_at - now + 0.01, _RECHECK_SECONDS)
             with suppress(TimeoutError):
                 async with asyncio.timeout(seconds):
                     await self._changed.wait()
 
     async def identify(self, address: str) -> NodeId:
-        """Ask who is at an address; only a hint, which a channel to that node then proves.
+        """Return the ID of the node at an address. This is a hint, which a channel verifies.
 
         Raises:
-            OSError: nobody of this trust domain.
+            OSError: No node of this trust domain responds there.
         """
         host, _, port = address.rpartition(":")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -220,11 +220,15 @@ class Credentials:
             uris = [value for kind, value in names if kind == "URI"]
             return node_id_in(uris, config.trust_domain)
         except TimeoutError:
-            raise ConnectionError("no answer in time") from None
+            raise ConnectionError("the connection timed out") from None
         except ssl.SSLCertVerificationError as error:
-            raise ConnectionError(f"the certificate there: {error.verify_message}") from error
+            raise ConnectionError(
+                f"cannot verify the server's certificate: {error.verify_message}"
+            ) from error
         except ValueError as error:
-            raise ConnectionError(f"the certificate there is not a node's: {error}") from error
+            raise ConnectionError(
+                f"the server's certificate is not a node certificate: {error}"
+            ) from error
 
     # ------------------------------------------------------------------ the files
 
@@ -238,18 +242,18 @@ class Credentials:
 
 
 def operator_credentials(config: TlsConfig) -> Credentials:
-    """Return credentials to ask nodes with, of whichever node the certificate is.
+    """Load credentials for an operator's client from the certificate of any node.
 
     Raises:
-        TlsError: the files cannot be used.
+        TlsError: The files cannot be used.
     """
     chain = certificates_in(_content(config.certificate, "certificate"), config.certificate)
     try:
         node_id = NodeCertificate.parse(chain, config.trust_domain).node_id
     except ValueError as error:
         raise TlsError(
-            f"the certificate {config.certificate} is not a node's: {error}; use a node's, with its"
-            " trust domain"
+            f"the certificate {config.certificate} is not a node certificate: {error}; use a "
+            "node's certificate and its trust domain"
         ) from error
     return Credentials(config, node_id)
 

@@ -1,20 +1,20 @@
-"""`GrpcTransport`: nodes reach each other over gRPC, one lasting stream for each direction.
+"""`GrpcTransport`: one long-lived gRPC stream in each direction between two nodes.
 
-What for: a stream costs a third of a call for each message, keeps their order, and pipelines. What
-accumulates while one message is being written leaves as the next one, so a slow link gets larger
-messages instead of a longer queue.
+A stream message costs a third of a unary call, and streams preserve order and allow pipelining.
+Messages that accumulate during a write are sent together, so a slow link gets larger packets
+instead of a longer queue.
 
-Rules kept:
+Invariants:
 
-* The port belongs to one process: `grpc.so_reuseport` is off, else two nodes could bind the same
-  port without an error and share its messages.
-* Both ends of a stream check who is at the other one before a message passes; with credentials, by
-  its certificate (`credentials`).
-* A peer that is away, slow or dead delays no other (`peer`).
-* A member that has moved is also looked for where it was met last: from where it called, or where
-  it answered `hello`. That lasts until the membership says something new about it.
-* A snapshot has a connection of its own, so that no heartbeat queues behind its chunks; a few are
-  sent at a time, at a bounded rate.
+* `grpc.so_reuseport` is off. Otherwise two nodes could bind the same port without an error and each
+receive part of the messages.
+* Both ends of a stream check each other's identity before any message passes, by certificate if
+there are credentials.
+* An unavailable or slow peer does not delay the others (see `peer`).
+* A member that has moved is also dialed at the last address from which it called or responded to
+`hello`, until its entry in the membership changes.
+* Each snapshot has its own connection, so heartbeats never queue behind its chunks. The number of
+concurrent snapshots and their rate are limited.
 """
 
 from __future__ import annotations
@@ -54,8 +54,10 @@ if TYPE_CHECKING:
     from conveyor_raft.transport.credentials import Credentials
 
 Check = Callable[[grpc.aio.ServicerContext[Any, Any]], str | None]
-"""Looks at who calls; raises `ValueError` with the reason if that is nobody who may. Returns his
-name for the audit log; None: callers prove nothing."""
+"""Authorizes a call, or raises `ValueError` with the reason.
+
+Returns the caller's name for the audit log, or None if callers are not authenticated.
+"""
 
 _MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 _HELLO_SECONDS = 1.0
@@ -67,7 +69,7 @@ _STOP_SECONDS = 0.5
 _COMMON_OPTIONS = {
     "grpc.max_send_message_length": _MESSAGE_BYTES_MAX,
     "grpc.max_receive_message_length": _MESSAGE_BYTES_MAX,
-    # A line that went dead without a word (a partition, a frozen machine) is noticed by both ends.
+    # Keepalives let both ends detect a silently dead connection, as in a network partition.
     "grpc.keepalive_time_ms": 2_000,
     "grpc.keepalive_timeout_ms": 3_000,
     "grpc.http2.max_pings_without_data": 0,
@@ -77,7 +79,7 @@ _SERVER_OPTIONS = (
     ("grpc.so_reuseport", 0),
     ("grpc.server_handshake_timeout_ms", 5_000),
     ("grpc.max_concurrent_streams", 32),
-    # A node that was frozen finds all pings of its peers at once, and must not hang up on them.
+    # A node that was frozen receives all its peers' pings at once and must not disconnect them.
     ("grpc.http2.max_ping_strikes", 0),
     ("grpc.keepalive_permit_without_calls", 1),
 )
@@ -85,10 +87,15 @@ _CLIENT_OPTIONS = {**_COMMON_OPTIONS, "grpc.min_reconnect_backoff_ms": 2_000}
 
 
 class GrpcTransport:
-    """A `RaftTransport` over gRPC.
+    """The default `RaftTransport`, which uses gRPC.
 
-    `advertise` is what `start` returns as this node's address; without it, the bound one. With
-    `credentials` everything is encrypted, and every node proves its id.
+    Args:
+        listen: The address to bind.
+        advertise: The address that peers should use. Defaults to the bound address.
+        credentials: Enables mutual TLS. Without it, traffic is plaintext and unauthenticated.
+        outbox_bytes_max: The maximum number of bytes queued for one peer.
+        chunk_bytes: The chunk size of snapshot transfers.
+        snapshot_rate_bytes: The maximum bytes per second of all snapshot transfers together.
     """
 
     def __init__(
@@ -125,11 +132,11 @@ class GrpcTransport:
         self._counters: Counter[str] = Counter()
 
     def offer(self, register: Callable[[grpc.aio.Server, Check], None]) -> None:
-        """Have `start` serve something else on the same port; `Check` says who may call it."""
+        """Register another service for `start` to serve on the same port."""
         self._offered.append(register)
 
     async def start(self, receiver: Receiver) -> str:
-        """Bind the port and serve it."""
+        """Bind the port and start serving."""
         server = make_server(_SERVER_OPTIONS)
         try:
             if self._credentials is None:
@@ -139,9 +146,9 @@ class GrpcTransport:
         except RuntimeError as error:
             await server.stop(None)
             raise ListenError(
-                f"cannot listen on {self._listen}: the port is taken by another process, or the"
-                " address is not one of this machine's; stop the other process or choose another"
-                " address"
+                f"cannot listen on {self._listen}: another process is using the port, or the "
+                "address does not belong to this machine; stop the other process or choose "
+                "another address"
             ) from error
         self._receiver = receiver
         await self._listen_beside(port)
@@ -163,7 +170,7 @@ class GrpcTransport:
         return self._address
 
     async def hello(self, address: str, own: Member, *, joining: bool = False) -> Answer:
-        """Ask who is there, on a connection of its own."""
+        """Ask the node at an address to identify itself, over a separate connection."""
         request = pb.HelloRequest(member=encode_member(own), joining=joining)
         try:
             expected = await self._expected_at(address)
@@ -175,20 +182,20 @@ class GrpcTransport:
             raise ConnectionError(reason_of(error)) from error
         if expected not in {None, answer.member.node_id}:
             raise ConnectionError(
-                f"node {answer.member.node_id} answers there with node {expected}'s certificate"
+                f"node {answer.member.node_id} responds there with node {expected}'s certificate"
             )
         if self._identity is not None and answer.cluster_id == self._identity.cluster_id:
             self._meet(answer.member, address)
         return answer
 
     def connect(self, identity: Identity, members: Sequence[Member]) -> None:
-        """Keep a stream to each of these members."""
+        """Maintain a stream to each of these members."""
         self._identity = identity
         self._members = {m.node_id: m for m in members if m.node_id != identity.node_id}
         self._reconnect()
 
     def send(self, message: Message, traces: Sequence[EntryTrace] = ()) -> None:
-        """Queue the message for its addressee."""
+        """Queue a message for its recipient."""
         peer = self._peers.get(message.to)
         if peer is None or not _is_meant(message, peer.member):
             self._counters["messages_dropped"] += 1
@@ -196,10 +203,10 @@ class GrpcTransport:
             peer.send(message, traces)
 
     async def send_snapshot(self, message: Message, snapshot: OpenSnapshot) -> None:
-        """Stream the snapshot to its addressee, from where an earlier stream broke."""
+        """Stream a snapshot to its recipient, resuming an interrupted transfer."""
         peer = self._peers.get(message.to)
         if peer is None or not _is_meant(message, peer.member):
-            raise ConnectionError(f"node {message.to} is no peer of this node")
+            raise ConnectionError(f"node {message.to} is not a peer of this node")
         header = pb.SnapshotHeader(
             greeting=self._greeting(peer.member),
             message=encode_message(message),
@@ -218,7 +225,7 @@ class GrpcTransport:
         self._counters["snapshots_sent"] += 1
 
     async def renew(self) -> bool:
-        """Look at the certificate files; take up what is new there, and tell whether it was."""
+        """Reload the certificate files, and return whether they had changed."""
         if self._credentials is None or not await self._credentials.reload():
             return False
         await self._listen_beside(self._port)
@@ -227,12 +234,12 @@ class GrpcTransport:
         return True
 
     def refuse(self, node_ids: frozenset[int]) -> None:
-        """Let the certificates of these nodes open nothing, and end the streams that they have."""
+        """Reject the certificates of these nodes and close their streams."""
         if self._credentials is not None:
             self._credentials.refuse(node_ids)
 
     async def close(self) -> None:
-        """Stop listening and let go of every peer."""
+        """Stop listening and close all connections."""
         if self._watching is not None:
             self._watching.cancel()
             self._leaving.add(self._watching)
@@ -250,7 +257,7 @@ class GrpcTransport:
             disown_port(self._port)
 
     def statistics(self) -> Mapping[str, int]:
-        """Return counters since the start."""
+        """Return the transport's counters."""
         total = self._counters.copy()
         if self._service is not None:
             total.update(self._service.counters)
@@ -262,7 +269,7 @@ class GrpcTransport:
         return dict(total)
 
     async def _listen_beside(self, port: int) -> None:
-        """Offer TCP connections to those whose streams begin from now on."""
+        """Start a TCP listener for streams that are opened from now on."""
         credentials = self._credentials
         await self._tcp.start(
             self._listen.rpartition(":")[0],
@@ -280,13 +287,13 @@ class GrpcTransport:
             credentials.warn_if_old()
 
     def _watching_ended(self, task: asyncio.Task[None]) -> None:
-        """Only `close` may end the task; anything else would let the certificate expire."""
+        """Stop the node if the renewal task fails, since the certificate would expire."""
         if not task.cancelled() and (error := task.exception()) is not None:
             assert self._receiver is not None
             self._receiver.transport_failed(error)
 
     async def _expected_at(self, address: str) -> NodeId | None:
-        """Return whose certificate is at an address; the channel then proves it."""
+        """Return the ID in the certificate at an address, which the channel then verifies."""
         if self._credentials is None:
             return None
         if address not in self._known:
@@ -302,7 +309,7 @@ class GrpcTransport:
         return self._credentials.channel(address, to, _CLIENT_OPTIONS)
 
     def _check(self, context: grpc.aio.ServicerContext[Any, Any]) -> str | None:
-        """Refuse a caller without a node's certificate, where nodes have certificates."""
+        """With mutual TLS, reject a caller that has no node certificate."""
         if self._credentials is None:
             return None
         return f"node {self._credentials.peer(context.auth_context()).node_id}"
@@ -313,7 +320,7 @@ class GrpcTransport:
 
     @contextmanager
     def _called_by(self, caller: Member) -> Iterator[None]:
-        """While somebody has a stream to this node, it can be answered where it says it is."""
+        """Keep a return connection to a caller for as long as its stream is open."""
         self._meet(caller, caller.raft_address)
         if caller.raft_address and len(self._callers) < _CALLERS_MAX:
             self._callers[caller.node_id] = caller
@@ -326,13 +333,13 @@ class GrpcTransport:
                 self._reconnect()
 
     def _meet(self, node: Member, address: str) -> None:
-        """A node is at this address now; if there is a line to it, that may lead there."""
+        """Give the connection to a node its latest known address."""
         peer = self._peers.get(node.node_id)
         if peer is not None and peer.member.incarnation in {b"", node.incarnation}:
             peer.nudge(address)
 
     def _reconnect(self) -> None:
-        """Have a line to each member, and to each caller that no line to a member reaches."""
+        """Maintain a `Peer` for each member, and for each caller not reachable as one."""
         if self._identity is None or self._receiver is None or self._server is None:
             return
         wanted = dict(self._members)
@@ -361,7 +368,7 @@ class GrpcTransport:
                     self._meet(met, met.raft_address)
 
     def _reaches(self, member: Member | None, caller: Member) -> bool:
-        """Whether the line to a member leads to the caller, or will."""
+        """Return whether the connection to a member reaches, or will reach, the caller."""
         if member is None:
             return False
         if member.incarnation in {b"", caller.incarnation}:
@@ -381,12 +388,12 @@ class GrpcTransport:
 
 
 def _is_meant(message: Message, member: Member) -> bool:
-    """Whether a message is for the life of its addressee that a line leads to."""
+    """Return whether a message is addressed to this incarnation of the member."""
     return message.to_incarnation in {b"", member.incarnation} or not member.incarnation
 
 
 def _counted(peer: Peer) -> dict[str, int]:
-    """Return what a line to a peer has counted."""
+    """Return the counters of one peer."""
     return {
         "messages_dropped": peer.outbox.dropped,
         "messages_sent": peer.messages_sent,

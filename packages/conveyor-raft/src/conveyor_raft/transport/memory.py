@@ -1,8 +1,8 @@
-"""Nodes of one process reach each other by function calls: for tests and examples.
+"""An in-process transport for tests and examples.
 
-Rules kept: the same as over a network. A message is handed over in a later turn of the event loop,
-in order, and never while the sender is at work; an address that was cut off loses messages in both
-directions without telling anybody.
+It behaves like a network. Messages are delivered in order in a later iteration of the event loop,
+never while the sender is running. An address that is cut off silently loses messages in both
+directions.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _PIECE_BYTES = 1024 * 1024
 
 
 class MemoryNetwork:
-    """What the transports of one test share: who is where, and who is cut off."""
+    """The simulated network that connects `MemoryTransport` instances."""
 
     def __init__(self) -> None:
         self._receivers: dict[str, Receiver] = {}
@@ -32,40 +32,40 @@ class MemoryNetwork:
         self._cut_off: set[str] = set()
 
     def attach(self, address: str, receiver: Receiver) -> None:
-        """Put a node at an address."""
+        """Register a node at an address."""
         if address in self._receivers:
-            raise ListenError(f"cannot listen on {address}: another node does")
+            raise ListenError(f"cannot listen on {address}: another node is using it")
         self._receivers[address] = receiver
 
     def detach(self, address: str) -> None:
-        """Take the node away."""
+        """Unregister the node at an address."""
         self._receivers.pop(address, None)
 
     def cut_off(self, address: str) -> None:
-        """Lose everything that goes to or comes from the address."""
+        """Drop all messages to and from an address."""
         self._cut_off.add(address)
 
     def restore(self, address: str) -> None:
-        """End `cut_off`."""
+        """Undo `cut_off`."""
         self._cut_off.discard(address)
 
     def find(self, origin: str, target: str) -> Receiver | None:
-        """Return the node at the target, if there is one and it can be reached."""
+        """Return the node at the target address, or None if it is absent or cut off."""
         if self._cut_off & {origin, target}:
             return None
         return self._receivers.get(target)
 
     def call(self, origin: str, sender: NodeId, target: str) -> None:
-        """Remember from where a node has sent something, so that it can be answered."""
+        """Record a sender's address, so that the target can respond."""
         self._callers[target, sender] = origin
 
     def caller(self, called: str, sender: NodeId) -> str:
-        """Return from where a node has sent something to this address last."""
+        """Return the address from which a sender last contacted `called`."""
         return self._callers.get((called, sender), "")
 
 
 class MemoryTransport:
-    """A `RaftTransport` within one process."""
+    """A `RaftTransport` between nodes in the same process."""
 
     def __init__(self, network: MemoryNetwork, address: str) -> None:
         self._network = network
@@ -77,21 +77,21 @@ class MemoryTransport:
         self._counters: Counter[str] = Counter()
 
     def __reduce__(self) -> str | tuple[Any, ...]:
-        """Refuse to be pickled: in another process it would reach nobody."""
-        raise TypeError("a MemoryTransport reaches only the nodes of its own process")
+        """Reject pickling, because the transport cannot work in another process."""
+        raise TypeError("a MemoryTransport can only reach nodes in its own process")
 
     async def start(self, receiver: Receiver) -> str:
-        """Take the address."""
+        """Attach to the network."""
         self._network.attach(self._address, receiver)
         self._receiver = receiver
         return self._address
 
     async def hello(self, address: str, own: Member, *, joining: bool = False) -> Answer:
-        """Ask who is there."""
+        """Ask the node at an address to identify itself."""
         await asyncio.sleep(0)
         receiver = self._network.find(self._address, address)
         if receiver is None:
-            raise ConnectionError("nobody is there")
+            raise ConnectionError("no node is listening there")
         answer = receiver.hello(own, joining=joining)
         if answer is None:
             raise ConnectionError("it has not started yet")
@@ -100,7 +100,7 @@ class MemoryTransport:
         return answer
 
     def connect(self, identity: Identity, members: Sequence[Member]) -> None:
-        """Remember where the members are."""
+        """Record the members' addresses."""
         self._identity = identity
         before = set(self._addresses)
         self._addresses = {
@@ -113,7 +113,7 @@ class MemoryTransport:
                 self._receiver.peer_changed(peer, up=True)
 
     def send(self, message: Message, traces: Sequence[EntryTrace] = ()) -> None:
-        """Hand the message over in a later turn of the loop."""
+        """Deliver a message in a later iteration of the event loop."""
         if len(self._outbox) >= _OUTBOX_MESSAGES_MAX:
             self._outbox.popleft()
             self._counters["messages_dropped"] += 1
@@ -122,7 +122,7 @@ class MemoryTransport:
         self._outbox.append((message, traces))
 
     async def send_snapshot(self, message: Message, snapshot: OpenSnapshot) -> None:
-        """Hand the snapshot over."""
+        """Deliver a snapshot."""
         await asyncio.sleep(0)
         receiver = self._target(message)
         if receiver is None:
@@ -133,14 +133,14 @@ class MemoryTransport:
         await receiver.receive_snapshot(message, pieces)
 
     async def close(self) -> None:
-        """Leave the address."""
+        """Detach from the network."""
         if self._receiver is not None:
             self._network.detach(self._address)
             self._receiver = None
         self._addresses.clear()
 
     def statistics(self) -> Mapping[str, int]:
-        """Return counters since the start."""
+        """Return the transport's counters."""
         return dict(self._counters)
 
     def _deliver(self) -> None:
@@ -154,7 +154,7 @@ class MemoryTransport:
             receiver.receive([message], traces)
 
     def _target(self, message: Message) -> Receiver | None:
-        """Return the addressee: where it is said to be, or from where it has called."""
+        """Find the recipient at its configured address or the one it last called from."""
         network, own = self._network, self._address
         for address in (self._addresses.get(message.to), network.caller(own, message.to)):
             receiver = network.find(own, address) if address else None

@@ -1,8 +1,7 @@
-"""What waits for one peer: a bounded queue that prefers the newest.
+"""The bounded queue of outgoing messages for one peer.
 
-Rules kept: everything in it can be replaced by something that the core sends later, so a full
-outbox drops its oldest messages, heartbeats before entries; nothing is kept for a peer that is not
-connected, because it would be stale when the peer comes back.
+The core retransmits whatever is needed, so a full outbox drops its oldest messages, heartbeats
+first. Nothing is queued for a disconnected peer, because it would be stale on reconnection.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ _MESSAGE_OVERHEAD_BYTES = 64
 
 
 class Outbox:
-    """A queue with one reader; `put` never waits."""
+    """A queue with a single reader. `put` never blocks."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -32,7 +31,7 @@ class Outbox:
         return len(self._queue)
 
     def put(self, message: Message, traces: Sequence[EntryTrace] = ()) -> None:
-        """Queue the message; drop it if the peer is away, or older ones if there are too many."""
+        """Queue a message, evicting older ones if needed. Drop it if the peer is disconnected."""
         if not self.connected:
             self.dropped += 1
             return
@@ -44,9 +43,9 @@ class Outbox:
         self._wake.set()
 
     async def take(self, bytes_max: int) -> list[tuple[Message, Sequence[EntryTrace]]]:
-        """Wait for messages and return the oldest ones, about `bytes_max` bytes of them.
+        """Wait for messages and return the oldest ones, up to about `bytes_max` bytes.
 
-        After `rouse` there may be none. Only one reader at a time; it may give up at any moment.
+        After `rouse`, the result may be empty. The reader can be canceled at any time.
         """
         if not self._queue:
             self._wake.clear()
@@ -61,11 +60,11 @@ class Outbox:
         return taken
 
     def rouse(self) -> None:
-        """Let `take` return, whether or not there is something."""
+        """Wake `take`, even if the queue is empty."""
         self._wake.set()
 
     def clear(self) -> None:
-        """Forget everything that waits."""
+        """Drop all queued messages."""
         self.dropped += len(self._queue)
         self._queue.clear()
         self._bytes = 0

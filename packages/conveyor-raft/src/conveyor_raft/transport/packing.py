@@ -1,14 +1,14 @@
-"""Messages as packed bytes, for the TCP connection between two nodes (`tcp`).
+"""The compact binary encoding of messages on the direct TCP connection (`tcp`).
 
-What for: entries, their acknowledgements and heartbeats are most of what nodes say. Each is a head
-of fixed size here, and frames follow as they are in the log. Whatever else is said is the protobuf
-message of `codec`, with a head in front.
+Most traffic consists of entries, acknowledgements and heartbeats. Each of these has a fixed-size
+header, followed by any frames in their log encoding. Other messages are a short header and the
+protobuf encoding from `codec`.
 
-Rules kept: the envelope is said once for each stream, in its greeting; no length is believed beyond
-a limit; what cannot be decoded is `Corrupt`, and nothing behind it is read.
+The envelope is sent once per stream, in its greeting. Lengths are checked against a limit. Data
+that cannot be decoded raises `Corrupt`, and nothing after it is read.
 
-Layout (little-endian): u32 length of all that follows | u8 kind | u64 term | the fields of the
-body, each as u64, in their order | frames.
+Layout (little-endian): u32 length of the rest | u8 kind | u64 term | the body's fields in order,
+each as u64 | frames.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ _APPEND_HEAD = struct.Struct("<IB5Q")
 _ACK_HEAD = struct.Struct("<IB3Q")
 _BEAT_HEAD = struct.Struct("<IB4Q")
 END = _OTHER_HEAD.pack(1, _END)
-"""What is said last: there is nothing behind it."""
-_LENGTHS = {  # of those kinds that are nothing but a head
+"""The end-of-stream marker."""
+_LENGTHS = {  # For the kinds that consist of a header only.
     _ACK: _ACK_HEAD.size - _LENGTH.size,
     _BEAT: _BEAT_HEAD.size - _LENGTH.size,
     _BEAT_REPLY: _ACK_HEAD.size - _LENGTH.size,
@@ -52,7 +52,7 @@ _SHORTEST = {_APPEND: _APPEND_HEAD.size - _LENGTH.size, _OTHER: 1}
 
 
 def pack(message: Message, traces: Sequence[EntryTrace] = ()) -> bytes:
-    """Return a message without its envelope."""
+    """Encode a message without its envelope."""
     body = message.body
     if isinstance(body, AppendEntries) and not traces:
         data = [frame.data for frame in body.frames]
@@ -72,13 +72,13 @@ def pack(message: Message, traces: Sequence[EntryTrace] = ()) -> bytes:
 
 
 class Unpacker:
-    """Takes the bytes of one connection, however they were cut on their way.
+    """An incremental decoder for one connection.
 
-    `ended`: the sender has said its last.
+    `ended` becomes true when the end-of-stream marker arrives.
     """
 
     def __init__(self, greeting: pb.Greeting) -> None:
-        """Put the envelope of this greeting around every message."""
+        """Create a decoder that takes each message's envelope from `greeting`."""
         self._greeting = greeting
         self._envelope = (
             ClusterId(greeting.cluster_id),
@@ -92,10 +92,10 @@ class Unpacker:
         self.ended = False
 
     def feed(self, data: bytes) -> tuple[list[Message], list[EntryTrace]]:
-        """Return the messages that are whole by now, and the traces of their entries.
+        """Return the messages that are now complete, and the traces of their entries.
 
         Raises:
-            Corrupt: the bytes are no message of this protocol.
+            Corrupt: The data is not a message of this protocol.
         """
         if self._parts:
             self._parts.append(data)
@@ -113,7 +113,7 @@ class Unpacker:
                 break
             (length,) = _LENGTH.unpack_from(data, start)
             if not 0 < length <= MESSAGE_BYTES_MAX:
-                raise Corrupt(f"a message claims to have {length} bytes")
+                raise Corrupt(f"a message declares the invalid length {length}")
             stop = start + _LENGTH.size + length
             if stop > end:
                 missing = stop - end
@@ -155,5 +155,5 @@ class Unpacker:
             traces += decode_traces(wire)
             return decode_message(wire, self._greeting)
         else:
-            raise Corrupt(f"a message is of kind {kind}, unknown to this release")
+            raise Corrupt(f"a message has kind {kind}, which this release does not support")
         return Message(*self._envelope, Term(term), body, self._to_incarnation)

@@ -1,10 +1,11 @@
-"""`Peer`: the line to one member, made again whenever it ends.
+"""`Peer`: the outgoing connection to one member, which reconnects automatically.
 
-Rules kept: a peer that is away or slow costs the others nothing, for it has a task, a channel and a
-bounded outbox of its own; both ends know who is at the other one before a message passes; gRPC's
-back-off, made for the internet, is replaced by a jittered one of at most a second, and a member
-that connects to this node is connected to at once. A line that is to be renewed, because there is
-a new certificate, goes on until its successor stands, so that not a heartbeat is lost by it.
+Each peer has its own task, channel and bounded outbox, so a slow or unavailable peer does not
+affect the others. Both ends check each other's identity before any message passes.
+
+gRPC's back-off is tuned for the internet, so it is replaced with a jittered back-off of at most one
+second. A member that connects to this node is dialed immediately. After a certificate renewal, the
+old connection stays in use until its successor is ready, so no heartbeat is lost.
 """
 
 from __future__ import annotations
@@ -40,13 +41,14 @@ _Stream = grpc.aio.StreamStreamCall[pb.Packet, pb.Welcome]
 
 
 class _RefusedError(Exception):
-    """The line could not be made, or somebody else answers there; try again later."""
+    """The connection attempt failed or reached the wrong node, and should be retried."""
 
 
 class _Connection:
-    """One channel with its stream; `retired`: write nothing more to it.
+    """One channel and its stream.
 
-    `tcp`: the connection beside the stream, while there is one.
+    `tcp` is the direct TCP connection, if there is one. A `retired` connection takes no more
+    writes.
     """
 
     def __init__(
@@ -63,17 +65,17 @@ class _Connection:
         self._resources = resources
 
     async def close(self) -> None:
-        """Let go of the stream and its channel."""
+        """Close the stream and its channel."""
         if self.tcp is not None:
             self.tcp.close()
         await self._resources.aclose()
 
 
 class Peer:
-    """What this node has of one member.
+    """The outgoing side of this node's communication with one member.
 
-    `dial` makes a channel, `greet` what is said first; `secure` says how to prove who is at either
-    end of a TCP connection, if that is needed.
+    `dial` opens a channel, `greet` creates the stream's first message, and `secure` returns the TLS
+    settings for the direct TCP connection, if any.
     """
 
     def __init__(
@@ -95,12 +97,14 @@ class Peer:
         self._greeting = greet
         self._secure = partial(secure, member.node_id)
         self.place = member
-        """The member, with the address at which it was reached last."""
+        """The member, with the address at which it was last reached."""
         self._met = member.raft_address
         self._refused_at = ""
         self._told: dict[str, str] = {}
         self._no_way = False
-        """Whether the last attempt to connect by TCP was in vain; the next line waits for none."""
+        """Whether the last direct TCP attempt failed. If so, the next stream does not wait for
+        one.
+        """
         self._line: _Connection | None = None
         self._next: _Connection | None = None
         self._stopping = False
@@ -112,7 +116,7 @@ class Peer:
         self._task.add_done_callback(self._ended)
 
     def send(self, message: Message, traces: Sequence[EntryTrace] = ()) -> None:
-        """Send a message at once if that is possible, else as soon as there is room, or never."""
+        """Send a message immediately if possible, or else put it in the outbox."""
         tcp = None if self._line is None else self._line.tcp
         if tcp is None or not tcp.is_free or self.outbox:
             self.outbox.put(message, traces)
@@ -126,28 +130,28 @@ class Peer:
         self.packets_sent += 1
 
     def stop(self) -> asyncio.Task[None]:
-        """Begin to end the line; await the returned task.
+        """Start closing the connection, and return the task to await.
 
-        A line may break at the same moment. A task group then tells of that and not of the
-        cancellation, hence the flag.
+        If the connection breaks at the same moment, the task group reports that error instead of
+        the cancellation. The `_stopping` flag covers that case.
         """
         self._stopping = True
         self._task.cancel()
         return self._task
 
     def nudge(self, address: str = "") -> None:
-        """The member is there, perhaps at another address: wait no longer before an attempt."""
+        """Skip the current back-off, because the member is up, possibly at a new address."""
         if address and address != self._met:
             self._met = address
             self._told.clear()
         self._nudged.set()
 
     def renew(self) -> None:
-        """Make a new channel, and change over to it when it stands."""
+        """Open a new channel and switch to it once it is ready."""
         self._renewal.set()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """Only `stop` may end the task; anything else would leave the peer without a word."""
+        """Stop the node if the task fails, since the peer would never be contacted again."""
         if not task.cancelled() and (error := task.exception()) is not None:
             self._receiver.transport_failed(error)
 
@@ -169,14 +173,14 @@ class Peer:
                     await self._next.close()
 
     async def _use(self, line: _Connection) -> None:
-        """Write to the line until it ends or its successor stands."""
+        """Write to a connection until it ends or its successor is ready."""
         self._line = line
         try:
             async with asyncio.TaskGroup() as group:
                 successor = group.create_task(self._make_successor())
                 writer = group.create_task(self._write(line))
                 beside = group.create_task(self._keep_tcp(line))
-                # The other side says nothing more; reading returns when the stream has ended.
+                # The peer sends nothing more, so this read returns when the stream ends.
                 reader = group.create_task(line.stream.read())
                 await asyncio.wait((successor, reader), return_when=asyncio.FIRST_COMPLETED)
                 if successor.done() and not reader.done():
@@ -197,17 +201,17 @@ class Peer:
             await line.close()
 
     def _forget_cancellation(self) -> None:
-        """Take back a request to cancel this task that the group has made, and left behind.
+        """Clear a cancellation request that the task group left on this task.
 
-        It does when its last task fails while the group ends. The next time-out in this task would
-        then pass for its cancellation, and the peer would be without a line for ever.
+        That happens when the group's last task fails while the group is exiting. The next timeout
+        in this task would then be mistaken for a cancellation, and the peer would never reconnect.
         """
         task = asyncio.current_task()
         while task is not None and task.cancelling() and not self._stopping:
             task.uncancel()
 
     async def _keep_tcp(self, line: _Connection) -> None:
-        """Have a TCP connection beside the stream for as long as there is a way for one."""
+        """Maintain a direct TCP connection next to the stream, whenever one is possible."""
         while True:
             if line.tcp is not None:
                 await line.tcp.ended.wait()
@@ -221,7 +225,7 @@ class Peer:
         self._next = await self._connect()
 
     async def _connect(self) -> _Connection:
-        """Return a line whose other end is the member; try until there is one."""
+        """Connect to the member, retrying until it succeeds."""
         async for attempt in tenacity.AsyncRetrying(
             retry=tenacity.retry_if_exception_type(_RefusedError),
             wait=tenacity.wait_random_exponential(_BACK_OFF_SECONDS, _BACK_OFF_SECONDS_MAX),
@@ -229,14 +233,15 @@ class Peer:
         ):
             with attempt:
                 place = self._choose()
-                # A channel for each attempt: an old one would wait for gRPC's own back-off.
+                # Use a new channel per attempt, to bypass gRPC's own back-off.
                 async with AsyncExitStack() as resources:
                     self._renewal.clear()
                     channel = self._dial(place)
                     await resources.enter_async_context(channel)
                     stream, offer = await self._greet(raft_pb2_grpc.RaftStub(channel), place)
                     resources.callback(stream.cancel)
-                    # Before the line is used: what is said in the stream would be overtaken.
+                    # Connect before the stream is used, or TCP messages could overtake its
+                    # messages.
                     tcp = None
                     if not self._no_way:
                         tcp = await connect(place.raft_address, offer, self._secure)
@@ -247,7 +252,7 @@ class Peer:
         raise AssertionError("unreachable: the attempts never end")
 
     def _choose(self) -> Member:
-        """Take turns between where the member was met last and where the log has it."""
+        """Alternate between the member's last seen address and its address in the log."""
         if self._refused_at == self._met:
             return self.member
         return self.member._replace(raft_address=self._met)
@@ -270,10 +275,10 @@ class Peer:
             raise self._refused(place, reason_of(error)) from error
         known = self.member.incarnation
         if not isinstance(welcome, pb.Welcome):
-            raise self._refused(place, "it ended the stream")
+            raise self._refused(place, "it closed the stream")
         if welcome.node_id != self.member.node_id or known not in {b"", welcome.incarnation}:
             raise self._refused(
-                place, f"node {welcome.node_id} with another data directory answers there"
+                place, f"node {welcome.node_id} responds there with another data directory"
             )
         return stream, welcome.tcp
 
@@ -282,7 +287,7 @@ class Peer:
         if reason != self._told.get(place.raft_address):
             self._told[place.raft_address] = reason
             _logger.info(
-                "no connection to node %s at %s yet: %s",
+                "cannot connect to node %s at %s yet: %s",
                 self.member.node_id,
                 place.raft_address,
                 reason,
@@ -290,7 +295,7 @@ class Peer:
         return _RefusedError(reason)
 
     async def _write(self, line: _Connection) -> None:
-        """Write what the outbox holds until the line is retired."""
+        """Send the outbox's messages until the connection is retired."""
         outbox, stream = self.outbox, line.stream
         while not line.retired:
             batch = await outbox.take(_PACKET_BYTES)
@@ -311,12 +316,15 @@ class Peer:
 
 
 def reason_of(error: BaseException) -> str:
-    """Return one line on why a call failed."""
+    """Return a one-line reason for a failed call."""
     if isinstance(error, grpc.aio.AioRpcError):
-        # gRPC nests its reasons; the last one is what a person looks for.
+        # gRPC nests its reasons, and the last one is the most useful.
         details = error.details() or ""
         if "Hostname Verification Check failed" in details:
-            return "the certificate there is another node's, or nobody's of this trust domain"
+            return (
+                "the server's certificate belongs to another node, or to no node of this trust "
+                "domain"
+            )
         if error.code() is grpc.StatusCode.UNAVAILABLE:
             details = details.rpartition(": ")[2]
         return f"{error.code().name}: {details}"

@@ -1,21 +1,21 @@
-"""`RateLimiter`: how fast snapshots may leave, all of them together.
+"""`RateLimiter`: limits the combined rate of all snapshot transfers.
 
-What for: a snapshot wants the whole link and the whole disk; entries and heartbeats want a little
-of both, at once. Rules kept: the time is an argument (seconds), what was not used is not saved up.
+Without a limit, a snapshot would saturate the link and the disk and delay entries and heartbeats.
+The time is passed in as seconds. Unused capacity does not accumulate.
 """
 
 from __future__ import annotations
 
 
 class RateLimiter:
-    """At most so many bytes in a second, however many senders ask."""
+    """Limits the bytes per second across any number of senders."""
 
     def __init__(self, bytes_per_second: int) -> None:
         self._bytes_per_second = bytes_per_second
         self._free_at = 0.0
 
     def delay(self, size: int, now: float) -> float:
-        """Return how many seconds to wait before the next `size` bytes leave; they then must."""
+        """Reserve capacity for `size` bytes, and return the seconds to wait before sending."""
         starts_at = max(self._free_at, now)
         self._free_at = starts_at + size / self._bytes_per_second
         return starts_at - now

@@ -1,11 +1,11 @@
-"""Errors across a call: the one table from exceptions to gRPC statuses, and the way back.
+"""Maps exceptions to gRPC statuses and back.
 
-What for: who asks a node from outside gets the same error, with the same next move, as who embeds
-it. The status code is for proxies and people; the class travels as `raft-error` in the trailing
-metadata, and the leader with it.
+A remote caller gets the same exception as an application that embeds the node. The status code is
+for proxies and people. The exception's class travels as `raft-error` in the trailing metadata,
+along with the leader if there is one.
 
-Rules kept: an error without a place in the table is a mistake in the library and ends as INTERNAL;
-an answer without our metadata is nobody's of a raft node, and becomes `Unreachable`.
+An exception that is missing from the table is a bug and maps to `INTERNAL`. An error without this
+metadata did not come from a Raft node and becomes `Unreachable`.
 """
 
 from __future__ import annotations
@@ -50,22 +50,22 @@ STATUSES: Sequence[tuple[type[RaftError], grpc.StatusCode]] = (
     (UnknownOutcome, grpc.StatusCode.UNKNOWN),
     (StorageError, grpc.StatusCode.RESOURCE_EXHAUSTED),
 )
-"""The first that fits counts."""
+"""The first matching entry applies."""
 
 
 class NotANodeError(ValueError):
-    """A caller has proved who he is, and is no node of the cluster."""
+    """The caller is authenticated but is not a node of the cluster."""
 
 
 async def refuse_caller(context: grpc.aio.ServicerContext[Any, Any], error: ValueError) -> NoReturn:
-    """End a call of somebody who is no node: he may not make it, or has not proved who he is."""
+    """Abort a call from a client that is unauthenticated or is not a node."""
     denied = isinstance(error, NotANodeError)
     code = grpc.StatusCode.PERMISSION_DENIED if denied else grpc.StatusCode.UNAUTHENTICATED
     await context.abort(code, str(error))
 
 
 async def refuse(context: grpc.aio.ServicerContext[Any, Any], error: RaftError) -> NoReturn:
-    """End a call with an error."""
+    """Abort a call with the status and metadata of an exception."""
     code = next((code for kind, code in STATUSES if isinstance(error, kind)), None)
     metadata = [(_ERROR, type(error).__name__)]
     if isinstance(error, NotLeader):
@@ -80,16 +80,16 @@ async def refuse(context: grpc.aio.ServicerContext[Any, Any], error: RaftError) 
 
 
 def raised(error: grpc.aio.AioRpcError, address: str, *, changes: bool = False) -> RaftError:
-    """Return the error that a node at the address has ended a call with.
+    """Convert a failed call to the exception that the remote node raised.
 
-    `changes`: the call may have changed something before its answer was lost.
+    `changes` says that the call may have taken effect even if its response was lost.
     """
     said = error.details() or error.code().name
     found = {str(key): str(value) for key, value in error.trailing_metadata() or ()}
     name = found.get(_ERROR)
     kind = getattr(errors, name, None) if name is not None else None
     if not (isinstance(kind, type) and issubclass(kind, RaftError)):
-        reason = f"no answer from {address}: {_last_reason(error, said)}"
+        reason = f"no response from {address}: {_last_reason(error, said)}"
         never_there = "failed to connect" in said.lower()
         return UnknownOutcome(reason) if changes and not never_there else Unreachable(reason)
     if issubclass(kind, NotLeader):
@@ -101,12 +101,12 @@ def raised(error: grpc.aio.AioRpcError, address: str, *, changes: bool = False) 
         return CommandRejected(found.get(_CODE, ""), said)
     try:
         return kind(said)
-    except TypeError:  # Its arguments did not travel.
+    except TypeError:  # Its constructor needs arguments that were not transmitted.
         return RejectedError(said) if issubclass(kind, RejectedError) else RaftError(said)
 
 
 def _last_reason(error: grpc.aio.AioRpcError, said: str) -> str:
-    """Return what a person looks for: gRPC nests its reasons, and the last one is it."""
+    """Return the last of gRPC's nested reasons, which is the most useful."""
     if error.code() is grpc.StatusCode.UNAVAILABLE:
         said = said.rpartition(": ")[2]
     return f"{said} ({error.code().name})"

@@ -1,11 +1,12 @@
-"""`RaftTransportService`: the receiving half of the gRPC transport.
+"""`RaftTransportService`: the receiving side of the gRPC transport.
 
-Rules kept: a stream says in its first message who speaks, to whom, and in which cluster, and is
-refused with a status that says what is wrong before anything else of it is read; with credentials,
-nobody speaks for a node but whoever has its certificate, for as long as that is valid.
+A stream's first message names the sender, the recipient and the cluster. If any is wrong, the
+stream is rejected with a descriptive status before more is read. With mutual TLS, a sender must
+hold the certificate of the node that it claims to be, and the stream ends when that certificate
+becomes invalid.
 
-One snapshot is received at a time, into the room that the receiver makes for it, and never as a
-whole in memory; what has arrived of it outlives its stream, and the next one goes on from there.
+One snapshot is received at a time, into a spool that the receiver provides, so it is never held in
+memory as a whole. Partial data survives a broken stream, and the next stream resumes from there.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ _Hello = grpc.aio.ServicerContext[pb.HelloRequest, pb.HelloReply]
 
 
 class RaftTransportService(raft_pb2_grpc.RaftServicer):
-    """Serves the raft port of one node; register it on a `grpc.aio` server."""
+    """The gRPC service that receives Raft messages for one node on a `grpc.aio` server."""
 
     def __init__(
         self,
@@ -72,11 +73,11 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
         self._stopping = asyncio.Event()
 
     def hang_up(self) -> None:
-        """End the streams of all peers, so that the server can stop without breaking them."""
+        """Close all peers' streams, so that the server can stop cleanly."""
         self._stopping.set()
 
     async def Hello(self, request: pb.HelloRequest, context: _Hello) -> pb.HelloReply:  # noqa: N802
-        """Say who this node is."""
+        """Identify this node."""
         await self._check_certificate(NodeId(request.member.node_id), context)
         asker = decode_member(request.member)
         answer = self._receiver.hello(asker, joining=request.joining)
@@ -87,7 +88,7 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
     async def Exchange(  # noqa: N802
         self, request_iterator: AsyncIterator[pb.Packet], context: _Exchange
     ) -> AsyncIterator[pb.Welcome]:
-        """Take the messages of one peer for as long as it keeps the stream."""
+        """Receive one peer's messages until its stream ends."""
         packets = aiter(request_iterator)
         greeting = (await self._soon(packets, pb.Packet(), context)).greeting
         certificate = await self._check(greeting, context)
@@ -108,7 +109,7 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
                 )
                 await self._take(packets, greeting, admission, certificate, context)
             except (asyncio.CancelledError, GeneratorExit):
-                # gRPC itself has refused something, or the line broke, perhaps under the welcome.
+                # gRPC rejected something or the connection broke, possibly during the welcome.
                 self.counters["streams_broken"] += 1
                 raise
             finally:
@@ -122,7 +123,7 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
         certificate: NodeCertificate | None,
         context: _Exchange,
     ) -> None:
-        """Take messages until the stream ends, or must."""
+        """Receive messages until the stream ends or has to be closed."""
         async with asyncio.TaskGroup() as group:
             reading = group.create_task(self._read(packets, greeting))
             stopping = group.create_task(self._stopping.wait())
@@ -142,7 +143,7 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
             await context.abort(grpc.StatusCode.UNAUTHENTICATED, expiring.result())
 
     async def _read(self, packets: AsyncIterator[pb.Packet], greeting: pb.Greeting) -> str:
-        """Hand over what arrives until the stream ends; return why it must not go on."""
+        """Deliver messages until the stream ends. Return the error if it is corrupt."""
         async for packet in packets:
             try:
                 messages = [decode_message(wire, greeting) for wire in packet.messages]
@@ -160,17 +161,17 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
     async def SendSnapshot(  # noqa: N802
         self, request_iterator: AsyncIterator[pb.SnapshotChunk], context: _Snapshot
     ) -> pb.SnapshotReceipt:
-        """Take one whole snapshot."""
+        """Receive one snapshot."""
         chunks = aiter(request_iterator)
         header = (await self._soon(chunks, pb.SnapshotChunk(), context)).header
         certificate = await self._check(header.greeting, context)
         if header.size > _SNAPSHOT_BYTES_MAX:
             await context.abort(
                 grpc.StatusCode.RESOURCE_EXHAUSTED,
-                f"the snapshot has {header.size} bytes, at most {_SNAPSHOT_BYTES_MAX} are taken",
+                f"the snapshot has {header.size} bytes, but the limit is {_SNAPSHOT_BYTES_MAX}",
             )
         if self._receiving.locked():
-            await context.abort(grpc.StatusCode.UNAVAILABLE, "another snapshot is arriving")
+            await context.abort(grpc.StatusCode.UNAVAILABLE, "another snapshot is being received")
         async with self._receiving:
             try:
                 message, name = _named(header)
@@ -182,7 +183,7 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
                         break
                 if offset != header.size:
                     raise Corrupt(f"the stream ended at byte {offset} of {header.size}")
-                if certificate is not None:  # its sender may have been refused meanwhile
+                if certificate is not None:  # The sender may have been revoked meanwhile.
                     await self._check_certificate(certificate.node_id, context)
                 await self._receiver.receive_snapshot(message, self._incoming.take(name))
             except Corrupt as error:
@@ -197,18 +198,18 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
         return pb.SnapshotReceipt()
 
     async def _soon(self, stream: AsyncIterator[T], end: E, context: _Context) -> T | E:
-        """Return what comes next; refuse to wait for it for ever: others may want to send."""
+        """Return the next item, with a timeout so that a silent sender cannot block others."""
         try:
             async with asyncio.timeout(_SILENCE_SECONDS):
                 return await anext(stream, end)
         except TimeoutError:
             self.counters["streams_silent"] += 1
             await context.abort(
-                grpc.StatusCode.DEADLINE_EXCEEDED, f"nothing has come for {_SILENCE_SECONDS:g} s"
+                grpc.StatusCode.DEADLINE_EXCEEDED, f"no data received for {_SILENCE_SECONDS:g} s"
             )
 
     async def _add(self, name: SnapshotName, offset: int, data: bytes) -> None:
-        """Keep a piece, in a thread; a stream that ends meanwhile leaves nobody at work behind."""
+        """Store a chunk in a thread. On cancellation, wait for that thread to finish."""
         work = asyncio.ensure_future(asyncio.to_thread(self._incoming.add, name, offset, data))
         try:
             await asyncio.shield(work)
@@ -219,7 +220,7 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
     async def AskSnapshotOffset(  # noqa: N802
         self, request: pb.SnapshotHeader, context: _Offset
     ) -> pb.SnapshotReceipt:
-        """Say how much of a snapshot is here, from a stream that broke."""
+        """Return how much of a snapshot an interrupted stream has already delivered."""
         await self._check(request.greeting, context)
         try:
             _, name = _named(request)
@@ -230,7 +231,7 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
         return pb.SnapshotReceipt(offset=offset)
 
     async def _check(self, greeting: pb.Greeting, context: _Context) -> NodeCertificate | None:
-        """Refuse who is not what the greeting says, or has nothing to say here."""
+        """Reject a sender that does not match its greeting or does not belong here."""
         certificate = await self._check_certificate(NodeId(greeting.sender), context)
         if problem := self._problem(greeting):
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, problem)
@@ -239,7 +240,7 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
     async def _check_certificate(
         self, claimed: NodeId, context: _Context
     ) -> NodeCertificate | None:
-        """Refuse who claims to be a node and has not its certificate."""
+        """Reject a sender that lacks the certificate of the node that it claims to be."""
         if self._credentials is None:
             return None
         try:
@@ -249,18 +250,21 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
             await refuse_caller(context, error)
         if certificate.node_id != claimed:
             self.counters["refused_certificate"] += 1
-            problem = f"node {claimed} is claimed with node {certificate.node_id}'s certificate"
+            problem = (
+                f"the caller claims to be node {claimed}, but has node {certificate.node_id}'s "
+                "certificate"
+            )
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, problem)
         return certificate
 
     async def _until_distrusted(self, certificate: NodeCertificate | None) -> str:
         if self._credentials is None or certificate is None:
             await asyncio.Event().wait()
-            raise AssertionError("unreachable: nobody sets this event")
+            raise AssertionError("unreachable: this event is never set")
         return await self._credentials.until_distrusted(certificate)
 
     def _problem(self, greeting: pb.Greeting) -> str:
-        """Return why this stream is refused, or nothing."""
+        """Return why a stream is rejected, or an empty string."""
         identity = self._receiver.identity()
         if identity is None:
             return "this node has no cluster yet"
@@ -273,28 +277,28 @@ class RaftTransportService(raft_pb2_grpc.RaftServicer):
 
 
 def refuse(greeting: pb.Greeting, identity: Identity) -> tuple[str, str] | None:
-    """Return why a node takes no stream with this greeting, and what to count; None: it does."""
+    """Return the counter name and the reason for rejecting a greeting, or None to accept."""
     if greeting.protocol != PROTOCOL_VERSION:
         return "refused_protocol", (
-            f"this node speaks version {PROTOCOL_VERSION} of the protocol, not {greeting.protocol}"
+            f"this node uses protocol version {PROTOCOL_VERSION}, not {greeting.protocol}"
         )
     if greeting.cluster_id != identity.cluster_id:
         return "refused_foreign", (
-            f"this is node {identity.node_id} of the cluster {identity.cluster_id.hex()[:12]},"
-            f" not of {greeting.cluster_id.hex()[:12]}"
+            f"this is node {identity.node_id} of cluster {identity.cluster_id.hex()[:12]}, not of "
+            f"cluster {greeting.cluster_id.hex()[:12]}"
         )
     if greeting.to != identity.node_id:
         return "refused_addressee", f"this is node {identity.node_id}, not node {greeting.to}"
     if greeting.sender == identity.node_id:
         return "refused_sender", (
-            f"node {greeting.sender} is this node itself; another has the same id"
+            f"the sender and this node both have the node ID {greeting.sender}"
         )
     return None
 
 
 def _named(header: pb.SnapshotHeader) -> tuple[Message, SnapshotName]:
-    """Return what a header announces; raise `Corrupt` if that is no snapshot."""
+    """Decode a snapshot header, or raise `Corrupt` if it is not one."""
     message = decode_message(header.message, header.greeting)
     if not isinstance(message.body, InstallSnapshot):
-        raise Corrupt("the header announces no snapshot")
+        raise Corrupt("the header does not describe a snapshot")
     return message, SnapshotName(message.body.meta.last_id, header.size, header.digest)

@@ -1,18 +1,18 @@
-"""A plain TCP connection for the messages of one gRPC stream, where there is a way for it.
+"""An optional direct TCP connection that carries the messages of one gRPC stream.
 
-What for: gRPC costs more for a message than consensus does. So the node that takes a stream offers
-a port and a key in its welcome; the one that has begun the stream connects there, shows the key,
-and says everything further on that connection. The stream stays open: it is what proves who is
-there, and what notices that the other end is gone.
+gRPC costs more CPU per message than consensus does. The node that accepts a stream therefore offers
+a port and a key in its welcome. The sender connects to that port, presents the key, and sends all
+further messages there. The stream stays open, because it authenticates the peer and detects its
+failure.
 
-Rules kept:
+Invariants:
 
-* Only who was let in by gRPC has a key; it is good for one stream, and ends with it. Where nodes
-  have certificates, both ends prove theirs here, too, and everything is encrypted.
-* Nothing depends on this connection. Where an older release offers or takes none, or a firewall, a
-  proxy or a forwarded port is in the way, messages travel in the stream.
-* Nobody writes without end to somebody who does not read: what finds no room waits in the `Outbox`.
-* A connection on which bytes stay unacknowledged is given up after a few seconds.
+* Only a peer that gRPC has admitted gets a key, which is valid only for the life of its stream.
+With certificates, this connection uses mutual TLS too.
+* Nothing depends on the connection. With an older release, a firewall, a proxy or a forwarded port,
+messages stay on the stream.
+* Writes are subject to backpressure: messages that do not fit wait in the `Outbox`.
+* A connection whose data stays unacknowledged is closed after a few seconds.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ _SILENCE_MS = 3_000
 _BUFFERED_BYTES_MAX = 1024 * 1024
 
 Secured = tuple[ssl.SSLContext, str]
-"""How to speak with one node, and the name that it must prove."""
+"""The TLS context for one node, and the server name to verify."""
 Take = Callable[[Sequence[Message], Sequence[EntryTrace]], None]
 
 
 class SendingConnection(asyncio.Protocol):
-    """The end that says something; make one with `connect`."""
+    """The sending end of a direct connection, created by `connect`."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
@@ -53,13 +53,13 @@ class SendingConnection(asyncio.Protocol):
         self._descriptor = -1
         self._room = asyncio.Event()
         self.taken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Done when the other end knows the key."""
+        """Completes when the receiver has accepted the key."""
         self.ended = asyncio.Event()
         self.is_free = False
-        """Whether what is sent leaves at once."""
+        """Whether a message can be written without waiting."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Show the key."""
+        """Send the key."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         self._descriptor = _prepare(transport)
@@ -67,7 +67,7 @@ class SendingConnection(asyncio.Protocol):
         transport.write(_MAGIC + self._key)
 
     def data_received(self, data: bytes) -> None:
-        """The other end says one thing: that it knows the key."""
+        """Handle the receiver's only message, which confirms the key."""
         if not self.taken.done() and data == _MAGIC:
             self.is_free = True
             self._room.set()
@@ -76,44 +76,44 @@ class SendingConnection(asyncio.Protocol):
             self.close()
 
     def pause_writing(self) -> None:
-        """The other end does not read."""
+        """Stop writing while the buffer is full."""
         self.is_free = False
         self._room.clear()
 
     def resume_writing(self) -> None:
-        """It reads again, or has read everything."""
+        """Resume writing."""
         self.is_free = True
         self._room.set()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Let go of everybody who waits."""
+        """Wake all waiters."""
         disown_descriptor(self._descriptor)
         self.is_free = False
         self.ended.set()
         self._room.set()
         if not self.taken.done():
-            self.taken.set_exception(exc or ConnectionError("nobody there knows the key"))
-            self.taken.exception()  # Whoever gave up the attempt does not look at it.
+            self.taken.set_exception(exc or ConnectionError("the receiver did not accept the key"))
+            self.taken.exception()  # Mark it as retrieved, in case the attempt was abandoned.
 
     async def drained(self) -> bool:
-        """Wait until there is room; return whether the connection still stands."""
+        """Wait for buffer space, and return whether the connection is still open."""
         await self._room.wait()
         return self.is_free
 
     def send(self, message: Message, traces: Sequence[EntryTrace] = ()) -> None:
-        """Send a message; the connection must be free."""
+        """Send a message. `is_free` must be true."""
         assert self._transport is not None
         self._transport.write(pack(message, traces))
 
     async def finish(self) -> None:
-        """Send nothing more; return when the other end has taken everything."""
+        """Send the end marker and wait until the receiver has read everything."""
         self.is_free = False
         if self._transport is not None and not self.ended.is_set():
             self._transport.write(END)
             await self.ended.wait()
 
     def close(self) -> None:
-        """End the connection at once."""
+        """Abort the connection."""
         self.is_free = False
         if self._transport is not None:
             self._transport.abort()
@@ -122,13 +122,13 @@ class SendingConnection(asyncio.Protocol):
 async def connect(
     address: str, offer: pb.TcpOffer, secure: Callable[[], Secured | None] = lambda: None
 ) -> SendingConnection | None:
-    """Take up an offer of the node at the address; None: there is no way.
+    """Connect to the port that a node has offered, or return None if that fails.
 
-    `secure` says how to prove who is at either end, if that is needed.
+    `secure` returns the TLS settings, if any.
     """
     host, _, port = address.rpartition(":")
     if not offer.port or port != str(offer.beside_port):
-        return None  # None was made, or what is at the address forwards one port only.
+        return None  # There is no offer, or the address is a forwarded port.
     connection = SendingConnection(offer.key)
     loop = asyncio.get_running_loop()
     try:
@@ -152,7 +152,7 @@ async def connect(
 
 
 class Admission:
-    """The right to one connection beside a stream. `corrupt`: done, with why, if bytes are."""
+    """Permission for one direct connection. `corrupt` completes on undecodable data."""
 
     def __init__(self, greeting: pb.Greeting, take: Take) -> None:
         self.key = secrets.token_bytes(_KEY_BYTES)
@@ -163,12 +163,12 @@ class Admission:
         self._transport: asyncio.Transport | None = None
 
     def admit(self, transport: asyncio.Transport) -> None:
-        """Take from this connection, and no longer from an earlier one."""
+        """Read from this connection, and close any earlier one."""
         self.close()
         self._transport, self._unpacker = transport, Unpacker(self._greeting)
 
     def receive(self, transport: asyncio.Transport, data: bytes) -> None:
-        """Hand over the messages that are whole."""
+        """Decode data and deliver the complete messages."""
         if transport is not self._transport:
             return
         try:
@@ -184,16 +184,16 @@ class Admission:
             self.close()
 
     def close(self) -> None:
-        """End the connection, if there is one."""
+        """Abort the connection, if there is one."""
         if self._transport is not None:
             self._transport.abort()
             self._transport = None
 
 
 class ReceivingConnection(asyncio.Protocol):
-    """The end that listens: at first to a key, then to messages.
+    """The receiving end of a direct connection, which reads a key and then messages.
 
-    `connected` holds its transport for as long as there is a connection.
+    Its transport is in `connected` for as long as the connection is open.
     """
 
     def __init__(
@@ -207,7 +207,7 @@ class ReceivingConnection(asyncio.Protocol):
         self._greeting_timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Wait for the key, but not for ever; where none is out, not at all."""
+        """Wait for the key with a timeout, or abort if no key has been issued."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         self._connected.add(transport)
@@ -218,7 +218,7 @@ class ReceivingConnection(asyncio.Protocol):
         self._greeting_timer = loop.call_later(_GREETING_SECONDS, transport.abort)
 
     def data_received(self, data: bytes) -> None:
-        """Take what has come."""
+        """Check the key, or pass the data to the admission."""
         assert self._transport is not None
         if self._admission is not None:
             self._admission.receive(self._transport, data)
@@ -240,7 +240,7 @@ class ReceivingConnection(asyncio.Protocol):
             admission.receive(self._transport, rest)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The sender goes on in its stream."""
+        """Clean up. The sender falls back to its gRPC stream."""
         self._stop_waiting()
         if self._transport is not None:
             self._connected.discard(self._transport)
@@ -252,7 +252,7 @@ class ReceivingConnection(asyncio.Protocol):
 
 
 class TcpListener:
-    """Takes connections beside the gRPC port of one node."""
+    """Accepts direct connections next to the gRPC port of one node."""
 
     def __init__(self) -> None:
         self._admissions: dict[bytes, Admission] = {}
@@ -266,9 +266,9 @@ class TcpListener:
         beside_port: int,
         secure: Callable[[], ssl.SSLContext | None] = lambda: None,
     ) -> None:
-        """Listen at a free port of the host; without one, nothing is offered.
+        """Listen on a free port of the host. If that fails, no connections are offered.
 
-        Called again, it listens at another one, and what is connected stays so.
+        A second call moves to a new port and keeps the existing connections.
         """
         self._stop_listening()
         loop = asyncio.get_running_loop()
@@ -280,31 +280,31 @@ class TcpListener:
                 ssl=secure(),
             )
         except OSError as error:
-            _logger.info("no TCP connections are offered beside gRPC: %s", error)
+            _logger.info("cannot listen for direct TCP connections, using gRPC only: %s", error)
             return
         self._port = self._server.sockets[0].getsockname()[1]
         self._beside_port = beside_port
         own_port(self._port)
 
     def admit(self, greeting: pb.Greeting, take: Take) -> Admission:
-        """Let the sender of a greeting have one connection, until it is dismissed."""
+        """Allow the sender of a greeting one connection, until `dismiss`."""
         admission = Admission(greeting, take)
         self._admissions[admission.key] = admission
         return admission
 
     def offer(self, admission: Admission) -> pb.TcpOffer | None:
-        """Return what to say of it in the welcome."""
+        """Return the offer to include in the welcome, or None if not listening."""
         if self._server is None:
             return None
         return pb.TcpOffer(port=self._port, key=admission.key, beside_port=self._beside_port)
 
     def dismiss(self, admission: Admission) -> None:
-        """End a connection, and the right to it."""
+        """Close an admission's connection and invalidate its key."""
         self._admissions.pop(admission.key, None)
         admission.close()
 
     def close(self) -> None:
-        """Listen no more, and end every connection, also one that has shown no key yet."""
+        """Stop listening and close all connections, including those without a key."""
         self._stop_listening()
         for admission in list(self._admissions.values()):
             self.dismiss(admission)
@@ -314,8 +314,8 @@ class TcpListener:
     def _stop_listening(self) -> None:
         server, self._server = self._server, None
         if server is not None:
-            # asyncio takes a turn to make a transport for what it has accepted, and leaves the
-            # connection open for ever if the server is closed meanwhile.
+            # asyncio needs one loop iteration to wrap an accepted socket in a transport, and leaks
+            # the socket if the server is closed meanwhile.
             loop = server.get_loop()
             for listening in server.sockets:
                 loop.remove_reader(listening.fileno())
@@ -324,7 +324,7 @@ class TcpListener:
 
 
 def _prepare(transport: asyncio.Transport) -> int:
-    """Have the system notice a dead line; return the descriptor, which no forked child keeps."""
+    """Set the TCP user timeout, hide the socket from forks and return its descriptor."""
     found: socket.socket = transport.get_extra_info("socket")
     if hasattr(socket, "TCP_USER_TIMEOUT"):
         found.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _SILENCE_MS)

@@ -1,11 +1,11 @@
-"""`TlsIdentity`: a node's certificate, key and authorities as they are at one moment, checked.
+"""`TlsIdentity`: a validated, immutable set of a node's certificate, key and CAs.
 
-What for: whoever listens or calls in the name of a node needs the same of them: what its server
-presents, channels that lead to one node and to nobody else, and who is at the other end. Where the
-three come from and when they are renewed is the affair of others (`credentials`).
+It provides what any server or client acting as a node needs: the server configuration, channels
+that verify a specific node, and the authentication of callers. Loading and renewal are in
+`credentials`.
 
-Rules kept: what cannot be used is refused here, in words that name its place and the remedy; TLS
-1.3 on both sides, and a certificate is demanded of both (see `certificates`).
+Unusable input is rejected here, with its location and a remedy. Both sides use TLS 1.3 and must
+present a certificate (see `certificates`).
 """
 
 from __future__ import annotations
@@ -37,20 +37,20 @@ from conveyor_raft.transport.certificates import (
 from conveyor_raft.transport.channels import open_channel
 from conveyor_raft.transport.rpc_errors import NotANodeError
 
-if TYPE_CHECKING:  # commands of people need none, and pydantic takes a third of their time
+if TYPE_CHECKING:  # Importing pydantic would take a third of a CLI command's time.
     from conveyor_raft.config import TlsConfig
 
 AuthContext = Mapping[str, Iterable[bytes]]
-"""What gRPC knows about the other end of a connection."""
+"""gRPC's authentication properties of a connection."""
 BEGUN_S = 0.2
-"""For so long the former certificate stays for handshakes that have begun; see `self_renewing`."""
+"""How long the old certificate is kept for handshakes in progress. See `self_renewing`."""
 
 Served = TypeVar("Served")
 
 
 @dataclass(frozen=True, slots=True)
 class TlsIdentity:
-    """What the three PEM texts hold."""
+    """The parsed contents of the three PEM files."""
 
     trust_domain: str
     chain_pem: bytes
@@ -70,12 +70,13 @@ class TlsIdentity:
         *,
         node_id: int | None = None,
     ) -> TlsIdentity:
-        """Check that the three belong together, and to a node; `config` says where they are from.
+        """Validate that the three texts match each other and belong to a node.
 
-        `node_id` is whose they must be; None takes any node's.
+        `config` supplies the file names for error messages. `node_id` is the required owner, or
+        None for any node.
 
         Raises:
-            TlsError: they cannot be used.
+            TlsError: The texts cannot be used.
         """
         authorities = tuple(certificates_in(authorities_pem, config.ca))
         chain = certificates_in(chain_pem, config.certificate)
@@ -83,34 +84,34 @@ class TlsIdentity:
             certificate = NodeCertificate.parse(chain, config.trust_domain)
         except ValueError as error:
             raise TlsError(
-                f"the certificate {config.certificate} cannot be a node's: {error}; issue one with"
-                f" the URI {uri_of(config.trust_domain, node_id or 'ID')} and the DNS name"
-                f" {dns_name_of(config.trust_domain, node_id or 'ID')}"
+                f"the certificate {config.certificate} is not a node certificate: {error}; issue "
+                f"one with the URI {uri_of(config.trust_domain, node_id or 'ID')} and the DNS "
+                f"name {dns_name_of(config.trust_domain, node_id or 'ID')}"
             ) from error
         if node_id not in {None, certificate.node_id}:
             raise TlsError(
-                f"the certificate {config.certificate} is node {certificate.node_id}'s, and this is"
-                f" node {node_id}; give every node its own certificate"
+                f"the certificate {config.certificate} belongs to node {certificate.node_id}, but "
+                f"this is node {node_id}; give every node its own certificate"
             )
         _check_key(key_pem, chain[0], config)
         if reason := certificate.distrusted(authorities, now):
             raise TlsError(
-                f"the certificate {config.certificate} cannot be used with the authorities in"
-                f" {config.ca}: {reason}; renew it, or correct the authorities"
+                f"the certificate {config.certificate} cannot be used with the CAs in "
+                f"{config.ca}: {reason}; renew it, or correct the CA file"
             )
         domain = config.trust_domain
         chain_pem, key_pem, authorities_pem = map(plain_pem, (chain_pem, key_pem, authorities_pem))
         return cls(domain, chain_pem, key_pem, authorities_pem, certificate, authorities)
 
     def server_configuration(self) -> grpc.ServerCertificateConfiguration:
-        """Return what a server presents, and whom it believes."""
+        """Return the server's certificate and trusted CAs for gRPC."""
         pair = (self.key_pem, self.chain_pem)
         return grpc.ssl_server_certificate_configuration([pair], self.authorities_pem)
 
     def channel(
         self, address: str, to: int, options: Mapping[str, int | str] | None = None
     ) -> grpc.aio.Channel:
-        """Return a channel to one node, and to nobody else, whoever is at the address."""
+        """Open a channel that connects only if the server has the certificate of `to`."""
         credentials = grpc.ssl_channel_credentials(
             self.authorities_pem, self.key_pem, self.chain_pem
         )
@@ -119,11 +120,11 @@ class TlsIdentity:
         return open_channel(address, named, credentials=credentials)
 
     def peer(self, context: AuthContext, now: float) -> NodeCertificate:
-        """Return the node at the other end of a connection to a server of this node.
+        """Authenticate the client of a connection as a node.
 
         Raises:
-            NotANodeError: somebody else of this trust domain, such as a sidecar.
-            ValueError: nobody of this cluster; the text says why.
+            NotANodeError: The client is another member of the trust domain, such as a sidecar.
+            ValueError: The client is not trusted. The message says why.
         """
         check_secured(context)
         try:
@@ -133,41 +134,43 @@ class TlsIdentity:
                 shown if another else NodeCertificate.parse(shown.chain, self.trust_domain)
             )
         except ValueError as error:
-            raise ValueError(f"the certificate is not a node's: {error}") from None
+            raise ValueError(f"the certificate is not a node certificate: {error}") from None
         if reason := certificate.distrusted(self.authorities, now):
-            raise ValueError(f"the certificate is not to be trusted: {reason}")
+            raise ValueError(f"the certificate is not trusted: {reason}")
         if not isinstance(certificate, NodeCertificate):
-            raise NotANodeError(f"{shown.uris[0]!r:.200} is no node, as callers here are")
+            raise NotANodeError(
+                f"{shown.uris[0]!r:.200} is not a node, and only nodes may call this service"
+            )
         return certificate
 
 
 def check_secured(context: AuthContext) -> None:
-    """Raise `ValueError` with the reason if a connection is not secured as it has to be."""
+    """Raise `ValueError` unless the connection uses TLS 1.3."""
     if b"ssl" not in context.get("transport_security_type", ()):
-        raise ValueError("the connection uses no TLS")
-    # Older releases of gRPC do not tell the version; between themselves they speak 1.3, too.
+        raise ValueError("the connection does not use TLS")
+    # Older gRPC releases do not report the version, but negotiate 1.3 with each other.
     version = b"".join(context.get("ssl_tls_version", ()))
     if version not in {b"", b"TLSv1.3"}:
         raise ValueError(f"the connection uses {version.decode()}, not TLSv1.3")
 
 
 def peer_chain(context: AuthContext) -> list[x509.Certificate]:
-    """Return the certificates that the other end of a connection has shown, its own first.
+    """Return the certificates that the peer presented, leaf first.
 
     Raises:
-        ValueError: it has shown none that can be read.
+        ValueError: The peer presented no readable certificate.
     """
-    # Whether gRPC counts the leaf to its chain differs from release to release.
+    # Whether the chain includes the leaf depends on the gRPC release.
     leaf = b"".join(context.get("x509_pem_cert", ()))
     others = b"".join(context.get("x509_pem_cert_chain", ()))
     return list(dict.fromkeys(x509.load_pem_x509_certificates(leaf + others)))
 
 
 def load_pair(context: ssl.SSLContext, chain_pem: bytes, key_pem: bytes) -> None:
-    """Have new connections of a context present a certificate; Python reads it from files only.
+    """Load a certificate and key from memory, although `ssl` accepts only paths.
 
     Raises:
-        OSError: this machine cannot do it now.
+        OSError: They could not be loaded.
     """
     with _readable(chain_pem + b"\n" + key_pem) as path:
         context.load_cert_chain(path)
@@ -177,18 +180,18 @@ def self_renewing(
     newest: Callable[[], Served],
     configuration: Callable[[Served], grpc.ServerCertificateConfiguration],
 ) -> grpc.ServerCredentials:
-    """Return credentials for one server that ask `newest` at each handshake.
+    """Return credentials for one server that call `newest` on each handshake.
 
-    gRPC does so in a thread of its own. Connections that are there already stay as they are.
+    gRPC calls it in its own thread. Existing connections are not affected.
 
-    A new configuration has gRPC free the former one, which a handshake that has just begun may be
-    about to use: the process would end with a segmentation fault (seen up to grpcio 1.85). So there
-    is one only when something is new, and such handshakes have `BEGUN_S` to take what they need.
-    Nobody waits for that unless others have begun just before.
+    A new configuration makes gRPC free the old one, which a handshake that has just started may be
+    about to use. That causes a segmentation fault (seen up to grpcio 1.85). So a configuration is
+    returned only after a change, and not until `BEGUN_S` after the previous handshake started.
+    There is no delay unless another handshake has just started.
 
     Args:
-        newest: What is served now; equal as long as nothing is new.
-        configuration: The same for gRPC.
+        newest: Returns the current identity, which compares equal until it changes.
+        configuration: Converts an identity to gRPC's configuration.
     """
     served, begun = newest(), -math.inf
 
@@ -196,7 +199,7 @@ def self_renewing(
         nonlocal served, begun
         now, found = newest(), None
         if now != served:
-            # gRPC asks no second time meanwhile.
+            # gRPC does not call this function concurrently.
             time.sleep(max(begun + BEGUN_S - time.monotonic(), 0.0))
             served, found = now, configuration(now)
         begun = time.monotonic()
@@ -210,11 +213,11 @@ def self_renewing(
 
 
 def certificates_in(pem: bytes, place: Path) -> list[x509.Certificate]:
-    """Return the certificates of a PEM text; raise `TlsError` if there are none."""
+    """Parse the certificates in a PEM text, or raise `TlsError` if there are none."""
     try:
         return x509.load_pem_x509_certificates(pem)
     except ValueError as error:
-        raise TlsError(f"{place} holds no certificates in PEM form: {error}") from error
+        raise TlsError(f"{place} contains no PEM certificates: {error}") from error
 
 
 def _check_key(pem: bytes, leaf: x509.Certificate, config: TlsConfig) -> None:
@@ -233,7 +236,7 @@ def _check_key(pem: bytes, leaf: x509.Certificate, config: TlsConfig) -> None:
 
 @contextmanager
 def _readable(content: bytes) -> Iterator[str]:
-    """Lend a path to some bytes; in memory where that is possible."""
+    """Yield a path from which the bytes can be read, in memory if possible."""
     if hasattr(os, "memfd_create"):
         descriptor = os.memfd_create("tls")
         try:
