@@ -108,7 +108,8 @@ def test_the_reference_pages_match_the_code() -> None:
 def test_every_key_is_in_an_example() -> None:
     """Of the page or of those that it leads to; except one that is accepted and has no effect."""
     shown = "".join(examples().values())
-    inline = "".join(re.findall(r"`[^`\n]+`", MANIFESTS.read_text()))
+    guides = MANIFESTS.read_text() + (ROOT / "docs" / "exactly-once.md").read_text()
+    inline = "".join(re.findall(r"`[^`\n]+`", guides))
     for name, model in json_schema()["$defs"].items():
         for key in set(model.get("properties", ())) - {"linger"}:
             assert re.search(rf"\b{key}: ?", shown + inline), f"{name}.{key}"
