@@ -1,23 +1,21 @@
-"""`ClusterTls`: as whom a process speaks to the other nodes, for barriers, scans and lanes alike.
+"""Mutual TLS between the nodes of a cluster.
 
-What for: whoever can reach a node's port could otherwise announce a decision, or read its tables.
-With TLS both ends prove by certificate which node they are, and what a caller says of itself counts
-only if its certificate says the same.
-
-    set_cluster_tls(ClusterTls.from_files("node.pem", "node.key", "authorities.pem", "example"))
+Without TLS, any client that can reach a node's port can announce a decision or read its tables.
+With TLS, both ends authenticate with a node certificate, and the node ID that a caller claims must
+match its certificate.
 
 The certificate of node 3 in the cluster `example` has exactly one URI,
 `spiffe://example/raft/node/3`, and the DNS name `node-3.raft.example`, so one certificate serves
-Raft and the control plane. Names are never resolved; nodes are called at any address.
+both Raft and the control plane. That name is never resolved; a node can be called at any address.
 
-Rules kept:
+Invariants:
 
-* What cannot be used is refused when it is loaded, before anything listens or calls.
-* A process has one identity. Another one on top of it is an error, as is one that comes when the
-  process already speaks in the clear.
-* New connections use the newest files; those that are open go on. Files are looked at when a
-  connection is made, once a second at most, so nothing runs in between. New ones that cannot be
-  used are reported once, and the old ones stay in use: three files are not replaced at once.
+- Unusable credentials are rejected when they are loaded, before any server or channel exists.
+- A process has one identity. Installing a second one is an error, and so is installing one after
+  the process has used plaintext.
+- New connections use the newest files, and open connections are unaffected. The files are checked
+  when a connection is made, so no background task is needed. Unusable new files are logged once and
+  the old ones stay in use, because three files cannot be replaced atomically.
 """
 
 from __future__ import annotations
@@ -44,7 +42,7 @@ from conveyor_raft.transport.rpc_errors import refuse_caller
 from conveyor_raft.transport.tls_identity import TlsIdentity, load_pair, self_renewing
 
 NODE_ID_HEADER = "conveyor-node-id"
-"""Metadata in which a caller says which node it is."""
+"""The gRPC metadata key in which a caller states its node ID."""
 
 _logger = logging.getLogger(__name__)
 
@@ -52,10 +50,14 @@ _Pem = tuple[bytes, bytes, bytes]
 
 
 class ClusterTls:
-    """A node's certificate, its key, and the authorities that it believes.
+    """A node's certificate, private key and trusted CA certificates, for mutual TLS.
 
-    Made by `from_pem` or `from_files`. `server_name` is the cluster's name, which the certificates
-    of all its nodes have in theirs.
+    Create it with `from_pem` or `from_files`. `server_name` is the cluster name that appears in the
+    certificates of all nodes.
+
+    ```python
+    set_cluster_tls(ClusterTls.from_files("node.pem", "node.key", "ca.pem", "example"))
+    ```
     """
 
     def __init__(
@@ -71,11 +73,11 @@ class ClusterTls:
 
     @classmethod
     def from_pem(cls, cert: bytes, key: bytes, ca: bytes, server_name: str) -> ClusterTls:
-        """Take PEM texts; `renew` replaces them.
+        """Load credentials from PEM data. Use `renew` to replace them.
 
         Raises:
-            ClusterTlsError: one is missing, they do not belong together, or the certificate is no
-                node's of this cluster.
+            ClusterTlsError: An argument is empty, the credentials do not match each other, or the
+                certificate is not a node certificate of this cluster.
         """
         given = {"cert": cert, "key": key, "ca": ca, "server_name": server_name}
         _check_complete(given)
@@ -91,10 +93,10 @@ class ClusterTls:
         *,
         reload_seconds: float = 1.0,
     ) -> ClusterTls:
-        """Take PEM files, which may be replaced at any time; seen at most `reload_seconds` later.
+        """Load credentials from PEM files. New connections pick up replaced files.
 
         Raises:
-            ClusterTlsError: as `from_pem`; or a file cannot be read.
+            ClusterTlsError: A file cannot be read, or the credentials are invalid (see `from_pem`).
         """
         _check_complete({"cert": cert, "key": key, "ca": ca, "server_name": server_name})
         return cls(
@@ -103,21 +105,22 @@ class ClusterTls:
 
     @property
     def node_id(self) -> NodeId:
-        """The node whose certificate it is."""
+        """The node ID in the certificate."""
         return NodeId(self._identity.certificate.node_id)
 
     def renew(self, cert: bytes, key: bytes, ca: bytes) -> None:
-        """Use other PEM texts for new connections; those that are open go on.
+        """Use new PEM data for new connections. Open connections are unaffected.
 
         Raises:
-            ClusterTlsError: they cannot be used, or are another node's; the old ones stay.
+            ClusterTlsError: The credentials are invalid or belong to another node. The old ones
+                stay in use.
         """
         pem = (cert, key, ca)
         identity = self._parse(pem, self.node_id)
         self._read, self._pem, self._identity = (lambda: pem), pem, identity
 
     def identity(self) -> TlsIdentity:
-        """Return what new connections use, after a look at the files. Any thread may ask."""
+        """Return the credentials for new connections, reloading changed files. Thread-safe."""
         now = time.monotonic()
         if now - self._looked_at < self._reload_seconds:
             return self._identity
@@ -127,26 +130,26 @@ class ClusterTls:
             if pem != self._pem:
                 identity = self._parse(pem, self.node_id)
                 self._pem, self._identity = pem, identity
-                _logger.info("node %s uses new TLS files for new connections", self.node_id)
+                _logger.info("node %s reloaded its TLS files for new connections", self.node_id)
             self._complaint = ""
         except ClusterTlsError as error:
             if self._complaint != str(error):
                 self._complaint = str(error)
-                _logger.warning("node %s keeps the TLS files it had: %s", self.node_id, error)
+                _logger.warning("node %s keeps its previous TLS files: %s", self.node_id, error)
         return self._identity
 
     def server_credentials(self) -> grpc.ServerCredentials:
-        """Return what a server presents, and demands of its callers; it follows every renewal."""
+        """Return gRPC server credentials that require mutual TLS and follow renewals."""
         return self_renewing(self.identity, TlsIdentity.server_configuration)
 
     def socket_context(self, purpose: ssl.Purpose) -> ssl.SSLContext:
-        """Return what a connection beside gRPC is secured with; a new one for each connection.
+        """Return a new SSL context for one connection outside gRPC.
 
-        It demands a certificate of the peer and proves who issued it. Of whom it is remains to be
-        compared: by `dns_name` as a client, by `node_of` as a server.
+        The context requires a peer certificate and verifies its issuer. The caller must still check
+        the peer's identity: with `dns_name` as a client, or with `node_of` as a server.
 
         Raises:
-            OSError: this machine cannot do it now.
+            OSError: The credentials cannot be loaded into the context.
         """
         identity = self.identity()
         server = purpose is ssl.Purpose.CLIENT_AUTH
@@ -158,11 +161,11 @@ class ClusterTls:
         return context
 
     def dns_name(self, node: NodeId) -> str:
-        """Return the name that a node's certificate has."""
+        """Return the DNS name in a node's certificate."""
         return dns_name_of(self._config.trust_domain, node)
 
     def node_of(self, certificate: bytes) -> NodeId:
-        """Return whose a proven certificate is; DER form. Raise `ValueError` if it is nobody's."""
+        """Return the node ID in a verified DER certificate, or raise `ValueError`."""
         leaf = x509.load_der_x509_certificate(certificate)
         return NodeId(NodeCertificate.parse([leaf], self._config.trust_domain).node_id)
 
@@ -173,11 +176,11 @@ class ClusterTls:
             raise ClusterTlsError(str(error)) from error
 
 
-# ---------------------------------------------------------------------- one identity a process
+# The process-wide identity
 
 
 class _Process:
-    """What this process speaks as."""
+    """The TLS identity of this process, and whether it has used plaintext."""
 
     tls: ClusterTls | None = None
     in_the_clear = False
@@ -187,39 +190,40 @@ _process = _Process()
 
 
 def set_cluster_tls(tls: ClusterTls) -> None:
-    """Let everything that this process serves and calls from now on speak as `tls`.
+    """Install `tls` for all cluster servers and channels that this process creates.
 
-    The same files or texts again are no error.
+    Installing the same credentials again has no effect.
 
     Raises:
-        ClusterTlsError: there is another identity, or connections in the clear.
+        ClusterTlsError: Other credentials are installed, or a plaintext server or channel has
+            already been created.
     """
     if _process.in_the_clear:
         raise ClusterTlsError(
-            "this process already serves or calls other nodes without TLS; install it before the"
-            " first server or channel is made"
+            "this process already has a cluster server or channel without TLS; call "
+            "set_cluster_tls before creating the first one"
         )
     if _process.tls is not None and _process.tls.identity() != tls.identity():
         raise ClusterTlsError(
-            f"this process speaks as node {_process.tls.node_id} with other TLS files; to renew"
-            " them, replace the files, or call renew() of what is installed"
+            f"this process already has other TLS credentials, for node {_process.tls.node_id}; to "
+            "renew them, replace the files, or call renew() on the installed object"
         )
     _process.tls = _process.tls or tls
 
 
 def cluster_tls() -> ClusterTls | None:
-    """Return what `set_cluster_tls` has installed."""
+    """Return the credentials that `set_cluster_tls` installed, or None."""
     return _process.tls
 
 
 def add_cluster_port(server: grpc.aio.Server, address: str, tls: ClusterTls | None = None) -> int:
-    """Let a server listen for other nodes, by TLS if the process or `tls` has it.
+    """Bind a server to an address, with TLS if `tls` is given or installed.
 
     Returns:
-        The port, also if `address` has port 0.
+        The bound port, which is useful if `address` has port 0.
 
     Raises:
-        RuntimeError: the address cannot be listened on.
+        RuntimeError: The address cannot be bound.
     """
     tls = tls or _process.tls
     if tls is None:
@@ -234,9 +238,10 @@ def open_cluster_channel(
     tls: ClusterTls | None = None,
     options: Mapping[str, int | str] | None = None,
 ) -> grpc.aio.Channel:
-    """Return a channel to a node; with TLS, to that node and nobody else at its address.
+    """Open a channel to a node. With TLS, the peer must authenticate as that node.
 
-    A channel keeps the certificate it was made with, and `peer_channels` makes new ones in time.
+    A channel keeps the certificate that it was created with. `PeerChannels` replaces channels after
+    a renewal.
     """
     tls = tls or _process.tls
     if tls is None:
@@ -248,14 +253,14 @@ def open_cluster_channel(
 async def calling_node(
     context: grpc.aio.ServicerContext[Any, Any], tls: ClusterTls | None = None
 ) -> NodeId:
-    """Return who calls; end the call if it is nobody of the cluster, or claims to be another.
+    """Return the caller's node ID. Abort the call if it is foreign or claims a false ID.
 
-    Without TLS it is who it says it is, and `UNASSIGNED` if it says nothing.
+    Without TLS, the claimed ID is trusted, and a caller that claims none is `UNASSIGNED`.
     """
     claimed = _claimed(context)
     if claimed is None:
         await context.abort(
-            grpc.StatusCode.UNAUTHENTICATED, f"{NODE_ID_HEADER} must be a node's number, once"
+            grpc.StatusCode.UNAUTHENTICATED, f"{NODE_ID_HEADER} must be a single numeric node ID"
         )
     tls = tls or _process.tls
     if tls is None:
@@ -268,13 +273,13 @@ async def calling_node(
     if claimed not in {UNASSIGNED, proven}:
         await context.abort(
             grpc.StatusCode.PERMISSION_DENIED,
-            f"the certificate is node {proven}'s, and the caller says that it is node {claimed}",
+            f"the caller claims to be node {claimed}, but its certificate belongs to node {proven}",
         )
     return proven
 
 
 def _claimed(context: grpc.aio.ServicerContext[Any, Any]) -> NodeId | None:
-    """Return the node that the metadata names, UNASSIGNED if none, None if it is unreadable."""
+    """Return the node ID in the metadata: `UNASSIGNED` if absent, None if malformed."""
     values = [value for key, value in context.invocation_metadata() or () if key == NODE_ID_HEADER]
     if not values:
         return UNASSIGNED
@@ -284,7 +289,7 @@ def _claimed(context: grpc.aio.ServicerContext[Any, Any]) -> NodeId | None:
     return NodeId(int(text))
 
 
-# ---------------------------------------------------------------------- what was given
+# Argument validation
 
 
 def _check_complete(given: Mapping[str, object]) -> None:
@@ -302,8 +307,8 @@ def _config(
         return TlsConfig(certificate=cert, key=key, ca=ca, trust_domain=server_name)
     except ValidationError:
         raise ClusterTlsError(
-            f"server_name {server_name!r:.80} is no cluster's name: lower-case letters, digits,"
-            " dots and dashes, as in the certificates after spiffe://"
+            f"server_name {server_name!r:.80} is not a valid cluster name: use lower-case "
+            "letters, digits, dots and dashes, as after spiffe:// in the certificates"
         ) from None
 
 

@@ -1,7 +1,7 @@
-"""`Watch`: the latest value of something, and a signal when it is another one.
+"""An observable value with change notifications.
 
-Rules kept: levels, not a journal. Who looks late sees the newest value once; who waits misses no
-change between looking and waiting; a value that is equal to the last one is no change.
+A `Watch` is level-triggered and keeps no history. A late observer sees only the newest value, no
+change is missed between reading and waiting, and publishing an equal value is not a change.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class Watch(Generic[T]):
-    """A value that one side publishes and any number of others watch, on one event loop."""
+    """A value with one publisher and any number of observers, on one event loop."""
 
     def __init__(self, value: T) -> None:
         self._value = value
@@ -23,11 +23,11 @@ class Watch(Generic[T]):
 
     @property
     def value(self) -> T:
-        """The newest value."""
+        """The current value."""
         return self._value
 
     def publish(self, value: T) -> bool:
-        """Replace the value; return whether that is a change."""
+        """Set the value, and return whether it changed."""
         if value == self._value:
             return False
         self._value = value
@@ -36,10 +36,10 @@ class Watch(Generic[T]):
         return True
 
     async def wait_for(self, test: Callable[[T], bool], timeout: float | None = None) -> T:
-        """Return the first value that passes the test, the present one included.
+        """Wait until the value satisfies `test`, which may be immediately, and return it.
 
         Raises:
-            TimeoutError: none came within `timeout` seconds.
+            TimeoutError: The value did not satisfy `test` within `timeout` seconds.
         """
         async with asyncio.timeout(timeout):
             while not test(self._value):
@@ -47,7 +47,7 @@ class Watch(Generic[T]):
         return self._value
 
     async def changed(self, timeout: float | None = None) -> bool:
-        """Wait for the next change; return False if there is none within `timeout` seconds."""
+        """Wait for the next change. Return False if there is none within `timeout` seconds."""
         waited_for = self._changed
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
@@ -55,7 +55,7 @@ class Watch(Generic[T]):
         return waited_for.is_set()
 
     async def values(self) -> AsyncIterator[T]:
-        """Yield the present value, then the newest one whenever there is another."""
+        """Yield the current value, and then the newest value after each change."""
         while True:
             changed = self._changed
             yield self._value

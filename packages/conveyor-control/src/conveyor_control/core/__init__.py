@@ -1,1 +1,1 @@
-"""What the control plane decides, without a clock, chance, input or output."""
+"""The control plane's decision logic, free of I/O, clocks and randomness."""

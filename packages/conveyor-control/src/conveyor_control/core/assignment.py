@@ -1,21 +1,24 @@
-"""`AssignmentSnapshot`: who owns which vnode, and what is on its way from one owner to another.
+"""The assignment snapshot: the owner of each vnode, and the handovers in progress.
 
-What for: the work of a cluster is cut into a fixed number of vnodes, far more than it has nodes,
-and each has one owner. One snapshot is in force at a time, the newest, and it says all that anybody
-needs to know, a successor of a dead leader and a restarted node included.
+A cluster's work is divided into a fixed number of vnodes, many more than it has nodes, and each
+vnode has one owner. Only the newest snapshot is in effect. It is self-contained, so a new leader or
+a restarted node needs nothing else.
 
-A vnode moves in two steps, each of them a snapshot:
+A vnode moves in two steps, each of which is a snapshot:
 
-1. *Draining*: `vnodes` are the owners to be, `previous` has those who own the moving ones still.
-   They take no more input for them, finish what they have, and acknowledge the version.
-2. *Stable*: `vnodes` are the owners, `previous` has who held the state of what has moved. The new
-   owners bring it back, and acknowledge; until then nobody forgets it.
+1. *Draining*: `vnodes` has the future owners, and `previous` has the current owners of the moving
+vnodes. Those nodes stop consuming input for them, finish their in-flight work, and acknowledge the
+version.
+2. *Stable*: `vnodes` has the owners, and `previous` has the nodes that last held the state of the
+moved vnodes. The new owners restore that state and acknowledge. Until then, the state must be
+retained.
 
-Each vnode has a term, which rises whenever its owner changes. It is the fence: who receives what an
-owner writes refuses a lower term than it has seen for that vnode, and an owner that finds another
-term beside a vnode it knows has slept through somebody else's ownership, and begins anew.
+Each vnode has a term, which increases whenever its owner changes and serves as a fencing token. A
+receiver of an owner's writes rejects a lower term than it has seen for that vnode. An owner that
+finds a different term on one of its vnodes has missed another node's ownership, and restores the
+vnode from scratch.
 
-This module is pure.
+This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -32,22 +35,22 @@ FORMAT = 1
 
 @dataclass(frozen=True, slots=True)
 class AssignmentSnapshot:
-    """One version of the assignment. Two are equal if they say the same, whenever written."""
+    """One version of the assignment of vnodes to nodes. Equality ignores the timestamp."""
 
     version: int = 0
     vnodes: Mapping[int, NodeId] = field(default_factory=dict)
     updated_at_ms: int = field(default=0, compare=False)
-    """For people; 0 until it is stored."""
+    """When the snapshot was stored, for information only. 0 until then."""
     draining: bool = False
     previous: Mapping[int, NodeId] = field(default_factory=dict)
     token: int = 0
     """The fencing token of the leader that wrote it."""
     terms: Mapping[int, int] = field(default_factory=dict)
-    """The version by which each vnode got its present owner; this one, where nothing is said."""
+    """The version in which each vnode got its current owner. Defaults to this version."""
 
     @classmethod
     def empty(cls) -> AssignmentSnapshot:
-        """Return what is before the first version."""
+        """Return version 0, which precedes the first assignment."""
         return cls()
 
     def next(
@@ -58,9 +61,10 @@ class AssignmentSnapshot:
         unsettled: Mapping[int, NodeId] | None = None,
         token: int = 0,
     ) -> AssignmentSnapshot:
-        """Return a successor. It does not inherit the token: a writer brings its own.
+        """Return the successor snapshot. The token is not inherited; pass the writer's.
 
-        `unsettled` is what has moved before and is still on its way.
+        `unsettled` has the vnodes that moved earlier and whose new owners have not acknowledged
+        them.
         """
         version, before = self.version + 1, self.owners
         previous = {v: before.get(v, UNASSIGNED) for v in vnodes if vnodes[v] != before.get(v)}
@@ -75,40 +79,40 @@ class AssignmentSnapshot:
         )
 
     def term(self, vnode: int) -> int:
-        """Return the term of a vnode's present owner."""
+        """Return the term of a vnode's current owner."""
         return self.terms.get(vnode, self.version)
 
     def owned_by(self, node: NodeId) -> dict[int, int]:
-        """Return the vnodes that a node owns now, and their terms."""
+        """Return the vnodes that a node currently owns, with their terms."""
         return {vnode: self.term(vnode) for vnode, owner in self.owners.items() if owner == node}
 
     @staticmethod
     def vnodes_from_vec(owners: Sequence[NodeId]) -> dict[int, NodeId]:
-        """Return the owners by vnode."""
+        """Convert a list of owners to a mapping from vnode to owner."""
         return dict(enumerate(owners))
 
     def to_vnode_vec(self, count: int) -> list[NodeId]:
-        """Return the first `count` vnodes' owners, `UNASSIGNED` where there is none."""
+        """Return the owners of the first `count` vnodes, with `UNASSIGNED` for gaps."""
         return [self.vnodes.get(vnode, UNASSIGNED) for vnode in range(count)]
 
     @property
     def owners(self) -> Mapping[int, NodeId]:
-        """Who owns each vnode now: while draining, nothing has moved yet."""
+        """The current owner of each vnode. While draining, nothing has moved yet."""
         return {**self.vnodes, **self.previous} if self.draining else self.vnodes
 
     @property
     def participants(self) -> frozenset[NodeId]:
-        """Whoever owns something, and so takes part in each checkpoint, leaving or not."""
+        """The nodes that own a vnode, and so take part in each checkpoint, even if leaving."""
         return frozenset(self.owners.values()) - {UNASSIGNED}
 
     @property
     def awaited(self) -> frozenset[NodeId]:
-        """Who has to acknowledge: while draining who will lose something, else who has gained."""
+        """The nodes that must acknowledge: the old owners while draining, else the new ones."""
         nodes = self.previous.values() if self.draining else map(self.vnodes.get, self.previous)
         return frozenset(node for node in nodes if node)
 
     def unsettled(self, acknowledged: Collection[NodeId]) -> dict[int, NodeId]:
-        """Return what has moved and is not yet with its new owner, and who had its state."""
+        """Return the moved vnodes that are not yet acknowledged, with their previous owners."""
         return {
             vnode: node
             for vnode, node in self.previous.items()
@@ -116,12 +120,12 @@ class AssignmentSnapshot:
         }
 
     def released(self, node: NodeId, acknowledged: Collection[NodeId]) -> bool:
-        """Whether a node may go: it owns nothing, and others have all that it had."""
+        """Return whether a node may leave: it owns nothing, and its state is handed over."""
         unsettled = self.unsettled(acknowledged).values()
         return node not in self.participants and node not in unsettled
 
     def to_json(self, writer: str = "") -> bytes:
-        """Return the snapshot as it is stored; `writer` tells equal ones of two writers apart."""
+        """Serialise the snapshot. `writer` distinguishes equal snapshots of two writers."""
         fields = {
             "format": FORMAT,
             "version": self.version,
@@ -137,15 +141,15 @@ class AssignmentSnapshot:
 
     @classmethod
     def from_json(cls, body: bytes) -> AssignmentSnapshot:
-        """Read a stored snapshot; what a release before this one did not write has its default.
+        """Parse a stored snapshot, using defaults for fields that older releases omit.
 
         Raises:
-            NewerRelease: this release does not know the format.
-            ValueError: it is none, or damaged; the message says what is wrong.
+            NewerRelease: This release does not know the format.
+            ValueError: The snapshot is damaged or foreign.
         """
         fields = json.loads(body)
         if not isinstance(fields, dict):
-            raise ValueError("it is no JSON object")
+            raise ValueError("it is not a JSON object")
         if _number(fields, "format", FORMAT) > FORMAT:
             raise NewerRelease
         draining = fields.get("draining", False)
@@ -179,7 +183,7 @@ def _number(fields: Mapping[str, object], name: str, default: int | None = None)
 
 def _numbers(value: object, name: str) -> dict[int, NodeId]:
     if not isinstance(value, dict) or not all(map(_is_numbered, value.items())):
-        raise ValueError(f"`{name}` does not give each vnode a number")
+        raise ValueError(f"`{name}` is not a mapping from vnodes to numbers")
     return {int(vnode): NodeId(number) for vnode, number in value.items()}
 
 

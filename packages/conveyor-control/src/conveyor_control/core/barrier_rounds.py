@@ -1,18 +1,18 @@
-"""Barrier rounds without a clock or a network: what counts, what is repeated, what is refused.
+"""The barrier protocol as pure state machines, without a clock or network.
 
-Three machines: `Quorum` is what a leader knows of one round, `HeardRounds` what a node was told by
-leaders and has answered, and `CheckpointProgress` which of it a participant still has to act on.
+`Quorum` is the leader's view of one round. `HeardRounds` records what a node has received from
+leaders and what it has responded. `CheckpointProgress` tracks what a participant still has to do.
 
-Rules kept:
+Invariants:
 
-* A message counts for its own round only: an epoch, an attempt, an assignment.
-* Leaders are fenced by their terms. A term belongs to the first node that speaks in it; whoever
-  speaks in an older one is refused, and told which is in force.
-* Phases only go forward, and what is said twice is heard once: a Prepare that arrives after its
-  Abort begins nothing. Rounds do not wait for each other, so a late Commit is still heard.
-* A participant's answer stays the same however often it is asked, except that it may still refuse
-  what it had accepted.
-* The number of remembered rounds is bounded; a round that is older than all of them is over.
+- A message counts only for its own round: the same epoch, attempt and assignment version.
+- Leaders are fenced by their terms. A term belongs to the first node that announces in it. An
+  announcement in an older term is rejected, and the rejection names the current term.
+- Phases only advance, and duplicates are ignored: a Prepare that arrives after its Abort starts
+  nothing. Rounds are independent, so a late Commit is still accepted.
+- A participant's response is stable across retries, except that an acceptance can become a
+  rejection.
+- The number of retained rounds is bounded. A round older than all of them counts as finished.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ ROUNDS_MAX = 64
 
 
 class Refusal(StrEnum):
-    """Why a message does not count; each is counted by its name."""
+    """The reason for rejecting a message. Rejections are counted under these values."""
 
     OLD_TERM = "old_term"
     OTHER_LEADER = "other_leader"
@@ -48,7 +48,7 @@ class Refusal(StrEnum):
 
 
 class Heard(NamedTuple):
-    """What became of an announcement: it is news, or a repetition, or refused."""
+    """The result of receiving an announcement: new, a duplicate, or rejected."""
 
     news: bool = False
     refusal: Refusal | None = None
@@ -60,7 +60,7 @@ _NEWS = Heard(news=True)
 
 
 class Quorum:
-    """Who has answered in one round; `expected` are those without whom it fails."""
+    """Collects the responses to one round. The round needs every node in `expected`."""
 
     def __init__(self, round_id: RoundId, expected: Iterable[NodeId]) -> None:
         self.round = round_id
@@ -69,7 +69,7 @@ class Quorum:
         self._gone: set[NodeId] = set()
 
     def record(self, node: NodeId, ack: BarrierAck) -> Refusal | None:
-        """Count an answer; say why if it does not count."""
+        """Record a response. Return the reason if it is rejected, otherwise None."""
         if node not in self.expected:
             return Refusal.STRANGER
         if ack.round != self.round:
@@ -79,15 +79,15 @@ class Quorum:
         return None
 
     def leave(self, node: NodeId) -> None:
-        """Do not wait for a node any more: it has left, or is taken for dead."""
+        """Stop waiting for a node that has left or is suspected to have failed."""
         self._gone.add(node)
 
     def silent(self) -> frozenset[NodeId]:
-        """Return those who have not answered."""
+        """Return the nodes that have not responded."""
         return self.expected.difference(self._acks)
 
     def outcome(self, *, at_deadline: bool = False) -> QuorumOutcome | None:
-        """Return what came of the round, or None while it is worth waiting."""
+        """Return the outcome of the round, or None if it is still open."""
         refused = sorted(node for node, ack in self._acks.items() if not ack.ok)
         if refused:
             return Failed(
@@ -108,17 +108,17 @@ class Quorum:
 
 
 class HeardRounds:
-    """What leaders have announced to this node, and what it has answered."""
+    """The announcements that this node has received, and its responses."""
 
     def __init__(self) -> None:
         self.term = 0
         self.leader = UNASSIGNED
-        """Who speaks in `term`."""
+        """The leader of `term`."""
         self._rounds: dict[RoundId, BarrierAnnouncement] = {}
         self._acks: dict[RoundId, BarrierAck] = {}
 
     def hear(self, sender: NodeId, said: BarrierAnnouncement) -> Heard:
-        """Take an announcement, from whichever way it came."""
+        """Process an announcement from any transport."""
         refused = self._refuse_leader(sender, said)
         if refused:
             return refused
@@ -128,8 +128,10 @@ class HeardRounds:
             if known.phase is not said.phase:
                 return Heard(
                     refusal=Refusal.CONTRADICTION,
-                    reason=f"epoch {said.epoch} was announced as {known.phase} before;"
-                    " read its decision",
+                    reason=(
+                        f"epoch {said.epoch} was already announced as {known.phase}; read its "
+                        "stored decision"
+                    ),
                 )
             return _REPEATED
         if known and known.order[2] >= said.order[2]:
@@ -139,7 +141,7 @@ class HeardRounds:
         if said.phase is Phase.Prepare and self._superseded(said.round):
             return Heard(
                 refusal=Refusal.OTHER_ROUND,
-                reason=f"a newer attempt or assignment than {tuple(said.round)} has begun",
+                reason=f"round {tuple(said.round)} was superseded by a newer attempt or assignment",
             )
         self._rounds[said.round] = said
         if len(self._rounds) > ROUNDS_MAX:
@@ -147,16 +149,16 @@ class HeardRounds:
         return _NEWS
 
     def is_over(self, round_id: RoundId) -> bool:
-        """Whether its Commit or Abort has come, or that of so many others that it is forgotten."""
+        """Return whether a round has been committed or aborted, or is no longer retained."""
         known = self._rounds.get(round_id)
         return known is None or known.phase.ends_round
 
     def newest_first(self) -> tuple[BarrierAnnouncement, ...]:
-        """Return the last announcement of each round."""
+        """Return the last announcement of each round, newest first."""
         return tuple(sorted(self._rounds.values(), key=lambda said: said.order, reverse=True))
 
     def answer(self, ack: BarrierAck) -> BarrierAck:
-        """Keep this node's answer to a round, and return the one that stands."""
+        """Record this node's response to a round, and return the response in effect."""
         known = self._acks.get(ack.round)
         if known is not None and (ack.ok or not known.ok):
             return known
@@ -166,24 +168,26 @@ class HeardRounds:
         return ack
 
     def answer_to(self, round_id: RoundId) -> BarrierAck | None:
-        """Return this node's answer, if it has one."""
+        """Return this node's response to a round, or None."""
         return self._acks.get(round_id)
 
     def answers(self) -> tuple[BarrierAck, ...]:
-        """Return this node's answers, that to the newest round first."""
+        """Return this node's responses, newest round first."""
         return tuple(self._acks[round_id] for round_id in sorted(self._acks, reverse=True))
 
     def _refuse_leader(self, sender: NodeId, said: BarrierAnnouncement) -> Heard | None:
         if said.term < self.term:
-            reason = f"term {said.term} is over: node {self.leader} leads in term {self.term}"
+            reason = (
+                f"term {said.term} is stale: node {self.leader} is the leader in term {self.term}"
+            )
             return Heard(refusal=Refusal.OLD_TERM, reason=reason)
         if said.term == self.term > 0 and sender != self.leader:
-            reason = f"node {self.leader} leads in term {self.term}, not node {sender}"
+            reason = f"node {self.leader} is the leader in term {self.term}, not node {sender}"
             return Heard(refusal=Refusal.OTHER_LEADER, reason=reason)
         return None
 
     def _superseded(self, round_id: RoundId) -> bool:
-        """Whether the same epoch was begun again since, or a newer assignment is in use."""
+        """Return whether a newer attempt of the epoch or a newer assignment has been seen."""
         return any(
             (known.epoch == round_id.epoch and known > round_id)
             or known.assignment_version > round_id.assignment_version
@@ -192,18 +196,18 @@ class HeardRounds:
 
 
 class CheckpointProgress:
-    """Which Prepare a participant acts on, and which barrier of its own streams belongs to it."""
+    """Tracks a participant's checkpoints, and matches its stream barriers to rounds."""
 
     def __init__(self) -> None:
         self.committed = -1
-        """The newest epoch that it has committed."""
+        """The newest epoch that this participant has committed."""
         self.pending: BarrierAnnouncement | None = None
-        """The round whose barrier is on its way through this node's streams."""
+        """The round whose barrier is currently passing through this node's streams."""
         self.in_flight: set[int] = set()
-        """Epochs that are captured and not decided."""
+        """The epochs that are captured but not yet decided."""
 
     def begins(self, said: BarrierAnnouncement) -> bool:
-        """Take a Prepare up, unless it or a newer one was taken up before."""
+        """Start on a Prepare. Return False if it or a newer one was already started."""
         newest = max(self.committed, *self.in_flight, self.pending.epoch if self.pending else -1)
         if said.phase is not Phase.Prepare or said.epoch <= newest:
             return False
@@ -211,7 +215,7 @@ class CheckpointProgress:
         return True
 
     def captured(self, checkpoint_id: int) -> BarrierAnnouncement | None:
-        """A barrier has come through; return the round it completes, None if it is an older one."""
+        """Record a completed barrier. Return its round, or None if the barrier is stale."""
         if self.pending is None or self.pending.checkpoint_id != checkpoint_id:
             return None
         done, self.pending = self.pending, None
@@ -219,7 +223,7 @@ class CheckpointProgress:
         return done
 
     def decided(self, epoch: int, *, committed: bool) -> None:
-        """The decision on an epoch was read and done."""
+        """Record that the decision on an epoch has been carried out."""
         self.in_flight.discard(epoch)
         if self.pending and self.pending.epoch == epoch:
             self.pending = None

@@ -1,12 +1,11 @@
-"""`Catalog`: the objects that a cluster knows, what has become of each name, and who may change it.
+"""The catalog's data model and its conflict detection.
 
-What for: several nodes create, change and drop objects at once, and some of them have not heard of
-the others' changes yet. So nobody writes a whole catalog: what is written is one change after the
-other, and each says which version of the object its writer has seen. A change that is based on
-another version than the present one is a conflict, and a dropped name is remembered, so a node that
-was away while it was dropped does not bring it back.
+Several nodes create, change and drop objects concurrently, often without having seen each other's
+changes. The catalog is therefore written as a sequence of changes, each based on the version of the
+object that its writer saw. A change based on any other version than the current one is a conflict.
+Dropped names leave tombstones, so a node that missed the drop does not recreate the object.
 
-This module is pure.
+This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -24,9 +23,9 @@ DROPPED_MAX = 10_000
 
 @dataclass(frozen=True, slots=True)
 class CatalogManifestEntry:
-    """One object. `ddl` is whatever creates it: a statement, a manifest.
+    """A named definition. `ddl` is any text that creates the object, such as a statement.
 
-    It is stored as it is, readable for all who can read the store: name secrets, do not spell them.
+    It is stored unencrypted, so it should reference secrets instead of containing them.
     """
 
     name: str
@@ -35,23 +34,23 @@ class CatalogManifestEntry:
 
 @dataclass(slots=True)
 class CatalogManifest:
-    """All objects, in the order of their creation. Two are equal if their objects are."""
+    """All objects of a catalog, in creation order. Equality compares only the entries."""
 
     version: int = field(default=0, compare=False)
-    """How many changes there were; it comes from the store, and is not read when saving."""
+    """The number of changes so far. It is set by `load` and ignored by `save`."""
     updated_at_ms: int = field(default=0, compare=False)
     entries: list[CatalogManifestEntry] = field(default_factory=list)
     seen: Catalog | None = field(default=None, compare=False, repr=False)
-    """What it was loaded from; saving it writes only what differs from that."""
+    """The catalog that this manifest was loaded from. `save` writes only the differences."""
 
     @property
     def token(self) -> int:
-        """The fencing token of the leader that wrote the newest change, 0 if none was shown."""
+        """The fencing token of the newest change, or 0 if it had none."""
         return 0 if self.seen is None else self.seen.token
 
 
 class Wish(NamedTuple):
-    """What somebody wants a name to stand for; no `ddl`: nothing. `seen` is what it is based on."""
+    """A requested change. A `ddl` of None drops the object; `seen` is the base version."""
 
     name: str
     ddl: str | None
@@ -59,40 +58,40 @@ class Wish(NamedTuple):
 
 
 class CatalogConflict(NamedTuple):
-    """A wish that was not fulfilled, because the object is no longer what its writer has seen."""
+    """A change that was not applied, because the object changed since its writer saw it."""
 
     name: str
     wanted: str | None
     present: str | None
     version: int
-    """The change that made it what it is."""
+    """The catalog version in which the object last changed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Catalog:
-    """What all changes up to `version` have led to."""
+    """The state of the catalog after all changes up to `version`."""
 
     version: int = 0
     updated_at_ms: int = 0
     ddl: Mapping[str, str] = field(default_factory=dict)
-    """Of each object, in the order of creation."""
+    """The definition of each object, in creation order."""
     changed: Mapping[str, int] = field(default_factory=dict)
-    """The last change of each name, dropped ones included."""
+    """The version of the last change to each name, including dropped names."""
     token: int = 0
-    """The newest fencing token that a change had; no older one is taken any more."""
+    """The newest fencing token of any change. Older tokens are rejected."""
 
     def wishes(self, definitions: Mapping[str, str | None]) -> list[Wish]:
-        """Return what somebody asks for who has seen this catalog; None: that a name be dropped."""
+        """Turn definitions into requests based on this version. None drops a name."""
         return [Wish(name, ddl, self.changed.get(name, 0)) for name, ddl in definitions.items()]
 
     def differences(self, manifest: CatalogManifest) -> dict[str, str | None]:
-        """Return what somebody has changed who made the manifest from this catalog."""
+        """Return the changes that turn this catalog into `manifest`."""
         wanted = {entry.name: entry.ddl for entry in manifest.entries}
         names = [*wanted, *(name for name in self.ddl if name not in wanted)]
         return {n: wanted.get(n) for n in names if wanted.get(n) != self.ddl.get(n)}
 
     def judge(self, wishes: Iterable[Wish]) -> tuple[dict[str, str | None], list[CatalogConflict]]:
-        """Return the changes that are to be written, and the wishes that are in conflict."""
+        """Split requests into the changes to write and the conflicts."""
         changes: dict[str, str | None] = {}
         conflicts = []
         for name, ddl, seen in wishes:
@@ -108,7 +107,7 @@ class Catalog:
     def after(
         self, changes: Mapping[str, str | None], updated_at_ms: int, token: int = 0
     ) -> Catalog:
-        """Return the next version. A changed object keeps its place in the order."""
+        """Return the next version. A changed object keeps its position in the order."""
         version = self.version + 1
         ddl = {**self.ddl, **{name: text for name, text in changes.items() if text is not None}}
         changed = {**self.changed, **dict.fromkeys(changes, version)}
@@ -120,7 +119,7 @@ class Catalog:
         return Catalog(version, updated_at_ms, ddl, changed, token)
 
     def updated(self, names: Iterable[str], newer: Catalog) -> Catalog:
-        """Return this catalog with what a newer one says of some names."""
+        """Return this catalog with the given names updated from a newer one."""
         told = set(names)
         ddl = {name: text for name, text in self.ddl.items() if name not in told}
         ddl |= {name: text for name, text in newer.ddl.items() if name in told}
@@ -128,13 +127,13 @@ class Catalog:
         return Catalog(newer.version, newer.updated_at_ms, ddl, changed, newer.token)
 
     def manifest(self) -> CatalogManifest:
-        """Return the objects."""
+        """Return the objects as a manifest."""
         entries = [CatalogManifestEntry(name, ddl) for name, ddl in self.ddl.items()]
         return CatalogManifest(self.version, self.updated_at_ms, entries, self)
 
 
 class CatalogChange(NamedTuple):
-    """One object of the log: what has changed, and now and then the whole catalog after it."""
+    """One stored change, which periodically also includes the full resulting catalog."""
 
     changes: Mapping[str, str | None]
     updated_at_ms: int = 0
@@ -142,7 +141,7 @@ class CatalogChange(NamedTuple):
     token: int = 0
 
     def to_json(self, writer: str) -> bytes:
-        """Return the change as it is stored; `writer` tells equal ones of two writers apart."""
+        """Serialise the change. `writer` distinguishes equal changes of two writers."""
         fields = {
             "format": FORMAT,
             "updated_at_ms": self.updated_at_ms,
@@ -156,32 +155,32 @@ class CatalogChange(NamedTuple):
 
     @classmethod
     def from_json(cls, number: int, body: bytes) -> CatalogChange:
-        """Read the stored change `number`.
+        """Parse the stored change with this number.
 
         Raises:
-            NewerRelease: this release does not know the format.
-            ValueError: it is none, or damaged; the message says what is wrong.
+            NewerRelease: This release does not know the format.
+            ValueError: The change is missing, damaged or foreign.
         """
         if not body:
             raise ValueError("it is missing")
         fields = json.loads(body)
         if not isinstance(fields, dict) or type(fields.get("format")) is not int:
-            raise ValueError("it is no change of a catalog")
+            raise ValueError("it is not a catalog change")
         if fields["format"] > FORMAT:
             raise NewerRelease
         changes = _map(fields, "changes", str, type(None))
         updated_at_ms = fields.get("updated_at_ms")
         if type(updated_at_ms) is not int:
-            raise ValueError("`updated_at_ms` is no number")
+            raise ValueError("`updated_at_ms` is not a number")
         token = fields.get("token", 0)
         if type(token) is not int:
-            raise ValueError("`token` is no number")
+            raise ValueError("`token` is not a number")
         if "catalog" not in fields:
             return cls(changes, updated_at_ms, None, token)
         whole = _map(fields, "catalog", dict)
         ddl, changed = _map(whole, "ddl", str), _map(whole, "changed", int)
         if not ddl.keys() <= changed.keys():
-            raise ValueError("`changed` does not have all objects")
+            raise ValueError("`changed` does not list all objects")
         catalog = Catalog(number, updated_at_ms, ddl, changed, token)
         return cls(changes, updated_at_ms, catalog, token)
 

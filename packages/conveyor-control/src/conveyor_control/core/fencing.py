@@ -1,10 +1,10 @@
-"""The rule by which every store refuses an earlier leader.
+"""The fencing check that rejects the writes of a former leader.
 
-What for: whoever writes shows a fencing token, and the place where it is written remembers the
-newest that it has accepted. Registers, assignments, catalogs and archives keep that beside what is
-written, each in its own form; the rule is the same.
+Each write carries a fencing token, and its target records the newest token that it has accepted.
+Registers, assignments, catalogs and archives store that token in their own formats, but all apply
+this rule.
 
-This module is pure.
+This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from conveyor_control.errors import Fenced
 
 
 def refuse_older(token: int, accepted: int, where: str) -> None:
-    """Let a token pass that is at least as new as the newest that `where` has accepted.
+    """Check that `token` is at least as new as the token that `where` has accepted.
 
     Raises:
-        Fenced: it is older; nothing may be written with it.
+        Fenced: The token is older, so nothing may be written with it.
     """
     if token < accepted:
         raise Fenced(
-            f"token {token} is older than {accepted}, which {where} has accepted: another leader"
-            " has taken over; stop acting as one",
+            f"token {token} is older than {accepted}, which {where} has accepted: another leader "
+            "has taken over; stop acting as the leader",
             accepted,
         )

@@ -1,14 +1,14 @@
-"""`LeaderLease`: who leads, for how long, and which token everything he writes must carry.
+"""The leader lease: its holder, its duration and its fencing token.
 
-Rules kept:
+Invariants:
 
-* The token rises whenever somebody else leads than before, and a process that was started anew is
-  somebody else, though it has the same id.
-* No clock is compared with that of another machine. The holder counts the lease's time from before
-  he asked for it; whoever wants to follow him counts it from when he first saw the lease, which is
-  later, and both leave `clock_error` of it for clocks that run at different speeds.
+- The token increases whenever the holder changes. A restarted process counts as a new holder, even
+  though it has the same node ID.
+- Clocks of different machines are never compared. The holder counts the lease from before it
+  requested it, and a candidate counts from when it first saw the lease, which is later. Both add a
+  margin of `clock_error` for clock drift.
 
-This module is pure.
+This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -22,43 +22,43 @@ from conveyor_control.members import NODE_ID_MAX, NodeId
 
 FORMAT = 1
 TOKEN_MAX = 2**62
-"""Far below the greatest that registers take, so that there is always a next one."""
+"""Far below the largest token that registers accept, so there is always a next one."""
 TTL_MAX_MS = 24 * 3_600_000
 
 
 @dataclass(frozen=True, slots=True)
 class LeaderLease:
-    """One lease. Each renewal is a new one, with the next `seq`."""
+    """A leader lease. Each renewal is a new lease with the next `seq`."""
 
     seq: int
     token: int
-    """The fencing token: who writes shows it, and stores refuse one that is older than another."""
+    """The fencing token. Writes carry it, and their targets reject older tokens."""
     owner: NodeId
     expires_at_ms: int
-    """By the owner's wall clock, for people to read; 0 if he has given the lease back."""
+    """The expiry time on the owner's wall clock, for information. 0 if the lease was released."""
     incarnation: str = ""
-    """Which process of that owner it is."""
+    """Identifies the owner's process, as distinct from others with the same node ID."""
     ttl_ms: int = 0
-    """For how long nobody else may take it; 0 if he has given it back."""
+    """How long other processes must wait before they take over. 0 if the lease was released."""
 
     def is_expired(self, now_ms: int) -> bool:
-        """Whether the lease has run out at a time of the owner's clock."""
+        """Return whether the lease has expired at a time on the owner's wall clock."""
         return self.expires_at_ms <= now_ms
 
     def successor(
         self, me: NodeId, incarnation: str, now_ms: int, ttl_ms: int, tokens_above: int = 0
     ) -> LeaderLease:
-        """Return what follows if `me` renews the lease, or takes it over."""
+        """Return the next lease if `me` renews this one or takes it over."""
         renewed = self.ttl_ms > 0 and (self.owner, self.incarnation) == (me, incarnation)
         token = self.token if renewed else max(self.token, tokens_above) + 1
         return LeaderLease(self.seq + 1, token, me, now_ms + ttl_ms, incarnation, ttl_ms)
 
     def given_back(self) -> LeaderLease:
-        """Return what follows if the owner needs it no longer: anybody may take it at once."""
+        """Return the next lease if the owner releases this one. It is free immediately."""
         return replace(self, seq=self.seq + 1, expires_at_ms=0, ttl_ms=0)
 
     def to_json(self) -> bytes:
-        """Return the lease as it is stored."""
+        """Serialise the lease for storage."""
         fields = {
             "format": FORMAT,
             "seq": self.seq,
@@ -72,10 +72,10 @@ class LeaderLease:
 
     @classmethod
     def from_json(cls, body: bytes, where: str, seq: int) -> LeaderLease:
-        """Read the stored lease with the number `seq`.
+        """Parse the stored lease with the number `seq`.
 
         Raises:
-            UnreadableObject: it is none, damaged, or of a newer release.
+            UnreadableObject: The object is foreign, damaged, or written by a newer release.
         """
         fields = JsonObject(body, where)
         if fields.integer("format") > FORMAT:
@@ -91,10 +91,10 @@ class LeaderLease:
 
 
 def lease_grants_leadership(lease: LeaderLease | None, me: NodeId, now_ms: int) -> bool:
-    """Whether a lease is `me`'s and has not run out, at a time of this machine's wall clock.
+    """Return whether a lease belongs to `me` and has not expired on the local wall clock.
 
-    Who acts on it needs more: `LeaderLeaseManager.is_leader`, which no step of a clock deceives,
-    and the token in whatever he writes.
+    This is not enough to act on. Use `LeaderLeaseManager.is_leader`, which is immune to clock
+    steps, and pass the fencing token with every write.
     """
     return lease is not None and lease.owner == me and not lease.is_expired(now_ms)
 
@@ -102,8 +102,8 @@ def lease_grants_leadership(lease: LeaderLease | None, me: NodeId, now_ms: int) 
 class LeaseObserver:
     """A candidate's timer for the lease of another process.
 
-    The candidate's own node ID earns no shortcut: a process that has ended cannot be told from a
-    second one that runs with the same ID.
+    A lease with the candidate's own node ID is timed like any other, because a process that has
+    exited cannot be distinguished from a second one that is running with the same ID.
     """
 
     def __init__(self, me: NodeId, clock_error: float) -> None:
@@ -114,7 +114,7 @@ class LeaseObserver:
         self._last_ttl_ms = 0
 
     def see(self, lease: LeaderLease | None, now: float) -> None:
-        """Note the newest lease; `now` is any time after it was read, in seconds of one clock."""
+        """Record the newest lease. `now` is any monotonic time after it was read, in seconds."""
         if lease != self._lease or self._since is None:
             self._lease, self._since = lease, now
         if lease is not None and lease.ttl_ms:

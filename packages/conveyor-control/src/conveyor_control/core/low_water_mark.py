@@ -1,11 +1,11 @@
-"""`LowWaterMark`: what was decided on old epochs, when their decisions are no objects any more.
+"""The low-water mark: a compact summary of the decisions on pruned epochs.
 
-What for: a node that comes back after a week asks what became of its last epoch, and must get the
-answer that all others had. Committed epochs mostly follow each other, so years of them are a few
-runs of numbers; what is below the mark and in no run was aborted.
+A node that returns after a week asks about its last epoch and must get the same verdict as all
+other nodes. Committed epochs are mostly consecutive, so years of them compress to a few runs. An
+epoch below the mark that is in no run was aborted.
 
-Epochs are put away in two steps. Those below `closed` take no new decision; those below `resolved`
-have the answer that is written here, and no other.
+Epochs are pruned in two steps. Epochs below `closed` accept no new decisions. For epochs below
+`resolved`, the verdict in the mark is final.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from conveyor_control.core.json_object import JsonObject
 from conveyor_control.errors import UnreadableObject
 
 RUNS_MAX = 10_000
-"""How many runs are kept; the oldest ones go, and epochs below `known_from` have no answer."""
+"""The maximum number of runs. The oldest are dropped, which advances `known_from`."""
 
 
 class CommittedRun(NamedTuple):
-    """Epochs from `first` to `last` were all committed, each in the same attempt."""
+    """The epochs from `first` to `last`, all committed in the same attempt number."""
 
     first: int
     last: int
@@ -32,7 +32,7 @@ class CommittedRun(NamedTuple):
 
 
 class LowWaterMark(NamedTuple):
-    """Epochs below it; the mark only rises."""
+    """The verdicts on all pruned epochs. The mark only advances."""
 
     closed: int = 0
     resolved: int = 0
@@ -40,18 +40,18 @@ class LowWaterMark(NamedTuple):
     committed: tuple[CommittedRun, ...] = ()
 
     def committed_attempt(self, epoch: int) -> int | None:
-        """Return in which attempt an epoch was committed; None if no run says that it was."""
+        """Return the attempt in which an epoch was committed, or None if it is in no run."""
         place = bisect_right(self.committed, epoch, key=attrgetter("first"))
         if place and epoch <= self.committed[place - 1].last:
             return self.committed[place - 1].attempt
         return None
 
     def close(self, before: int, commits: Iterable[tuple[int, int]]) -> LowWaterMark:
-        """Take no new decision below `before`; `commits` are (epoch, attempt) found there."""
+        """Close the epochs below `before`. `commits` has their `(epoch, attempt)` commits."""
         return self._with(commits)._replace(closed=max(before, self.closed))
 
     def resolve(self, commits: Iterable[tuple[int, int]]) -> LowWaterMark:
-        """Give the final answer for all that is closed."""
+        """Finalise the verdicts on all closed epochs."""
         return self._with(commits)._replace(resolved=self.closed)
 
     def _with(self, commits: Iterable[tuple[int, int]]) -> LowWaterMark:
@@ -72,15 +72,15 @@ class LowWaterMark(NamedTuple):
         return self._replace(committed=tuple(runs[-RUNS_MAX:]), known_from=known_from)
 
     def encode(self, writer: str) -> bytes:
-        """Return the object; `writer` makes it differ from what others write."""
+        """Serialise the mark. `writer` distinguishes equal marks of two writers."""
         return json.dumps({**self._asdict(), "writer": writer}, separators=(",", ":")).encode()
 
     @classmethod
     def decode(cls, body: bytes, where: str) -> LowWaterMark:
-        """Read an object.
+        """Parse a stored mark.
 
         Raises:
-            UnreadableObject: it is none.
+            UnreadableObject: The object is damaged or foreign.
         """
         found = JsonObject(body, where)
         runs = found.items("committed")
@@ -88,7 +88,7 @@ class LowWaterMark(NamedTuple):
             isinstance(run, list) and len(run) == 3 and all(type(part) is int for part in run)
             for run in runs
         ):
-            raise UnreadableObject(f"{where}: 'committed' is no list of [first, last, attempt]")
+            raise UnreadableObject(f"{where}: 'committed' is not a list of [first, last, attempt]")
         return cls(
             found.integer("closed"),
             found.integer("resolved"),

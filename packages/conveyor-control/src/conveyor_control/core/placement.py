@@ -1,19 +1,18 @@
-"""Who should own which vnode: even shares, and no move that is not needed.
+"""Place vnodes on nodes evenly, with as few moves as possible.
 
-What for: the leader asks when nodes come and go; what it gets is written down, and everybody else
-reads it. The last placement is therefore always at hand, and better than a hash of names: each node
-has its share to within one vnode, a newcomer takes its share and nothing else moves, and what a
-lost node had is dealt out to those who have the least. (Where failure domains are of unequal size,
-their evenness can cost one further move.)
+The leader computes a placement when membership changes and stores it for the other nodes. Since the
+previous placement is always available, this does better than hashing: each node gets its share to
+within one vnode, a new node takes its share without any other move, and a lost node's vnodes go to
+the least loaded nodes. Balancing failure domains of unequal size can cost one extra move.
 
-How: first the number that each node gets, dealt one by one to whoever has the least for its
-capacity (Webster's method, so a newcomer makes nobody else's share larger), and among equals to the
-failure domain that has the least. Then who keeps what: nodes keep what they have, up to their
-number; a hash picks what they give up, so that it is no run of neighbours. What is free is dealt
-out in the order of the first step, so neighbours go to different nodes and domains: the few
-partitions of a small topic are not lost together.
+The algorithm first computes each node's share by dealing vnodes one at a time to the node with the
+lowest load relative to its capacity (Webster's method, under which a new node never increases
+another node's share). Ties go to the least loaded failure domain. Nodes then keep their current
+vnodes up to their share, and a hash selects the surplus, so that it is not a run of neighbours.
+Free vnodes are assigned in dealing order, which spreads neighbours across nodes and domains, so the
+few partitions of a small topic are not lost together.
 
-This module is pure, and has no chance in it: the same arguments give the same placement anywhere.
+This module is deterministic and performs no I/O.
 """
 
 from __future__ import annotations
@@ -32,22 +31,22 @@ class Place(NamedTuple):
 
     node_id: NodeId
     capacity: float = 1.0
-    """How much it gets, compared with others; nothing at 0."""
+    """The node's relative weight. A node with capacity 0 gets no vnodes."""
     failure_domain: str = ""
 
 
 def place(
     count: int, nodes: Iterable[Place], present: Mapping[int, NodeId] | None = None
 ) -> dict[int, NodeId]:
-    """Return an owner for each of `count` vnodes, with as few moves from `present` as can be.
+    """Return an owner for each of `count` vnodes, with minimal moves from `present`.
 
     Raises:
-        ValueError: there is no node that takes anything.
+        ValueError: No node has a positive capacity.
     """
     present = present or {}
     places = {node.node_id: node for node in nodes if node.capacity > 0}
     if not places:
-        raise ValueError("nobody is there to own anything")
+        raise ValueError("no node has capacity for vnodes")
     held: defaultdict[NodeId, list[int]] = defaultdict(list)
     for vnode in range(count):
         if present.get(vnode) in places:
@@ -70,7 +69,7 @@ def place(
 
 
 def _deal(count: int, places: Mapping[NodeId, Place], held: Mapping[NodeId, int]) -> list[NodeId]:
-    """Return who gets one more, `count` times."""
+    """Return the sequence of `count` nodes that are dealt one vnode each."""
     sizes: defaultdict[str, float] = defaultdict(float)
     inside: defaultdict[str, list[_Turn]] = defaultdict(list)
     for node in places.values():
@@ -95,17 +94,17 @@ def _deal(count: int, places: Mapping[NodeId, Place], held: Mapping[NodeId, int]
 
 
 class _Turn(NamedTuple):
-    """When a node gets its next one: the lowest first."""
+    """A node's priority for the next vnode. The lowest value wins."""
 
     load: float
     moves: bool
-    """Whether it would be one that the node does not have yet."""
+    """Whether the next vnode would exceed what the node currently holds."""
     held: int
     node: NodeId
 
 
 class _DomainTurn(NamedTuple):
-    """When a failure domain gets its next one: among equal loads, the domain with the least."""
+    """A failure domain's priority for the next vnode. Ties go to the smallest share."""
 
     load: float
     share: float

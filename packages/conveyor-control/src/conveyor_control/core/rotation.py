@@ -1,21 +1,21 @@
-"""`Rotation`: what the leader writes next, so that each vnode has a living owner and an even share.
+"""Decide the leader's next assignment, so that vnodes have live owners and even shares.
 
-What for: nodes come, leave and crash at any moment, the leader too. So nothing here follows an
-event: each look compares the assignment in force with what should be, and whoever leads finishes or
-cancels what it finds. In order of urgency:
+Any node, including the leader, can join, leave or crash at any time. The logic is therefore
+level-triggered: each call compares the current assignment with the desired one, and the current
+leader completes or cancels whatever it finds. In order of priority:
 
-1. An owner is gone: others get what it had, at once. That ends a hand-over that was under way; it
-   could not be finished, because a checkpoint needs every owner.
-2. A hand-over is under way: it is committed when all who lose something have paused and a
-   checkpoint has been taken, and cancelled when that takes too long or a new owner is lost.
-3. New owners still bring back the state of what they got: that comes first.
-4. Shares are uneven, or somebody wants to leave: a hand-over begins.
+1. An owner is gone: its vnodes are reassigned immediately. This cancels any handover in progress,
+which could not complete because a checkpoint needs every owner.
+2. A handover is in progress: it is committed once all old owners have paused and a checkpoint has
+been taken. It is cancelled if that times out or a new owner is lost.
+3. New owners are still restoring state: wait for them.
+4. Shares are uneven, or a node is draining: start a handover.
 
-A node that is silent for a moment is not gone: it is restarted, or the network is. Until it is back
-or `gone_seconds` have passed, nothing is handed over that can wait.
+A briefly silent node may only be restarting or cut off. Until it returns or `gone_seconds` have
+passed, handovers that can wait are postponed.
 
-This module is pure. What a `Rotation` remembers is only since when; a successor begins with none of
-it, and is later by that, not wrong.
+This module performs no I/O. A `Rotation` keeps only timers, so a new leader that starts without
+them acts later but still correctly.
 """
 
 from __future__ import annotations
@@ -34,29 +34,29 @@ _RETRY_SECONDS_MAX = 300.0
 
 @dataclass(frozen=True, slots=True)
 class RotationLimits:
-    """How patient a rotation is, in seconds."""
+    """The timeouts of rebalancing, in seconds."""
 
     gone_seconds: float = 15.0
-    """A silent node's vnodes are given to others after that."""
+    """How long a node may be silent before its vnodes are reassigned."""
     quiet_seconds: float = 5.0
-    """Nodes come and go in groups; a hand-over begins when nobody has for so long."""
+    """How long membership must be stable before a handover, since nodes come and go in groups."""
     drain_seconds: float = 30.0
-    """All who lose something have to pause within that."""
+    """How long the old owners have to pause before the handover is cancelled."""
     retry_seconds: float = 10.0
-    """From a cancelled hand-over to the next one; twice as long each time, up to five minutes."""
+    """The delay after a cancelled handover. It doubles each time, up to five minutes."""
 
 
 class Step(NamedTuple):
-    """What is to be done, if anything, and why."""
+    """The next action of the leader, if any, and the reason for it."""
 
     why: str
     write: AssignmentSnapshot | None = None
     checkpoint: bool = False
-    """Whether the cluster has to take a checkpoint first; if it fails, say so to the rotation."""
+    """Whether a checkpoint must precede the write. Report a failure with `checkpoint_failed`."""
 
 
 def capacity_of(node: NodeInfo) -> float:
-    """Return how much a node takes, as it says itself in its metadata: `capacity`, by default 1."""
+    """Return a node's relative weight: the `capacity` in its metadata, or 1."""
     try:
         capacity = float(node.metadata.get("capacity", 1.0))
     except ValueError:
@@ -65,7 +65,7 @@ def capacity_of(node: NodeInfo) -> float:
 
 
 class Rotation:
-    """The decisions of one leader. `look` as often as you like; most looks find nothing to do."""
+    """The rebalancing policy of one leader. `look` is cheap and can be called often."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class Rotation:
         limits: RotationLimits | None = None,
         capacity: Callable[[NodeInfo], float] = capacity_of,
     ) -> None:
-        """Cut the work into `vnodes`; where there is an assignment, it says into how many."""
+        """Use `vnodes` vnodes for the first assignment. An existing one keeps its count."""
         self._count = vnodes
         self._limits = limits or RotationLimits()
         self._capacity = capacity
@@ -83,14 +83,14 @@ class Rotation:
         self._wanted: Mapping[int, NodeId] = {}
         self._wanted_since = 0.0
         self._uneven_since: float | None = None
-        self._draining = 0  # the version whose hand-over this leader watches
+        self._draining = 0  # The version whose handover is being timed.
         self._draining_since = 0.0
-        self._failed = 0  # the version whose checkpoint has failed
+        self._failed = 0  # The version whose checkpoint failed.
         self._cancelled = 0
         self._not_before = float("-inf")
 
     def checkpoint_failed(self, version: int) -> None:
-        """Have the hand-over of a version cancelled."""
+        """Make the next `look` cancel the handover of this version."""
         self._failed = version
 
     def look(
@@ -101,14 +101,14 @@ class Rotation:
         members: Iterable[NodeInfo],
         token: int,
     ) -> Step:
-        """Decide.
+        """Decide the next step.
 
         Args:
-            now: Seconds that only go forward.
-            assignment: The newest; `AssignmentSnapshot.empty()` if there is none.
-            acknowledged: Who of `assignment.awaited` has acknowledged it.
-            members: All nodes that are known, the leader included.
-            token: The leader's, for what it writes.
+            now: The monotonic time in seconds.
+            assignment: The newest assignment, or `AssignmentSnapshot.empty()` if there is none.
+            acknowledged: The nodes in `assignment.awaited` that have acknowledged it.
+            members: All known nodes, including the leader.
+            token: The leader's fencing token, for the snapshot to write.
         """
         known = {member.node_id: member for member in members}
         silent, gone = self._missing(now, assignment, known)
@@ -131,21 +131,21 @@ class Rotation:
             lost = heirs - {node.node_id for node in active}
             step = self._go_on(now, assignment, acknowledged, lost, token)
             if step.checkpoint and silent:
-                return Step(f"waiting for {_names(silent)}, silent, for a checkpoint")
+                return Step(f"waiting for {_names(silent)} to respond before a checkpoint")
             return step
         if unsettled := assignment.unsettled(acknowledged):
             waiting = {assignment.vnodes[vnode] for vnode in unsettled}
-            return Step(f"waiting for {_names(waiting)} to bring back state")
+            return Step(f"waiting for {_names(waiting)} to restore state")
         if silent:
-            return Step(f"waiting for {_names(silent)}, silent but perhaps not gone")
+            return Step(f"waiting for {_names(silent)} to respond or time out")
         if wanted == assignment.vnodes:
             self._uneven_since = None
             self._cancelled = 0
-            return Step("all is where it should be")
+            return Step("the assignment is balanced")
         return self._begin(now, assignment.next(wanted, draining=True, token=token))
 
     def _place(self, active: list[Place], assignment: AssignmentSnapshot) -> Mapping[int, NodeId]:
-        """Return who should own what; most looks ask the same as the last one."""
+        """Return the desired placement, cached because its inputs rarely change."""
         if self._placed[:2] != (active, assignment.version):
             owners = assignment.owners
             count = max(owners, default=self._count - 1) + 1
@@ -157,7 +157,7 @@ class Rotation:
     ) -> tuple[set[NodeId], set[NodeId]]:
         """Return which owners are silent, and which are gone."""
         if now - self._looked_at > self._limits.gone_seconds:
-            self._silent_since.clear()  # nobody has looked meanwhile: they may have been there
+            self._silent_since.clear()  # After a gap in polling, the timers prove nothing.
             self._uneven_since = None
         self._looked_at = now
         silent: set[NodeId] = set()
@@ -173,17 +173,17 @@ class Rotation:
         return silent, gone
 
     def _begin(self, now: float, planned: AssignmentSnapshot) -> Step:
-        """Begin when the members have been quiet, or restless for very long."""
+        """Start once membership has been stable, or has been changing for too long."""
         if self._uneven_since is None:
             self._uneven_since = self._wanted_since = now
         if planned.vnodes != self._wanted:
             self._wanted, self._wanted_since = planned.vnodes, now
         quiet = self._limits.quiet_seconds
         if now - self._wanted_since < quiet and now - self._uneven_since < 10 * quiet:
-            return Step("nodes are coming or going")
+            return Step("waiting for membership to stabilise")
         if now < self._not_before:
             return Step(
-                f"a hand-over was cancelled; the next one is in {self._not_before - now:.0f} s"
+                f"a handover was cancelled; the next one starts in {self._not_before - now:.0f} s"
             )
         return Step(f"{len(planned.previous)} vnodes get new owners", planned)
 
@@ -194,7 +194,7 @@ class Rotation:
         orphans: Mapping[int, NodeId],
         token: int,
     ) -> Step:
-        """Give away what nobody has. Whoever had its state last stays the one who had it."""
+        """Reassign orphaned vnodes, preserving the record of who last held their state."""
         unsettled = {} if assignment.draining else assignment.unsettled(acknowledged)
         vnodes = {**assignment.owners, **orphans}
         why = f"{len(orphans)} vnodes have lost their owners"
@@ -208,7 +208,7 @@ class Rotation:
         lost: Collection[NodeId],
         token: int,
     ) -> Step:
-        """Finish or cancel a hand-over, whoever began it."""
+        """Complete or cancel a handover, even one that another leader started."""
         if self._draining != assignment.version:
             self._draining, self._draining_since = assignment.version, now
         waiting = assignment.awaited - set(acknowledged)
@@ -219,10 +219,10 @@ class Rotation:
             self._not_before = now + min(delay, _RETRY_SECONDS_MAX)
             reason = "the checkpoint failed"
             if lost:
-                reason = f"no heir any more in {_names(lost)}"
+                reason = f"{_names(lost)} can no longer take over"
             elif waiting:
-                reason = f"no pause from {_names(waiting)}"
-            why = f"the hand-over is cancelled: {reason}"
+                reason = f"{_names(waiting)} did not pause in time"
+            why = f"the handover is cancelled: {reason}"
             return Step(why, assignment.next(assignment.owners, token=token))
         if waiting:
             return Step(f"waiting for {_names(waiting)} to pause")

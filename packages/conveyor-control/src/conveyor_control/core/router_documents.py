@@ -1,12 +1,13 @@
-"""What is applied to a router cluster, as entries of a catalog, and from there back into a state.
+"""Convert the routers' documents to catalog entries and back.
 
-What for: pipelines and services' documents are saved as soon as they change, far more often than
-the whole state. A state that was saved earlier is brought up to them with `put_documents`.
+Pipelines and service documents are saved as soon as they change, much more often than the whole
+state. `put_documents` brings an older backup of the state up to date with them.
 
-Each document has an entry named `KIND/NAMESPACE/NAME`: a line of facts, then the document as it is.
-Beside a pipeline stands `Instances/NAMESPACE/NAME`: who runs its stages.
+Each document has an entry named `KIND/NAMESPACE/NAME`, which contains one line of JSON metadata
+followed by the document. Each pipeline also has an entry `Instances/NAMESPACE/NAME` with the
+assignment of its stages.
 
-This module is pure.
+This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -35,15 +36,16 @@ from conveyor_raft.router.outcome import Moment
 
 _encoded = json.JSONEncoder(sort_keys=True, separators=(",", ":")).encode
 Applied = PipelineRecord | ManifestRecord | Sequence[InstanceAssignment]
-"""What an entry tells of."""
+"""The replicated records that one catalog entry represents."""
 
 
 def applied_to(
     state: RouterState, touched: Iterable[Subject] | None = None
 ) -> dict[str, Applied | None]:
-    """Return what a state says of what was touched, by the names of the entries; None: it is gone.
+    """Return the records for the touched keys by entry name, with None for deleted ones.
 
-    Without `touched` it is everything. The records stay as they are when the state goes on.
+    Without `touched`, all records are returned. The records are immutable, so they remain valid
+    when the state changes.
     """
     if touched is None:
         manifests = [(Table.MANIFESTS, key) for key in state.manifests]
@@ -62,7 +64,7 @@ def applied_to(
 
 
 def entry_text(applied: Applied) -> str:
-    """Return what stands in the catalog."""
+    """Serialise records as the text of a catalog entry."""
     if isinstance(applied, PipelineRecord):
         facts = {"created_ms": applied.created_ms, "enabled": applied.enabled}
         return _with_facts(applied.manifest, digest=applied.digest, **facts)
@@ -82,12 +84,13 @@ def entry_text(applied: Applied) -> str:
 
 
 def put_documents(state: RouterState, entries: Mapping[str, str], moment: Moment) -> None:
-    """Make the documents of a state what the entries say, and who runs them as far as it knows him.
+    """Replace a state's documents with the entries, and restore their stage assignments.
 
-    Positions stay, unless the pipeline is gone, or another one has its name.
+    Assignments are restored only for sidecars and services that the state knows. Source positions
+    are kept, unless the pipeline was deleted or replaced by another with the same name.
 
     Raises:
-        UnreadableObject: an entry is none; the state is of no use then.
+        UnreadableObject: An entry is invalid. The state must then be discarded.
     """
     for key in [key for key in state.manifests if "/".join(key) not in entries]:
         command = {"document_kind": key[0], "namespace": key[1], "name": key[2]}
@@ -109,7 +112,7 @@ def _with_facts(document: bytes, **facts: Any) -> str:
 
 
 def _facts(name: str, text: str) -> tuple[int, bool, str, bytes]:
-    """Return when it was created, whether it is enabled, its digest, and the document."""
+    """Parse an entry into creation time, enabled flag, digest and document."""
     head, _, document = text.partition("\n")
     facts = JsonObject(head, name)
     return (
@@ -121,7 +124,7 @@ def _facts(name: str, text: str) -> tuple[int, bool, str, bytes]:
 
 
 def _purge(state: RouterState, pipeline_id: str, moment: Moment) -> None:
-    """Remove a pipeline with all that is recorded of it."""
+    """Remove a pipeline and all its replicated state."""
     of = {"pipeline_id": pipeline_id}
     for sidecar_id in sorted({row.sidecar_id for row in state.instances_of(pipeline_id)}):
         apply_command(state, RouterCommand.RevokePipeline(**of, sidecar_id=sidecar_id), moment)
@@ -135,7 +138,7 @@ def _put_document(state: RouterState, name: str, text: str, moment: Moment) -> N
     try:
         if kind == "Pipeline":
             known = key in state.pipelines
-            if not known and created_ms:  # by that time its sinks know what is written
+            if not known and created_ms:  # Its sinks key their deduplication on this time.
                 moment = replace(moment, timestamp_ms=created_ms)
             put = RouterCommand.UpdatePipeline if known else RouterCommand.CreatePipeline
             command: RouterCommand = put(
@@ -152,11 +155,11 @@ def _put_document(state: RouterState, name: str, text: str, moment: Moment) -> N
             )
         apply_command(state, command, moment)
     except (ValueError, CommandRejected) as error:
-        raise UnreadableObject(f"{name} is no document of routers: {error}") from error
+        raise UnreadableObject(f"{name} is not a valid router document: {error}") from error
 
 
 def _put_instances(state: RouterState, pipeline_id: str, saved: JsonObject, moment: Moment) -> None:
-    """Give the stages to whoever had them, where the state knows him; the planner does the rest."""
+    """Restore stages to their saved owners where known. The planner assigns the rest."""
     rows = [JsonObject(json.dumps(row), saved.where) for row in saved.items("instances")]
     wanted = {(row.text("stage"), row.integer("index")): row for row in rows}
     for old in state.instances_of(pipeline_id):
@@ -167,7 +170,7 @@ def _put_instances(state: RouterState, pipeline_id: str, saved: JsonObject, mome
             )
             apply_command(state, revoke, moment)
     for (stage, index), row in wanted.items():
-        with suppress(ValueError, CommandRejected):  # it came after the state was saved
+        with suppress(ValueError, CommandRejected):  # The owner registered after the backup.
             slot = StageSlot(
                 stage=stage,
                 index=index,

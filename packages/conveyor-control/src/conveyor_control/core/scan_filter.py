@@ -1,14 +1,15 @@
-"""The filters of scans: the part of SQL that stands behind WHERE and looks at one row.
+"""The parser for scan filters, a subset of the SQL `WHERE` clause.
 
     state = 'failed' AND attempts >= 3 AND NOT (service IN ('a', 'b') OR detail IS NULL)
     name LIKE 'order-%' AND at BETWEEN '2026-01-01' AND '2026-02-01T12:00Z'
 
-What for: a filter travels as text from the one who asks to all who have rows, so it must mean the
-same everywhere and can only ever compare. There are no functions, no other tables, nothing that is
-evaluated as code. Here text becomes a tree; `conveyor_control.scan.arrow_filter` applies it.
+A filter is sent as text to every node that has rows, so it must mean the same everywhere and be
+safe to run. It can only compare values within one row: there are no functions, subqueries or
+evaluated code. This module parses the text into a tree, and `conveyor_control.scan.arrow_filter`
+applies it.
 
-Names may be written "in double quotes", texts stand 'in single ones'. Keywords may be in any case.
-As in SQL a comparison with a missing value is neither true nor false, and such a row is left out.
+Column names may be "double-quoted", and strings are 'single-quoted'. Keywords are case-insensitive.
+As in SQL, a comparison with null is neither true nor false, and the row is omitted.
 """
 
 from __future__ import annotations
@@ -25,17 +26,17 @@ Value = str | int | float | bool | None
 
 
 class FilterError(ValueError):
-    """The filter cannot be read, or does not fit the table; the message shows where."""
+    """A filter is malformed or does not match the table. The message says where."""
 
 
 class Column(NamedTuple):
-    """A column, by its name."""
+    """A reference to a column by name."""
 
     name: str
 
 
 class Literal(NamedTuple):
-    """A value as it stands in the filter."""
+    """A constant."""
 
     value: Value
 
@@ -59,7 +60,7 @@ class In(NamedTuple):
 
 
 class Like(NamedTuple):
-    """`operand LIKE pattern`: `%` is any text, `_` any character; a backslash undoes it."""
+    """`operand LIKE pattern`. `%` matches any text, `_` one character; backslash escapes."""
 
     operand: Operand
     pattern: str
@@ -79,13 +80,13 @@ class Not(NamedTuple):
 
 
 class And(NamedTuple):
-    """All of the conditions."""
+    """A conjunction of conditions."""
 
     conditions: tuple[Condition, ...]
 
 
 class Or(NamedTuple):
-    """Any of the conditions."""
+    """A disjunction of conditions."""
 
     conditions: tuple[Condition, ...]
 
@@ -94,13 +95,13 @@ Condition = Compare | In | Like | IsNull | Not | And | Or | Column | Literal
 
 
 def parse_filter(text: str) -> Condition:
-    """Read a filter.
+    """Parse a filter.
 
     Raises:
-        FilterError: it is none; the message shows the place and what was expected there.
+        FilterError: The filter is malformed. The message gives the position and what was expected.
     """
     if len(text) > FILTER_CHARACTERS_MAX:
-        raise FilterError(f"a filter has at most {FILTER_CHARACTERS_MAX} characters")
+        raise FilterError(f"a filter can have at most {FILTER_CHARACTERS_MAX} characters")
     reader = _Reader(text)
     condition = reader.either()
     if reader.kind != "end":
@@ -109,7 +110,7 @@ def parse_filter(text: str) -> Condition:
 
 
 def columns_of(condition: Condition) -> set[str]:
-    """Return the names of all columns that a condition looks at."""
+    """Return the names of all columns that a condition references."""
     found: set[str] = set()
     open_parts: list[object] = [condition]
     while open_parts:
@@ -121,7 +122,7 @@ def columns_of(condition: Condition) -> set[str]:
     return found
 
 
-# ---------------------------------------------------------------------- words
+# Tokeniser
 
 _TOKEN = re.compile(
     r"""\s*(?:
@@ -142,7 +143,7 @@ _CONSTANTS: dict[str, Value] = {"true": True, "false": False, "null": None}
 
 
 def _tokens(text: str) -> Iterator[tuple[str, str, int]]:
-    """Yield (kind, text, place) of each word; keywords and signs are their own kind."""
+    """Yield `(kind, text, position)` per token. Keywords and symbols are their own kind."""
     place = 0
     while True:
         found = _TOKEN.match(text, place)
@@ -151,8 +152,9 @@ def _tokens(text: str) -> Iterator[tuple[str, str, int]]:
             quote = text[start : start + 1]
             if quote and quote in "'\"" and text[start : start + 2] != '""':
                 raise FilterError(
-                    f"the quote at character {start + 1} of the filter has no end:"
-                    f" {text[start : start + 30]}. Within quotes a {quote} is written twice"
+                    f"the quote at character {start + 1} of the filter is not closed: "
+                    f"{text[start : start + 30]}; to include a {quote} inside quotes, write it "
+                    "twice"
                 )
             _fail(text, start, "a column, a value, a comparison or a parenthesis")
         kind, word = found.lastgroup, found[found.lastgroup]
@@ -169,15 +171,15 @@ def _fail(text: str, place: int, wanted: str) -> NoReturn:
     raise FilterError(f"at character {place + 1} of the filter, {there}: expected {wanted}")
 
 
-# ---------------------------------------------------------------------- sentences
+# Parser
 
 
 class _Reader:
-    """A parser by recursive descent: one method for each level of precedence."""
+    """A recursive descent parser with one method per precedence level."""
 
     def __init__(self, text: str) -> None:
         self._filter = text
-        # All of them first: a quote without an end explains what looks wrong before it.
+        # Tokenise everything first, because an unclosed quote can explain an earlier syntax error.
         self._tokens = iter(list(_tokens(text)))
         self._depth = 0
         self.kind, self._word, self._place = next(self._tokens)
@@ -186,10 +188,10 @@ class _Reader:
         _fail(self._filter, self._place, wanted)
 
     def either(self) -> Condition:
-        """Conditions with OR between them."""
+        """Parse conditions separated by OR."""
         self._depth += 1
         if self._depth > _DEPTH_MAX:
-            self.fail(f"at most {_DEPTH_MAX} parentheses and NOTs within each other")
+            self.fail(f"at most {_DEPTH_MAX} levels of nested parentheses and NOTs")
         conditions = [self._all()]
         while self._take("or"):
             conditions.append(self._all())
@@ -231,7 +233,7 @@ class _Reader:
         return operand
 
     def _range_of(self, operand: Operand) -> Condition:
-        """What follows IN, LIKE and BETWEEN."""
+        """Parse the rest of an IN, LIKE or BETWEEN condition."""
         keyword = self._next().lower()
         if keyword == "between":
             lower = self._operand()
@@ -253,9 +255,9 @@ class _Reader:
             return Column(self._next())
         if self.kind == "quoted":
             return Column(_unquoted(self._next()))
-        return Literal(self._value("a column, a number, true, false, or a text in single quotes"))
+        return Literal(self._value("a column, a number, true, false, or a string in single quotes"))
 
-    def _value(self, wanted: str = "a number, true, false, or a text in single quotes") -> Value:
+    def _value(self, wanted: str = "a number, true, false, or a string in single quotes") -> Value:
         if self.kind == "text":
             return _unquoted(self._next())
         if self.kind == "number" and len(self._word) <= _NUMBER_CHARACTERS_MAX:
@@ -287,9 +289,9 @@ def _unquoted(word: str) -> str:
 
 
 def pinned_texts(condition: Condition) -> dict[str, str]:
-    """Return columns that must have one text for the condition to be true, with these texts.
+    """Return the columns that the condition requires to equal one string, with the strings.
 
-    Whoever keeps rows apart by such a column needs to look at one part of them only.
+    A caller whose rows are partitioned by such a column needs to read only one partition.
     """
     match condition:
         case And(conditions):

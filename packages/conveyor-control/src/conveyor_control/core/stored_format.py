@@ -1,9 +1,9 @@
-"""What a release says of stored objects that only a later one can read."""
+"""The error for stored objects that only a later release can read."""
 
 from __future__ import annotations
 
 
-class NewerRelease(ValueError):  # noqa: N818 - who wrote it
+class NewerRelease(ValueError):  # noqa: N818 - named after the cause
     """A stored object has a format that this release does not know."""
 
     def __init__(self) -> None:

@@ -1,1 +1,1 @@
-"""Generated protobuf modules of the cluster's own calls; regenerate with `nox -s proto`."""
+"""Generated protobuf modules for cluster RPCs. Regenerate them with `nox -s proto`."""

@@ -1,1 +1,1 @@
-"""Gossip as a pure machine: messages and moments go in, messages come out."""
+"""The gossip protocol as a pure state machine: messages and time in, messages out."""

@@ -1,11 +1,11 @@
-"""Phi-accrual failure detection: how long a silence is, measured by what is usual for that node.
+"""Phi-accrual failure detection, which judges a silence by a node's usual intervals.
 
-Theory: Hayashibara et al., *The φ accrual failure detector*, SRDS 2004. The times between two signs
-of life are taken as normally distributed; phi is how many digits the probability has that one more
-silence gets as long as this one. A threshold for phi is a number of standard deviations, which is
-worked out once, so that watching a thousand nodes costs one comparison each.
+See Hayashibara et al., *The φ accrual failure detector*, SRDS 2004. Heartbeat intervals are
+modelled as normally distributed, and phi is the negative decimal logarithm of the probability of a
+silence at least as long as the current one. The phi threshold is converted once to a number of
+standard deviations, so that checking a node costs one comparison.
 
-This module is pure.
+This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ WINDOW = 32
 
 
 def deviations(phi: float) -> float:
-    """Return how many standard deviations beyond the mean a silence has at a certain phi."""
-    low, high = 0.0, 37.0  # beyond that, the probability is less than a float can say
+    """Convert a phi threshold to a number of standard deviations above the mean."""
+    low, high = 0.0, 37.0  # Beyond 37, the probability underflows a float.
     while high - low > 1e-6:
         middle = (low + high) / 2
         if -math.log10(math.erfc(middle / math.sqrt(2)) / 2) < phi:
@@ -29,27 +29,29 @@ def deviations(phi: float) -> float:
 
 
 class ArrivalTimes:
-    """The last intervals between a node's signs of life, in seconds.
+    """The recent intervals between a node's heartbeats, in seconds.
 
-    They come a thousand times a second in a large cluster, and are looked at when one is late.
+    A large cluster adds thousands of intervals per second, so statistics are computed only when a
+    heartbeat is late.
     """
 
     __slots__ = ("_expected", "_intervals")
 
     def __init__(self, expected: float) -> None:
-        """Begin with one interval of the expected length."""
+        """Start with one interval of the expected length."""
         self._expected = expected
         self._intervals = deque([expected], maxlen=WINDOW)
 
     def add(self, interval: float) -> None:
-        """Remember an interval; one that was an outage says nothing of what is usual."""
+        """Record an interval, unless it is so long that it must have been an outage."""
         if interval <= 10 * self._expected:
             self._intervals.append(interval)
 
     def silence_max(self, deviations: float) -> float:
-        """Return the silence from which a node is suspected.
+        """Return the length of silence after which the node is suspected.
 
-        The deviation counts as one expected interval at least: a very regular node may be late.
+        The standard deviation is at least one expected interval, so that a very regular node may
+        still be late.
         """
         count = len(self._intervals)
         mean = sum(self._intervals) / count

@@ -1,23 +1,21 @@
-"""`Gossip`: one node's part in the gossip of a cluster, as a machine without input and output.
+"""One node's gossip state machine, without I/O.
 
-What for: every node learns what every other one says of itself, and who still lives, without
-anybody in the middle. Now and then a node opens an exchange with another one (`opening`); each
-message that comes in (`receive`) is answered by those that it returns. What is new is also passed
-on at once (`news`), so that a change is everywhere long before the next regular exchange.
+Every node learns every other node's keys and liveness without a coordinator. A node periodically
+starts an exchange with another (`opening`), and `receive` returns the replies to each incoming
+message. Recent changes are also pushed immediately (`news`), so they spread long before the next
+regular exchange.
 
-Rules kept:
+Invariants:
 
-* The newest generation of a node counts. Older ones are forgotten with all their keys, and who
-  speaks of one is told. A node that hears of a newer or further self than it is, because its clock
-  went back or its memory was lost, takes a generation above that one.
-* A node lives as long as its heartbeat goes up. One that somebody has only heard of is not alive
-  yet, or the dead would seem to live for a while wherever they are new.
-* Who has not been heard for half of the time after which it is forgotten is not spoken of any more.
-  So nobody learns from others what it has just forgotten.
-* A node that was stopped for a while does not take the others for dead: only time in which it
-  listened is silence.
-
-This module is pure.
+- Only the newest generation of a node counts. Older generations are discarded with all their keys,
+  and a peer that sends one is corrected. If a node learns of a newer state of itself, because its
+  clock went back or it lost its memory, it moves to a higher generation.
+- A node is alive while its heartbeat increases. A node that is known only from hearsay is not yet
+  alive; otherwise dead nodes would briefly appear alive to every newcomer.
+- A node that has been silent for half of `forget_seconds` is no longer gossiped about, so a peer
+  cannot relearn a node that it has just forgotten.
+- A node that was suspended does not conclude that the others failed. Only the time during which it
+  was listening counts as silence.
 """
 
 from __future__ import annotations
@@ -58,8 +56,9 @@ from conveyor_control.members import NodeId, NodeInfo, NodeState
 
 T = TypeVar("T")
 _ANOTHER_SELF = (
-    "others know a newer life of node {}, which now takes a new number: its clock went back, or"
-    " another process runs with this id; if this is told again and again, give each its own"
+    "other nodes know a newer generation of node {}, which now moves to a higher one: its clock "
+    "went back, or another process uses this ID; if this message repeats, give each process its "
+    "own ID"
 )
 NODES_MAX = 4_096
 KEYS_MAX = 256
@@ -73,39 +72,39 @@ _STATE = struct.Struct(">QQII")
 
 
 class GossipSettings(NamedTuple):
-    """Times in seconds. All nodes of a cluster should have the same."""
+    """The timing of gossip, in seconds. All nodes of a cluster should use the same values."""
 
     interval: float = 1.0
-    """Between two exchanges that a node opens, and between its heartbeats."""
+    """The interval between a node's heartbeats, and between the exchanges that it starts."""
     phi: float = 8.0
-    """How sure one must be that a node is dead: 8 is wrong once in 10**8 silences."""
+    """The failure detector's threshold. At 8, one in 10**8 silences is a false suspicion."""
     forget_seconds: float = 900.0
-    """How long a silent node is remembered."""
+    """How long a silent node is retained before it is forgotten."""
     tombstone_seconds: float = 300.0
-    """How long it is remembered that a key was deleted."""
+    """How long the tombstone of a deleted key is retained."""
 
 
 DEFAULT_SETTINGS = GossipSettings()
 
 
 def next_generation(after: int, life: int) -> int:
-    """Return a generation above `after`, unique to a life that is told by 20 random bits.
+    """Return a generation above `after` that ends in the 20 random bits of `life`.
 
-    Two lives may have heard of the same last one; they must not both take its successor.
+    Two processes may know the same previous generation, and must not pick the same successor.
     """
     return (((after >> _LIFE_BITS) + 1) << _LIFE_BITS) | (life & ((1 << _LIFE_BITS) - 1))
 
 
 def generation_at(wall_ms: int) -> int:
-    """Return the lowest generation that begins at a moment of the wall clock.
+    """Return the lowest generation for a wall-clock time.
 
-    A clock that is centuries ahead is taken for the last moment that leaves room for later lives.
+    A clock that is centuries ahead is clamped, to leave room for later generations.
     """
     return min(max(wall_ms, 0), _WALL_MS_MAX) << _LIFE_BITS
 
 
 class KnownNode:
-    """A node as another one knows it."""
+    """The local view of one node."""
 
     __slots__ = (
         "arrivals", "generation", "gossip_address", "heard_at", "heartbeat", "info", "info_text",
@@ -119,7 +118,7 @@ class KnownNode:
         self.values = NodeValues()
         self.arrivals = ArrivalTimes(interval)
         self.heard_at = now
-        self.moved = False  # whether its heartbeat has ever gone up since it is known
+        self.moved = False  # Whether its heartbeat has increased since it became known.
         self.live = False
         self.spoken_of = True
         self.info: NodeInfo | None = None
@@ -128,13 +127,13 @@ class KnownNode:
 
     @property
     def progress(self) -> Progress:
-        """How far it is known."""
+        """How up to date this view is."""
         values = self.values
         return Progress(self.node_id, self.generation, self.heartbeat, values.version, values.floor)
 
 
 class Gossip:
-    """What one node knows of a cluster. Times are seconds of any clock that only goes forward."""
+    """One node's view of a cluster. All times are in seconds of a monotonic clock."""
 
     def __init__(
         self,
@@ -146,14 +145,17 @@ class Gossip:
         packet_bytes: int = 1_350,
         refuse: Callable[[str, str], None] = lambda kind, text: None,
     ) -> None:
-        """Begin a life as `generation`, above that of the last one as far as it is known.
+        """Start as `generation`, which should be above this node's previous generation.
 
-        Messages have at most `packet_bytes`. `refuse(kind, text)` is told of what breaks a bound.
+        Messages have at most `packet_bytes`. `refuse(kind, text)` is called when input exceeds a
+        limit.
         """
         if not 0 < node_id <= ID_MAX:
-            raise ValueError(f"a node's id is from 1 to 2**64 - 1, not {node_id}")
+            raise ValueError(f"a node ID must be from 1 to 2**64 - 1, not {node_id}")
         if packet_bytes < PACKET_BYTES_MIN:
-            raise ValueError(f"a message needs up to {PACKET_BYTES_MIN} bytes")
+            raise ValueError(
+                f"packet_bytes must leave at least {PACKET_BYTES_MIN} bytes for a message"
+            )
         self.settings = settings
         self.me = KnownNode(node_id, generation, now, settings.interval)
         self.me.live = self.me.moved = True
@@ -164,42 +166,45 @@ class Gossip:
         self._refuse = refuse
         self._ticked_at = now
         self._deleted: deque[tuple[float, int]] = deque()
-        self._claimed = 0  # the newest generation of this node that others have met, if not ours
-        self._news: dict[int, int] = {}  # node → the version from which on it is news
+        self._claimed = 0  # The newest conflicting generation of this node that others report.
+        # For each node, the version after which changes are unsent.
+        self._news: dict[int, int] = {}
         self._turn = 0
         self._ids: list[int] | None = None
         self._ranges: dict[tuple[int, int], tuple[list[KnownNode], int]] = {}
 
-    # ------------------------------------------------------------------ what this node says
+    # This node's own values
 
     def announce(self, info: NodeInfo, gossip_address: str) -> None:
-        """Tell who this node is and how it lives.
+        """Publish this node's membership information.
 
         Raises:
-            ValueError: that is more than a value can hold.
+            ValueError: The information exceeds the size limit of a value.
         """
         text = to_text(info, gossip_address)
         self._write(INFO_KEY, text)
         self._read_info(self.me)
 
     def write(self, key: str, value: str | None) -> None:
-        """Write a key of this node, or delete it.
+        """Set one of this node's keys, or delete it with None.
 
         Raises:
-            ValueError: it is no key, or too large, or one too many.
+            ValueError: The key is invalid, the value is too large, or the node has too many keys.
         """
         if key == INFO_KEY:
-            raise ValueError(f"{key} is what the node says of itself; announce it")
+            raise ValueError(
+                f"{key} is reserved for the node's membership information; use announce"
+            )
         self._write(key, value)
 
     def _write(self, key: str, value: str | None) -> None:
         values = self.me.values
         if not 0 < len(key.encode()) <= KEY_BYTES_MAX:
-            raise ValueError(f"a key has 1 to {KEY_BYTES_MAX} bytes, not {key!r:.60}")
+            raise ValueError(f"a key must have 1 to {KEY_BYTES_MAX} bytes, not {key!r:.60}")
         if value is not None and len(value.encode()) > VALUE_BYTES_MAX:
             raise ValueError(
-                f"the value of {key} has {len(value.encode())} bytes; gossip carries"
-                f" {VALUE_BYTES_MAX}. Keep the data in a ControlStore, and its name here"
+                f"the value of {key} has {len(value.encode())} bytes, but the gossip limit is "
+                f"{VALUE_BYTES_MAX}; keep the data in a ControlStore and only its name here"
             )
         if values.get(key) == value:
             return
@@ -209,7 +214,9 @@ class Gossip:
         if key not in values.entries and len(values.entries) >= KEYS_MAX:
             values.forget_deleted(values.version)
             if len(values.entries) >= KEYS_MAX:
-                raise ValueError(f"a node has at most {KEYS_MAX} keys; delete one before {key!r}")
+                raise ValueError(
+                    f"a node can have at most {KEYS_MAX} keys; delete one before adding {key!r}"
+                )
         self._news.setdefault(self.me.node_id, values.version)
         values.write(key, value)
         if value is None:
@@ -217,7 +224,7 @@ class Gossip:
         self._changed()
 
     def _renew(self, above: int) -> None:
-        """Begin a new generation with the keys of this one."""
+        """Start a new generation that inherits the current keys."""
         me = self.me
         old, me.values = me.values, NodeValues()
         me.generation = next_generation(above, me.generation)
@@ -229,10 +236,10 @@ class Gossip:
         self._news[me.node_id] = 0
         self._changed()
 
-    # ------------------------------------------------------------------ time
+    # Timers
 
     def tick(self, now: float) -> None:
-        """Let time pass: call it once in each interval, before `opening`."""
+        """Advance the timers. Call this once per interval, before `opening`."""
         settings, me = self.settings, self.me
         stopped = now - self._ticked_at - settings.interval
         if stopped > 2 * settings.interval:
@@ -259,7 +266,7 @@ class Gossip:
             self._changed()
 
     def _judge(self, node: KnownNode, silence: float) -> None:
-        """Suspect a silent node, stop speaking of it, and forget it."""
+        """Suspect a silent node, then stop gossiping about it, and finally forget it."""
         settings = self.settings
         if node.live and silence > node.arrivals.silence_max(self._deviations):
             node.live = False
@@ -269,27 +276,28 @@ class Gossip:
             self.members_changed = True
             self._changed()
             return
-        # What was never seen alive is passed on only while it is new.
+        # A node that was never seen alive is gossiped about only briefly.
         limit = settings.forget_seconds / 2 if node.moved else 10 * settings.interval
         if node.spoken_of and silence > limit:
             node.spoken_of = False
             self._changed()
 
-    # ------------------------------------------------------------------ messages
+    # Messages
 
     def opening(self) -> list[Message]:
-        """Return what begins an exchange; the same messages serve for several nodes.
+        """Return the messages that start an exchange. They can be sent to several nodes.
 
-        A young node introduces itself: in a large cluster it would take long to be asked.
+        A newly started node includes its own values, because in a large cluster it would wait a
+        long time to be asked for them.
         """
         young = [(self.me, 0)] if self.me.heartbeat <= INTRODUCTIONS else []
         ranges = self._ranges_of(0, ID_MAX, RANGE_NODES_MAX)
         return [*self._deltas(young), *self._summaries(ranges, answer=True)]
 
     def news(self) -> Message | None:
-        """Return what has changed since the last call, as far as one packet holds it.
+        """Return the changes since the last call that fit in one packet, or None.
 
-        The rest is left to the regular exchanges.
+        The regular exchanges spread the rest.
         """
         news, self._news = self._news, {}
         wanted = [(self.nodes[who], since) for who, since in news.items() if who in self.nodes]
@@ -297,11 +305,11 @@ class Gossip:
 
     @property
     def has_news(self) -> bool:
-        """Whether something is to be passed on."""
+        """Whether there are changes to push."""
         return bool(self._news)
 
     def receive(self, message: Message, now: float) -> list[Message]:
-        """Take a message in, and return the answers to its sender, a few at most."""
+        """Process a message, and return up to `ANSWERS_MAX` replies for its sender."""
         if isinstance(message, Summary):
             answers = self._on_summary(message, now)
         elif isinstance(message, Digest):
@@ -339,7 +347,7 @@ class Gossip:
         for theirs in digest.known:
             node = self.nodes.get(theirs.node_id)
             if node is None:
-                if theirs.generation:  # or both would ask each other for ever
+                if theirs.generation:  # Otherwise both sides would ask each other forever.
                     wanted.append(Progress(theirs.node_id))
                 continue
             mine = node.progress
@@ -352,7 +360,7 @@ class Gossip:
             elif (since := missing_since(theirs, mine)) is not None:
                 lacking.append((node, since))
             elif digest.answer and theirs.heartbeat < mine.heartbeat:
-                wanted.append(mine)  # so that the other one learns the heartbeat
+                wanted.append(mine)  # Tell the peer the newer heartbeat.
         if digest.answer:
             listed = {progress.node_id for progress in digest.known}
             nodes, _ = self._range(digest.first, digest.last)
@@ -375,17 +383,20 @@ class Gossip:
             yield Digest(0, ID_MAX, outdated[:DIGEST_NODES_MAX], answer=False)
 
     def _take(self, node: KnownNode | None, update: Update, now: float) -> None:
-        """Take in what another node has written."""
+        """Apply an update of another node's values."""
         if node is None or node.generation < update.generation:
             if update.since:
                 return
             if node is None and len(self.nodes) >= NODES_MAX:
-                self._refuse("too many nodes", f"{update.node_id} is one more than {NODES_MAX}")
+                self._refuse(
+                    "too many nodes",
+                    f"ignoring node {update.node_id}: the limit is {NODES_MAX} nodes",
+                )
                 return
             node = self._replace(node, update, now)
         values = node.values
         if len(values.entries) > KEYS_MAX:
-            self._refuse("too many keys", f"node {update.node_id} has more than {KEYS_MAX}")
+            self._refuse("too many keys", f"node {update.node_id} has more than {KEYS_MAX} keys")
             return
         known = values.version
         if values.apply(update):
@@ -396,7 +407,7 @@ class Gossip:
             self._beat(node, update.heartbeat, now)
 
     def _replace(self, old: KnownNode | None, update: Update, now: float) -> KnownNode:
-        """Begin to know a node, or its new generation, which is a sign of life."""
+        """Add a node, or replace it with a new generation, which counts as a heartbeat."""
         node = KnownNode(update.node_id, update.generation, now, self.settings.interval)
         node.heartbeat = update.heartbeat
         node.live = node.moved = old is not None
@@ -407,7 +418,7 @@ class Gossip:
         return node
 
     def _claims(self, theirs: Progress) -> bool:
-        """Tell whether others know a self of this node that is not, or not yet, what it is."""
+        """Return whether a peer reports a state of this node that is ahead of the real one."""
         mine = self.me.progress
         if theirs.generation < mine.generation:
             return False
@@ -432,10 +443,10 @@ class Gossip:
             node.spoken_of = True
             self._changed()
 
-    # ------------------------------------------------------------------ who lives
+    # Liveness
 
     def members(self) -> list[NodeInfo]:
-        """Return the other nodes that have been seen alive, by id, as they live now."""
+        """Return the other nodes that were ever seen alive, by ID, with their current state."""
         self.members_changed = False
         return [
             node.info
@@ -446,11 +457,11 @@ class Gossip:
         ]
 
     def living(self) -> Iterator[KnownNode]:
-        """Yield the nodes that are believed to live, this one included."""
+        """Yield the nodes that are believed to be alive, including this one."""
         return (node for node in self.nodes.values() if node.live and not _has_left(node))
 
     def silent(self) -> Iterator[KnownNode]:
-        """Yield the nodes that are not heard although they have not left."""
+        """Yield the nodes that are silent but have not left."""
         return (node for node in self.nodes.values() if not node.live and not _has_left(node))
 
     def _read_info(self, node: KnownNode) -> None:
@@ -460,15 +471,15 @@ class Gossip:
         node.info_text = text
         read = from_text(node.node_id, text)
         if read is None:
-            self._refuse("unreadable node", f"{node.node_id} says of itself {text!r:.100}")
+            self._refuse("unreadable node", f"node {node.node_id} published {text!r:.100}")
             return
         node.info, node.gossip_address = read
         self.members_changed = True
 
-    # ------------------------------------------------------------------ ranges and packets
+    # Ranges and packets
 
     def _changed(self) -> None:
-        """Forget what was computed from nodes and versions."""
+        """Invalidate the caches that depend on nodes and versions."""
         self._ids = None
         self._ranges.clear()
 
@@ -478,7 +489,7 @@ class Gossip:
         return self._ids
 
     def _range(self, first: int, last: int) -> tuple[list[KnownNode], int]:
-        """Return the nodes of a range that this node speaks of, and their fingerprint."""
+        """Return the gossiped nodes in an ID range, and their fingerprint."""
         found = self._ranges.get((first, last))
         if found is None:
             ids = self._spoken_of()
@@ -496,14 +507,14 @@ class Gossip:
         return found
 
     def _ranges_of(self, first: int, last: int, nodes_max: int) -> list[tuple[int, int]]:
-        """Divide a range so that no part has more nodes than that."""
+        """Split an ID range into parts of at most `nodes_max` nodes."""
         ids = self._spoken_of()
         ends = ids[bisect_left(ids, first) : bisect_right(ids, last)][nodes_max::nodes_max]
         starts = [first, *ends]
         return list(zip(starts, [*(end - 1 for end in ends), last], strict=True))
 
     def _summaries(self, ranges: Iterable[tuple[int, int]], *, answer: bool) -> Iterator[Summary]:
-        """Put ranges into as few packets as hold them."""
+        """Pack ranges into as few summaries as possible."""
         packed: list[IdRange] = []
         room = self._room
         for first, last in ranges:
@@ -518,7 +529,7 @@ class Gossip:
             yield Summary(packed, answer)
 
     def _deltas(self, wanted: Iterable[tuple[KnownNode, int]]) -> Iterator[Delta]:
-        """Put what is known of nodes, each from a version on, into packets."""
+        """Pack each node's values after the given version into deltas."""
         updates: list[Update] = []
         room = self._room
         for node, since in wanted:
@@ -537,7 +548,7 @@ class Gossip:
             yield Delta(updates)
 
     def _in_turn(self, things: list[T]) -> list[T]:
-        """Begin somewhere else each time, as not all may be sent."""
+        """Rotate a list by a different offset each time, since its tail may not be sent."""
         if len(things) < 2:
             return things
         self._turn += 1

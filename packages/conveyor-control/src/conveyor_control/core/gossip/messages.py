@@ -1,12 +1,12 @@
-"""What nodes tell each other, and its bytes. Every message fits into one packet.
+"""Gossip messages and their binary encoding. Every message fits in one packet.
 
-Two nodes first compare *summaries*: the nodes in a range of ids, one fingerprint of how far they
-are known, and their heartbeats. If the fingerprints are equal, which is the rule, the heartbeats
-are all that was to be said: four bytes a node. If not, a *digest* of that range says how far each
-is known, and *deltas* bring what is missing. A range is complete in its packet, so a lost packet
-costs only what it held, however many nodes there are.
+Two nodes first compare *summaries*, which cover a range of node IDs with one fingerprint of the
+known versions and each node's heartbeat. Usually the fingerprints are equal, and the exchange costs
+only four bytes per node. Otherwise a *digest* lists the known version of each node in the range,
+and *deltas* carry the missing values. A range never spans packets, so a lost packet affects only
+its own contents, however large the cluster is.
 
-This module is pure.
+This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ RANGE_HEAD_BYTES = _RANGE.size
 MESSAGE_HEAD_BYTES = 1
 
 
-class BadMessage(ValueError):  # noqa: N818 - what it is
-    """Bytes that are no message."""
+class BadMessage(ValueError):  # noqa: N818 - named after the input
+    """The bytes are not a valid message."""
 
 
 class IdRange(NamedTuple):
-    """The nodes from `first` to `last`, their fingerprint, and the heartbeat of each, by id."""
+    """The nodes with IDs from `first` to `last`: their fingerprint and heartbeats, by ID."""
 
     first: int
     last: int
@@ -56,17 +56,18 @@ class IdRange(NamedTuple):
 
 
 class Summary(NamedTuple):
-    """Ranges to compare; `answer` asks for what the other one knows better."""
+    """Ranges to compare. With `answer`, the receiver replies with anything newer."""
 
     ranges: Sequence[IdRange]
     answer: bool
 
 
 class Digest(NamedTuple):
-    """How far the sender knows nodes.
+    """The versions of nodes that the sender knows.
 
-    With `answer`, it lists all from `first` to `last` that it speaks of, and asks for a digest of
-    those that it knows better than the receiver. Without, it only asks for what it lacks.
+    With `answer`, it lists all gossiped nodes from `first` to `last`, and asks the receiver for a
+    digest of those for which the sender is ahead. Without it, it only requests what the sender
+    lacks.
     """
 
     first: int
@@ -76,7 +77,7 @@ class Digest(NamedTuple):
 
 
 class Delta(NamedTuple):
-    """What the receiver lacks."""
+    """The updates that the receiver lacks."""
 
     updates: Sequence[Update]
 
@@ -85,7 +86,7 @@ Message: TypeAlias = Summary | Digest | Delta
 
 
 def encode(message: Message) -> bytes:
-    """Return the bytes of a message."""
+    """Encode a message."""
     if isinstance(message, Delta):
         return b"".join((bytes([_DELTA]), *map(_update_bytes, message.updates)))
     flag = _ANSWER * message.answer
@@ -102,10 +103,10 @@ def encode(message: Message) -> bytes:
 
 
 def decode(data: bytes) -> Message:
-    """Return the message.
+    """Decode a message.
 
     Raises:
-        BadMessage: it is cut, or says what no node says.
+        BadMessage: The message is truncated or invalid.
     """
     if not data:
         raise BadMessage("it is empty")
@@ -118,8 +119,8 @@ def decode(data: bytes) -> Message:
         if kind == _DELTA:
             return Delta(list(_updates(data)))
     except (struct.error, UnicodeDecodeError) as error:
-        raise BadMessage(f"it is cut or damaged ({error})") from error
-    raise BadMessage(f"no message has the kind {kind}")
+        raise BadMessage(f"it is truncated or damaged ({error})") from error
+    raise BadMessage(f"unknown message kind {kind}")
 
 
 def _ranges(data: bytes) -> Iterator[IdRange]:
@@ -137,7 +138,7 @@ def _digest(data: bytes, answer: bool) -> Digest:
     first, last, count = _DIGEST_HEAD.unpack_from(data, 1)
     body = memoryview(data)[1 + _DIGEST_HEAD.size :]
     if len(body) != count * _PROGRESS.size:
-        raise BadMessage("it does not have as many nodes as it says")
+        raise BadMessage("its length does not match its node count")
     known = [Progress(*each) for each in _PROGRESS.iter_unpack(body)]
     for progress in known:
         _check_node(progress.node_id, progress.generation)
@@ -169,7 +170,7 @@ def _updates(data: bytes) -> Iterator[Update]:
         versions = [update.since, *(entry.version for entry in entries)]
         rising = all(low < high for low, high in pairwise(versions))
         if not rising or versions[-1] > update.up_to:
-            raise BadMessage("the versions of an update do not rise")
+            raise BadMessage("the versions of an update are not increasing")
         yield update
 
 
@@ -181,11 +182,11 @@ def _entry(data: bytes, at: int) -> tuple[Entry, int]:
     if name_size > KEY_BYTES_MAX or end - value_at > VALUE_BYTES_MAX:
         raise BadMessage(f"a key of {name_size} bytes with a value of {size} bytes is too large")
     if end > len(data):
-        raise BadMessage("it is cut in a value")
+        raise BadMessage("it is truncated within a value")
     value = None if size == _DELETED else data[value_at:end].decode()
     return Entry(data[at:value_at].decode(), value, version), end
 
 
 def _check_node(node_id: int, generation: int) -> None:
     if not node_id or generation > GENERATION_MAX:
-        raise BadMessage(f"no node has the id {node_id} and the generation {generation}")
+        raise BadMessage(f"invalid node ID {node_id} or generation {generation}")

@@ -1,6 +1,6 @@
-"""How a node presents itself: one key, so that nobody ever sees half of a change.
+"""Encode a node's membership information in one key, so that it changes atomically.
 
-This module is pure.
+This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _STATES = {str(state): state for state in NodeState}
 
 
 def to_text(info: NodeInfo, gossip_address: str) -> str:
-    """Return the value of `INFO_KEY`; what is empty is left out."""
+    """Return the value of `INFO_KEY`, omitting empty fields."""
     fields = {
         "gossip": gossip_address,
         "state": str(info.state),
@@ -29,11 +29,11 @@ def to_text(info: NodeInfo, gossip_address: str) -> str:
     return json.dumps(present, separators=(",", ":"), ensure_ascii=False)
 
 
-@lru_cache(4_096)  # several nodes of one process hear the same
+@lru_cache(4_096)  # Nodes in the same process parse the same values.
 def from_text(node_id: int, text: str) -> tuple[NodeInfo, str] | None:
-    """Return what a node says of itself and where it gossips; None if it is not to be read.
+    """Parse a node's information and gossip address, or return None if they are invalid.
 
-    A state that a newer release may have is read as joining: such a node is given no work.
+    An unknown state from a newer release is read as `JOINING`, so the node is assigned no work.
     """
     try:
         fields = json.loads(text)

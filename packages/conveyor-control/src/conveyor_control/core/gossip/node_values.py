@@ -1,20 +1,20 @@
-"""What one node says of itself: its keys and values, as far as somebody knows them.
+"""The replicated keys and values of one node.
 
-Theory: van Renesse et al., *Efficient reconciliation and flow control for anti-entropy protocols*,
-LADIS 2008 (scuttlebutt). Only the node itself writes, and each write has the next version. Who
-knows everything up to a version needs only what came after it, oldest first: so whatever fits into
-a packet leaves no gap. While it catches up, it may see the new value of one key beside the old one
-of another; what has to change together belongs into one key.
+See van Renesse et al., *Efficient reconciliation and flow control for anti-entropy protocols*,
+LADIS 2008 (Scuttlebutt). Only the node itself writes, and each write gets the next version. A
+replica that is complete up to a version needs only the later writes, oldest first, so a partial
+transfer leaves no gap. While a replica catches up, it may see the new value of one key with the old
+value of another. Values that must change together belong in one key.
 
-A deleted key stays as a tombstone until its owner forgets it. From then on, all tombstones up to
-the *floor* are gone, everywhere. Two rules keep old values from coming back:
+A deleted key remains as a tombstone until its owner discards it. All tombstones up to the *floor*
+are then discarded everywhere. Two rules prevent deleted values from reappearing:
 
-1. Who had not seen everything up to the floor may hold keys that nobody remembers as deleted. It
-   drops all that it has, and begins anew.
-2. While it is on its way up to the floor, it learns only from those who know that floor: others may
-   still have the keys, and later nobody could tell it of their end.
+1. A replica that had not reached the floor may hold keys whose tombstones are gone. It drops all
+its values and starts from scratch.
+2. Until it reaches the floor, it accepts updates only from peers that know that floor. Other peers
+may still have the deleted keys, and no tombstone would remove them later.
 
-This module is pure.
+This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ VERSION_MAX = 2**32 - 1
 
 
 class Progress(NamedTuple):
-    """How far somebody knows a node. Nothing is known at generation 0."""
+    """How up to date a replica of a node is. Generation 0 means that nothing is known."""
 
     node_id: int
     generation: int = 0
@@ -38,7 +38,7 @@ class Progress(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """One key; `value` is None if it is deleted."""
+    """One key with its version. A `value` of None is a tombstone."""
 
     key: str
     value: str | None
@@ -46,7 +46,7 @@ class Entry(NamedTuple):
 
 
 class Update(NamedTuple):
-    """What a node wrote after the version `since`, up to the version `up_to`."""
+    """A node's writes after version `since`, up to and including version `up_to`."""
 
     node_id: int
     generation: int
@@ -67,7 +67,7 @@ def entry_bytes(entry: Entry) -> int:
 
 
 def missing_since(have: Progress, other: Progress) -> int | None:
-    """Return from which version on `have` needs what `other` knows; None if it needs nothing."""
+    """Return the version after which `have` needs data from `other`, or None."""
     if have.generation != other.generation:
         return 0 if have.generation < other.generation else None
     if have.version < other.floor and have.floor < other.floor:
@@ -78,7 +78,7 @@ def missing_since(have: Progress, other: Progress) -> int | None:
 
 
 class NodeValues:
-    """The keys of one generation of a node, in the order of their versions."""
+    """The keys of one generation of a node, in version order."""
 
     __slots__ = ("entries", "floor", "version")
 
@@ -88,22 +88,22 @@ class NodeValues:
         self.entries: dict[str, Entry] = {}
 
     def get(self, key: str) -> str | None:
-        """Return a value, or None."""
+        """Return the value of a key, or None."""
         entry = self.entries.get(key)
         return None if entry is None else entry.value
 
     def write(self, key: str, value: str | None) -> None:
-        """Write or delete a key, as the owner."""
+        """Set or delete a key. Only the owner calls this."""
         self.version += 1
         self._put(Entry(key, value, self.version))
 
     def forget_deleted(self, up_to: int) -> None:
-        """Forget tombstones, as the owner: those up to that version, everywhere."""
-        self.version += 1  # so that others ask for the news
+        """Discard the tombstones up to a version, on all replicas. Only the owner calls this."""
+        self.version += 1  # A new version makes peers fetch the new floor.
         self._raise_floor(up_to)
 
     def since(self, version: int, room: int) -> tuple[int, list[Entry]]:
-        """Return what was written after a version, oldest first, and up to where that is all."""
+        """Return the last version covered, and the writes after `version` that fit in `room`."""
         later: list[Entry] = []
         for entry in reversed(self.entries.values()):
             if entry.version <= version:
@@ -117,16 +117,16 @@ class NodeValues:
         return self.version, later
 
     def apply(self, update: Update) -> bool:
-        """Take in an update of the same generation; return whether that changed anything."""
+        """Apply an update of the same generation, and return whether anything changed."""
         if self.version < update.floor and self.floor < update.floor:
             if update.since:
                 return False
             self.entries.clear()
             self.version = 0
         elif self.version < self.floor and update.floor < self.floor:
-            return False  # it may hold what was deleted, and nobody could tell
+            return False  # It may contain deleted keys whose tombstones are gone.
         elif not update.since <= self.version < update.up_to:
-            return False  # there is a gap, or nothing new
+            return False  # There is a gap, or nothing is new.
         for entry in update.entries:
             if entry.version > self.version:
                 self._put(entry)

@@ -1,14 +1,13 @@
-"""How a message becomes a packet: whose it is, and the proof that it is.
+"""The packet envelope, which identifies the cluster and authenticates a message.
 
-What is promised: with a cluster key, a packet is taken only if its bytes were made by somebody who
-has the key, for a cluster of this name. It can be read on the way: nothing here is secret. It can
-also be sent again by somebody who recorded it. That does no harm to what is known, because old
-versions, heartbeats and generations are never taken for newer ones; at worst, a node that has just
-started believes for a while in a dead one, or answers a few packets to a false address.
+With a cluster key, a packet is accepted only if a holder of the key created it for a cluster of
+this name. Packets are not encrypted, and they can be replayed. A replay cannot corrupt the state,
+because old versions, heartbeats and generations are never mistaken for newer ones. At worst, a
+newly started node briefly considers a dead node alive, or sends a few replies to a forged address.
 
-Without a key the proof is a checksum, which finds damage and nothing else.
+Without a key, the MAC is only a checksum that detects corruption.
 
-This module is pure.
+This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -26,8 +25,8 @@ OVERHEAD_BYTES = _HEAD_BYTES + _PROOF_BYTES
 KEY_BYTES_MIN = 16
 
 
-class ForeignPacket(Exception):  # noqa: N818 - what it is
-    """A packet that is not for us; `kind` is a few words, the message says more."""
+class ForeignPacket(Exception):  # noqa: N818 - named after the input
+    """A packet was rejected. `kind` is a short category, and the message has the details."""
 
     def __init__(self, kind: str, text: str) -> None:
         super().__init__(text)
@@ -35,16 +34,16 @@ class ForeignPacket(Exception):  # noqa: N818 - what it is
 
 
 class Envelope:
-    """Seals and opens the packets of one cluster."""
+    """Signs and verifies the packets of one cluster."""
 
     def __init__(self, cluster: str, keys: Sequence[bytes] = ()) -> None:
-        """Seal with the first key, and open with any: so keys are changed without a pause.
+        """Sign with the first key and verify with any, which allows key rotation.
 
         Raises:
-            ValueError: a key is too short to be one.
+            ValueError: A key is too short.
         """
         if any(len(key) < KEY_BYTES_MIN for key in keys):
-            raise ValueError(f"a cluster key has at least {KEY_BYTES_MIN} random bytes")
+            raise ValueError(f"a cluster key must have at least {KEY_BYTES_MIN} random bytes")
         self._cluster = cluster
         tag = blake2b(cluster.encode(), digest_size=_TAG_BYTES).digest()
         self._head = _MAGIC + bytes([_VERSION]) + tag
@@ -54,29 +53,31 @@ class Envelope:
         ]
 
     def seal(self, message: bytes) -> bytes:
-        """Return the packet for a message."""
+        """Wrap a message in a signed packet."""
         body = self._head + message
         return body + self._proof(0, body)
 
     def open(self, packet: bytes) -> bytes:
-        """Return the message in a packet.
+        """Verify a packet and return its message.
 
         Raises:
-            ForeignPacket: it is not of this cluster, or not whole.
+            ForeignPacket: The packet belongs to another cluster or is damaged.
         """
         if len(packet) < OVERHEAD_BYTES or not packet.startswith(_MAGIC):
-            raise ForeignPacket("foreign packet", f"{len(packet)} bytes that are no gossip")
+            raise ForeignPacket(
+                "foreign packet", f"{len(packet)} bytes that are not a gossip packet"
+            )
         version = packet[len(_MAGIC)]
         if version != _VERSION:
-            text = f"it has format {version}, and this release reads {_VERSION}"
+            text = f"it has format {version}, but this release supports only {_VERSION}"
             raise ForeignPacket("other release", text)
         if not packet.startswith(self._head):
             raise ForeignPacket(
-                "other cluster", f"it is for another cluster than {self._cluster!r}"
+                "other cluster", f"it belongs to a cluster other than {self._cluster!r}"
             )
         body, proof = packet[:-_PROOF_BYTES], packet[-_PROOF_BYTES:]
         if not any(compare_digest(self._proof(at, body), proof) for at in range(len(self._begun))):
-            raise ForeignPacket("unproven packet", "it was damaged, or made with another key")
+            raise ForeignPacket("unproven packet", "it is damaged or was signed with another key")
         return body[_HEAD_BYTES:]
 
     def _proof(self, key: int, body: bytes) -> bytes:
