@@ -74,7 +74,9 @@ async def test_a_new_cluster_goes_on_where_the_lost_one_was(tmp_path: Path) -> N
 
             def refused() -> bool:
                 log = old.cluster.processes["router-1"].tail(200)
-                return log.count("another cluster goes on") == 2  # the state, and the documents
+                return (
+                    log.count("another cluster or a newer leader is writing") == 2
+                )  # the state, and the documents
 
             await wait_until(refused, "the old cluster to be refused", timeout_seconds=30)
             await old.conveyor("backup", str(kept), expect=1)

@@ -192,7 +192,7 @@ async def test_an_authority_that_was_stolen_is_dropped_at_once(cluster: Cluster)
     cluster.type("one", f"until {started}; do sleep 0.2; done; conveyor login --data-dir data")
     assert cluster.type("one", THREE_ROUTERS) == ["2"]
     refused = " ".join(cluster.type("six", "conveyor --timeout 2 get pipelines"))
-    assert "cannot be reached" in refused
+    assert "cannot connect to router" in refused
     assert cluster.read("six", "certificate")[0].not_valid_after_utc.timestamp() > time.time()
     cluster.type("one", "conveyor token create --sidecar --uses 2")
     for place in SIDECARS:
@@ -279,7 +279,7 @@ async def test_an_authority_that_has_expired_is_replaced(cluster: Cluster) -> No
     clock.shift(3_660 * DAY_S)
     cluster.type("one", ROUTER.format(n=1, join="") + "; wait $ROUTER")
     (said,) = cluster.type("one", "tail -n 1 router.log")
-    assert "the authority has expired" in said
+    assert "the certificate authority expired" in said
     assert "conveyor authority FOLDER" in said
     cluster.type("one", "conveyor authority ../new")
     cluster.start_routers(
@@ -304,7 +304,7 @@ async def test_an_authority_that_was_taken_out_too_early_is_put_back(cluster: Cl
         new = files.format("new/ca.pem", "new/ca-key.pem")
         cluster.type(place, new + ROUTER.format(n=number, join=""))
         cluster.type(place, "until cmp -s {data/identity/authority,../new/ca}-key.pem; do :; done")
-    await cluster.logs("four", "compare its authorities")
+    await cluster.logs("four", "both sides trust the same CA")
     cluster.switch_off(*ROUTERS)
     for number, place in enumerate(ROUTERS, 1):
         both = files.format("old-new.pem", "old.key")

@@ -93,7 +93,7 @@ def test_a_pass_of_an_rsa_key_cannot_be_changed(tmp_path: Path) -> None:
     credentials = Credentials(mount(tmp_path, Issuer().files(ANN, "CRLF")), "conveyor")
     said = make_pass(credentials).partition(".")[0]
     signature = make_pass(credentials, life_s=60).partition(".")[2]
-    with pytest.raises(ValueError, match="not signed by whom it names"):
+    with pytest.raises(ValueError, match="has an invalid signature"):
         bearer_of(f"{said}.{signature}", credentials)
 
 
@@ -152,7 +152,7 @@ async def test_a_cluster_outlives_its_first_files(streams: str, tmp_path: Path) 
             mount(tmp_path / place / "tls", files | {"key.pem": first[place]["key.pem"]})
         await asyncio.sleep(3)
         assert machines.type("six", "conveyor status | grep -c follower") == ["2"]
-        assert "is not that of" in (tmp_path / "one/log").read_text()
+        assert "does not match the certificate" in (tmp_path / "one/log").read_text()
         for place, files in second.items():
             mount(tmp_path / place / "tls", files)
         await asyncio.sleep(expired_at - time.time())

@@ -148,7 +148,7 @@ async def test_a_caller_with_too_many_streams_is_told_to_wait(
             again = await ended([first_event(at / len(refused)) for at in range(len(refused))])
         for one in again:
             assert isinstance(one, BusyError)
-            assert f"operator ann-{count} has 100 streams under way at this router" in one.message
+            assert f"operator ann-{count} has 100 streams in flight on this router" in one.message
             assert isinstance(one.__cause__, grpc.aio.AioRpcError)
             assert one.__cause__.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
 
@@ -211,8 +211,8 @@ async def test_what_would_be_much_work_is_refused_before_it_is_done(
             (APPLY, document * 2_000_000, *too_many),
             (f"{SIDECARS}/Heartbeat", stage * 2_000_000, *too_many),
             (f"{SIDECARS}/RegisterSidecar", labels.SerializeToString(), *too_many),
-            (APPLY, b"\x0b" * 1_000, InvalidRequestError, "cannot be read"),
-            (APPLY, b"\xff" * 100, InvalidRequestError, "cannot be read"),
+            (APPLY, b"\x0b" * 1_000, InvalidRequestError, "cannot parse the request"),
+            (APPLY, b"\xff" * 100, InvalidRequestError, "cannot parse the request"),
         ):
             with pytest.raises(kind, match=words) as refusal:
                 await channel.call_any(
@@ -247,7 +247,7 @@ async def test_a_quick_script_waits_and_comes_through(tmp_path: Path) -> None:
         hasty = RouterAdminClient(channel, timeout_s=1.2)
         said = await ended([hasty.list("Pipeline") for _ in range(60)])
         refused = [str(one) for one in said if isinstance(one, BusyError)]
-        assert "operator ann sends more than 20 requests a second" in refused[0]
+        assert "operator ann exceeds 20 requests per second" in refused[0]
 
 
 async def test_a_sidecar_with_a_thousand_stages_meets_no_limit(router: SecuredRouter) -> None:

@@ -124,7 +124,7 @@ def test_a_cluster_secures_itself(machines: Machines, tmp_path: Path) -> None:
         assert plain not in seen
 
     stranger = "env HOME=/nonexistent conveyor -e 10.0.0.1:50051 --timeout 2 get pipelines 2>&1"
-    assert "cannot be reached" in " ".join(machines.type("five", stranger))
+    assert "cannot connect to router" in " ".join(machines.type("five", stranger))
     members = "conveyor raft members -e 10.0.0.1:50052 --identity data/identity | grep -c voter"
     assert machines.type("one", members) == ["3"]
 
@@ -175,7 +175,7 @@ def test_the_readme_makes_a_secured_cluster_of_five_namespaces(
     members = "conveyor raft members -e 10.0.0.1:50052 --identity data/identity | grep -c voter"
     assert machines.type("one", members) == ["3"]
     stranger = "conveyor -e 10.0.0.1:50051 --timeout 2 get pipelines 2>&1"
-    assert "cannot be reached" in " ".join(machines.type("four", stranger))
+    assert "cannot connect to router" in " ".join(machines.type("four", stranger))
     scanned = json.loads("".join(machines.type("one", "conveyor scan dead_letters -o json")))
     assert (scanned["rows"], scanned["missing"]) == ([], [])
 

@@ -33,7 +33,7 @@ from typing import Any, NamedTuple
 
 from consensus.rows import row
 
-from conveyor_grpc.gc_tuning import collect_garbage_seldom
+from conveyor_grpc.gc_tuning import tune_garbage_collector
 from conveyor_raft.router import (
     Moment,
     PartitionOwner,
@@ -313,7 +313,7 @@ def placing(sizes: Sequence[int] = (1_000, 10_000), cost: Cost = TIME) -> Rows:
 
 def run(size: int = 1_000, cost: Cost = TIME) -> Rows:
     """Return the rows of all, for so many pipelines and what a cluster has beside them."""
-    collect_garbage_seldom()
+    tune_garbage_collector()
     return [
         *following((size // 10, size), cost),
         *waiting((size, 10 * size), cost),

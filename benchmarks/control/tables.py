@@ -35,7 +35,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from consensus import rows
 
-from conveyor_grpc.gc_tuning import collect_garbage_seldom
+from conveyor_grpc.gc_tuning import tune_garbage_collector
 from conveyor_grpc.wire import sidecar_pb2
 from conveyor_raft.router import RouterCommand, ServiceOffer, ServiceType
 from conveyor_registry import Observations, model, plan
@@ -275,7 +275,7 @@ def _pipeline(name: str, **spec: Any) -> RouterCommand:
 
 def run(sidecars: int = 1_000) -> list[dict[str, Any]]:
     """Measure with a tenth of the sidecars and with all, in turns; return the rows."""
-    collect_garbage_seldom()
+    tune_garbage_collector()
     few: list[dict[str, Cost]] = []
     many: list[dict[str, Cost]] = []
     for _ in range(RUNS):

@@ -31,7 +31,7 @@ def test_a_dry_run_changes_nothing(run, data, deployed: Path) -> None:
         (("flights",), 2, "Missing option '--to'"),
         (("flights", "--to", "0xyz"), 2, "is not hexadecimal"),
         (("flights", "--to", str(2**63)), 2, "above the highest offset"),
-        (("flights", "--to", "x"), 1, "say which: 1, 2"),
+        (("flights", "--to", "x"), 1, "choose one of: 1, 2"),
         (("flights", "--to", "5", "--partition", "1"), 1, "has no stable offsets"),
         (("flights", "--to", "b.csv", "--partition", "1"), 1, 'give j["b.csv"] if it uses'),
         (("flights", "--to", "base64:x", "--partition", "1"), 2, "is not base64"),

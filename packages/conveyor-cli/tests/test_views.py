@@ -119,7 +119,7 @@ def test_colour_is_for_terminals(run: Run, deployed: Path) -> None:
 def test_nobody_at_the_endpoint(run: Run) -> None:
     """Exit code 4, the address, and what to do."""
     result = run("--timeout", "1", "-e", "127.0.0.1:1", "get", "pipelines", code=4)
-    assert "127.0.0.1:1 cannot be reached" in result.stderr
+    assert "cannot connect to router 127.0.0.1:1" in result.stderr
     assert "next: " in result.stderr
     assert result.stdout == ""
 

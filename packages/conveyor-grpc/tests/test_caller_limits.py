@@ -33,10 +33,10 @@ def test_who_was_quiet_may_hurry_and_is_then_held_to_the_average() -> None:
     def ask(count: int) -> None:
         for _ in range(count):
             limits.take(POD, share, streaming=False)
-            share.under_way[False] -= 1
+            share.in_flight[False] -= 1
 
     ask(REQUESTS_PER_SECOND * BURST_S)
-    with pytest.raises(BusyError, match="sidecar pod-1 of namespace shop sends more than 200"):
+    with pytest.raises(BusyError, match="sidecar pod-1 of namespace shop exceeds 200"):
         ask(1)
     clock.now_s += 1
     ask(REQUESTS_PER_SECOND)
@@ -49,7 +49,7 @@ def test_calls_and_streams_are_counted_apart_and_for_each_caller() -> None:
     for streaming, kind in ((False, "calls"), (True, "streams")):
         for _ in range(AT_ONCE):
             limits.take(POD, limits.share(POD), streaming)
-        with pytest.raises(BusyError, match=f"has 100 {kind} under way"):
+        with pytest.raises(BusyError, match=f"has 100 {kind} in flight"):
             limits.take(POD, limits.share(POD), streaming)
     limits.take(TOKEN, limits.share(TOKEN), streaming=False)
 
@@ -63,16 +63,16 @@ def test_a_thousand_sidecars_join_at_once_with_one_token() -> None:
 def test_all_who_come_as_pods_leave_room_for_those_who_have_joined() -> None:
     """From however many machines; when their calls have ended, others may join."""
     limits = CallerLimits(now=Clock())
-    under_way = []
-    with pytest.raises(BusyError, match="pods that join, which count as one, have 1024 calls"):
+    in_flight = []
+    with pytest.raises(BusyError, match="joining pods, which count as one caller, have 1024 calls"):
         for number in range(2 * NEWCOMERS_AT_ONCE):
             machine = f"ipv4:10.0.0.{number // 50}"
             share = limits.share(machine)
             share.within = limits.pods
             limits.take(machine, share, streaming=False)
-            under_way.append(share)
-    assert len(under_way) == NEWCOMERS_AT_ONCE
+            in_flight.append(share)
+    assert len(in_flight) == NEWCOMERS_AT_ONCE
     limits.take(POD, limits.share(POD), streaming=False)
-    for share in under_way:
+    for share in in_flight:
         share.end(streaming=False)
-    assert not limits.pods.under_way[False]
+    assert not limits.pods.in_flight[False]

@@ -114,7 +114,7 @@ async def test_what_speaks_grpc_and_is_no_router_is_skipped(serve: Any, found: A
     async with LeaderChannel([address, server.address]) as channel:
         assert await channel.call(get, REQUEST) == found
     async with LeaderChannel([address]) as channel:
-        with pytest.raises(errors.UnreachableError, match="is no Conveyor router"):
+        with pytest.raises(errors.UnreachableError, match="not a Conveyor router"):
             await channel.call(get, REQUEST, timeout_s=0.3)
     await stranger.stop(None)
 

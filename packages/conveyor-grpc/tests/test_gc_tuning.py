@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from conveyor_grpc import gc_tuning as garbage
-from conveyor_grpc.gc_tuning import collect_by_the_clock
+from conveyor_grpc.gc_tuning import collect_periodically
 
 
 class Ring:
@@ -24,7 +24,7 @@ async def gone(longest_s: float, *, old: bool) -> bool:
     if old:
         gc.collect()  # it has survived all looks so far
     known = weakref.ref(ring)
-    looking = asyncio.create_task(collect_by_the_clock(each_s=0.01, longest_s=longest_s))
+    looking = asyncio.create_task(collect_periodically(each_s=0.01, longest_s=longest_s))
     await asyncio.sleep(0.05)  # the first look may take too long
     del ring
     for _ in range(50):
@@ -66,13 +66,13 @@ def test_a_look_that_is_slow_once_is_not_the_last_at_all_objects(
         return 0.05 if works and generations else 0.0
 
     async def look() -> None:
-        looking = asyncio.create_task(collect_by_the_clock(each_s=0))
+        looking = asyncio.create_task(collect_periodically(each_s=0))
         while len(generations) < len(wanted):
             await asyncio.sleep(0)
         looking.cancel()
 
     with monkeypatch.context() as patched:
-        patched.setattr(garbage, "SHORT_LOOKS", 2)
+        patched.setattr(garbage, "YOUNG_COLLECTIONS", 2)
         patched.setattr(gc, "collect", collect)
         patched.setattr(garbage, "time", SimpleNamespace(thread_time=cpu_time))
         asyncio.run(look())

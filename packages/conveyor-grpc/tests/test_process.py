@@ -129,7 +129,7 @@ async def test_a_reload_ends_nothing(log: io.StringIO, monkeypatch: pytest.Monke
     async with process.stop_signals() as stopping:
         os.kill(os.getpid(), signal.SIGHUP)
         async with asyncio.timeout(5):
-            while "changed settings count from the next start" not in log.getvalue():
+            while "changed settings take effect at the next start" not in log.getvalue():
                 await asyncio.sleep(0.01)
         assert not stopping.is_set()
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from conveyor_grpc.errors import InvalidRequestError, TooLargeError
-from conveyor_grpc.request_sizes import FIELDS_MAX, UNSUSPICIOUS_BYTES, bounded_parser
+from conveyor_grpc.request_sizes import FIELDS_MAX, UNCHECKED_BYTES_MAX, bounded_parser
 from conveyor_grpc.wire.admin_pb2 import ApplyRequest
 from conveyor_grpc.wire.dead_letters_pb2 import LetterSelection
 from conveyor_grpc.wire.sidecar_pb2 import RegisterSidecarRequest, SidecarHeartbeatRequest
@@ -42,10 +42,10 @@ def test_a_source_with_as_many_partitions_as_there_may_be_is_read() -> None:
 @pytest.mark.parametrize("data", [b"\xff" * 10, b"\x0a\x7f", b"\x0b" * 200])
 def test_what_is_no_message_is_said_to_be_none(data: bytes) -> None:
     """Cut off, of another form, or with groups in groups in groups."""
-    with pytest.raises(InvalidRequestError, match="cannot be read"):
+    with pytest.raises(InvalidRequestError, match="cannot parse the request"):
         parse_apply(data)
-    large = ApplyRequest(documents=[bytes(UNSUSPICIOUS_BYTES)]).SerializeToString()
-    with pytest.raises(InvalidRequestError, match="cannot be read"):
+    large = ApplyRequest(documents=[bytes(UNCHECKED_BYTES_MAX)]).SerializeToString()
+    with pytest.raises(InvalidRequestError, match="cannot parse the request"):
         parse_apply(large + data)
 
 

@@ -139,7 +139,7 @@ def test_a_sampler_may_leave_everything_out_and_an_address_alone_means_tls() -> 
     variables = {"OTEL_EXPORTER_OTLP_ENDPOINT": "127.0.0.1:1", "OTEL_TRACES_SAMPLER": "always_off"}
     told, log = run(variables)
     assert told == "True True"
-    assert "write http://127.0.0.1:1 for plaintext" in log
+    assert "use http://127.0.0.1:1 for plaintext" in log
     assert len(log.splitlines()) == 1
 
 
@@ -148,7 +148,7 @@ def test_what_opentelemetry_refuses_is_said_and_stops_nothing() -> None:
     """Whoever has set it for all processes of a company has not meant to stop this one."""
     told, log = run({"OTEL_TRACES_EXPORTER": "jaeger"})
     assert told == "False True"
-    assert "no traces are sent" in log
+    assert "tracing is disabled" in log
     assert "'jaeger' not found" in log
 
 

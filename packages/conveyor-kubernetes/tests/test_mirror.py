@@ -98,7 +98,7 @@ class World:
 
 @pytest_asyncio.fixture
 async def world(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
-    monkeypatch.setattr("conveyor_kubernetes.mirror.BREATH_S", 0.02)
+    monkeypatch.setattr("conveyor_kubernetes.mirror.ROUND_PAUSE_S", 0.02)
     monkeypatch.setattr("conveyor_kubernetes.mirror.ROUND_S", 0.5)
     monkeypatch.setattr("conveyor_kubernetes.mirror.RETRY_S", 0.1)
     monkeypatch.setattr("conveyor_kubernetes.pipeline_objects.PAUSE_S", 0.05)
@@ -148,8 +148,8 @@ async def test_what_is_refused_says_why(world: World) -> None:
     assert "spec.edges[1].to" in refused["reason"]
     await world.status(lambda one: one["phase"] == "Pending")
     world.change("flights", source="numbers", sink="print", delivery="exactly-once")
-    status = await world.status(lambda one: "the change is refused" in one["reason"])
-    assert status["reason"].startswith("version 1 goes on")
+    status = await world.status(lambda one: "the change was rejected" in one["reason"])
+    assert status["reason"].startswith("the change was rejected, so version 1 stays in effect")
     assert (status["phase"], status["version"]) == ("Pending", 1)
     assert (await world.routers_have()).keys() == {"default/flights"}
 
@@ -209,7 +209,7 @@ async def test_a_pipeline_that_was_applied_by_hand_is_not_taken(world: World) ->
         await world.start()
         world.api.create("pipelines", pipeline())
         status = await world.status(lambda one: one["phase"] == "Refused")
-        assert "applied by hand" in status["reason"]
+        assert "not managed by the controller" in status["reason"]
         world.api.delete("pipelines", "flights")
         await world.until(lambda: world.api.get("pipelines", "flights") is None)
         world.api.create("pipelines", pipeline())

@@ -1,7 +1,7 @@
 """What a router tells of its settings."""
 
 from conveyor_config import RouterSettings
-from conveyor_router.reported_settings import told_settings
+from conveyor_router.reported_settings import reported_settings
 
 
 def test_what_should_be_alike_is_told_and_no_secret() -> None:
@@ -10,7 +10,7 @@ def test_what_should_be_alike_is_told_and_no_secret() -> None:
     settings = RouterSettings.model_validate(
         {"node_id": 1, "join": "hunter2", "backup": {"url": url}}
     )
-    told = told_settings(settings)
+    told = reported_settings(settings)
     assert told["backup.url"] == "s3://backups/prod"
     assert (told["registry.sidecar_lease_secs"], told["insecure"]) == ("15", "false")
     assert "node_id" not in told

@@ -65,7 +65,7 @@ class Share:
     """The requests left in the caller's token bucket."""
     at_s: float
     """When `left` was last updated."""
-    under_way: dict[bool, int] = field(default_factory=lambda: {False: 0, True: 0})
+    in_flight: dict[bool, int] = field(default_factory=lambda: {False: 0, True: 0})
     """Calls in flight, keyed by whether the response is a stream."""
     pausing: int = 0
     """Calls whose rejection is being delayed."""
@@ -77,13 +77,13 @@ class Share:
 
     def begin(self, streaming: bool) -> None:
         """Count the start of a call."""
-        self.under_way[streaming] += 1
+        self.in_flight[streaming] += 1
         if self.within is not None:
             self.within.begin(streaming)
 
     def end(self, streaming: bool) -> None:
         """Count the end of a call."""
-        self.under_way[streaming] -= 1
+        self.in_flight[streaming] -= 1
         if self.within is not None:
             self.within.end(streaming)
 
@@ -121,7 +121,7 @@ class CallerLimits:
                 self._shares = {
                     one: known
                     for one, known in self._shares.items()
-                    if known.pausing or any(known.under_way.values())
+                    if known.pausing or any(known.in_flight.values())
                 }
             share = self._shares[who] = Share(self._burst, self._now())
         return share
@@ -138,9 +138,9 @@ class CallerLimits:
         kind = "streams" if streaming else "calls"
         of_many = AT_ONCE if streaming else NEWCOMERS_AT_ONCE
         most = of_many if _joins(who) else AT_ONCE
-        if share.under_way[streaming] >= most:
+        if share.in_flight[streaming] >= most:
             problem = f"{who} has {most} {kind} in flight on this router"
-        elif share.within and share.within.under_way[streaming] >= of_many:
+        elif share.within and share.within.in_flight[streaming] >= of_many:
             problem = f"joining pods, which count as one caller, have {of_many} {kind} in flight"
         elif share.left < 1:
             problem = (

@@ -38,7 +38,7 @@ from conveyor_grpc.errors import (
     UnreachableError,
     from_rpc_error,
 )
-from conveyor_grpc.tcp_probe import knocking
+from conveyor_grpc.tcp_probe import tcp_probe
 from conveyor_grpc.watched_router import WatchedRouter
 from conveyor_sdk.process.channels import open_channel
 
@@ -142,8 +142,8 @@ class LeaderChannel:
             "grpc.http2.bdp_probe": 0,
             **({} if security is None else security.options),
         }
-        self._shakes_hands = credentials is not None or security is not None
-        if self._shakes_hands:  # gRPC also uses the minimum backoff as its connect timeout.
+        self._uses_tls = credentials is not None or security is not None
+        if self._uses_tls:  # gRPC also uses the minimum backoff as its connect timeout.
             self._options["grpc.min_reconnect_backoff_ms"] = int(HANDSHAKE_MAX_S * 1000)
 
     async def __aenter__(self) -> Self:
@@ -231,7 +231,7 @@ class LeaderChannel:
                     answer_s=answer_s,
                 )
             except ControlError as error:
-                if not isinstance(error, _PASSING) or not (error.retry_safe or repeatable):
+                if not isinstance(error, _TRANSIENT) or not (error.retry_safe or repeatable):
                     raise
                 wait_s = route.after(error)
                 if loop.time() + wait_s >= deadline:
@@ -386,8 +386,8 @@ class LeaderChannel:
         """Bring `channel` to READY, so that a failure here proves that nothing was sent."""
         if channel.get_state(try_to_connect=True) is grpc.ChannelConnectivity.READY:
             return
-        if self._shakes_hands:
-            await self._shake_hands(channel, address, timeout_s)
+        if self._uses_tls:
+            await self._await_handshake(channel, address, timeout_s)
         else:
             await _settled(channel, min(timeout_s, CONNECT_TIMEOUT_S))
         if channel.get_state() is grpc.ChannelConnectivity.READY:
@@ -402,13 +402,15 @@ class LeaderChannel:
             )
         raise UnreachableError(said)
 
-    async def _shake_hands(self, channel: grpc.aio.Channel, address: str, timeout_s: float) -> None:
+    async def _await_handshake(
+        self, channel: grpc.aio.Channel, address: str, timeout_s: float
+    ) -> None:
         """Wait for the TLS handshake, but give up early if the host is down."""
-        knock_s = min(timeout_s, UNANSWERED_S / 2)
-        if await _settled(channel, knock_s) or timeout_s <= knock_s:
+        probe_after_s = min(timeout_s, UNANSWERED_S / 2)
+        if await _settled(channel, probe_after_s) or timeout_s <= probe_after_s:
             return
-        async with knocking(address) as answers:
-            settled = await _settled(channel, min(timeout_s, UNANSWERED_S) - knock_s)
+        async with tcp_probe(address) as answers:
+            settled = await _settled(channel, min(timeout_s, UNANSWERED_S) - probe_after_s)
             answered = answers()
         if answered:
             await _settled(channel, timeout_s - UNANSWERED_S)
@@ -466,11 +468,11 @@ def _interceptors() -> Sequence[grpc.aio.ClientInterceptor] | None:
     if "opentelemetry.trace" not in sys.modules:
         return None
     from conveyor_grpc.client_tracing import (  # noqa: PLC0415
-        nobody_traces,
         trace_client_interceptors,
+        tracing_is_off,
     )
 
-    return None if nobody_traces() else trace_client_interceptors()
+    return None if tracing_is_off() else trace_client_interceptors()
 
 
 class _Route:
@@ -505,7 +507,7 @@ class _Route:
         return pause_s * random.uniform(0.5, 1.5)
 
 
-_PASSING = (
+_TRANSIENT = (
     BusyError,
     DeadlineError,
     NotLeaderError,

@@ -65,7 +65,7 @@ class _TraceStream(grpc.aio.UnaryStreamClientInterceptor):
         return await continuation(_with_trace(client_call_details), request)
 
 
-def nobody_traces() -> bool:
+def tracing_is_off() -> bool:
     """Return whether tracing is off. Unused spans would double the cost of a call."""
     return isinstance(_tracer, trace.ProxyTracer) and isinstance(
         trace.get_tracer_provider(), trace.ProxyTracerProvider

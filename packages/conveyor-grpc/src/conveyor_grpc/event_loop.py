@@ -13,7 +13,7 @@ import threading
 from collections.abc import Coroutine
 from typing import Any
 
-from conveyor_grpc.gc_tuning import collect_by_the_clock, collect_garbage_seldom
+from conveyor_grpc.gc_tuning import collect_periodically, tune_garbage_collector
 
 
 class _Loop(asyncio.SelectorEventLoop):
@@ -44,10 +44,10 @@ class _Loop(asyncio.SelectorEventLoop):
 
 def run_process(main: Coroutine[Any, Any, None]) -> None:
     """Run `main` like `asyncio.run`, with this event loop and tuned garbage collection."""
-    collect_garbage_seldom()
+    tune_garbage_collector()
 
     async def run() -> None:
-        collecting = asyncio.create_task(collect_by_the_clock())
+        collecting = asyncio.create_task(collect_periodically())
         try:
             await main
         finally:

@@ -18,11 +18,11 @@ COLLECT_AFTER = (50_000, 10, 20)
 EACH_S = 60.0
 LONGEST_S = 0.02
 """The CPU time above which a full collection counts as slow. It blocks the whole process."""
-SHORT_LOOKS = 60
+YOUNG_COLLECTIONS = 60
 """The number of young-generation collections that follow a slow full collection."""
 
 
-def collect_garbage_seldom() -> None:
+def tune_garbage_collector() -> None:
     """Configure the garbage collector for a large process.
 
     Objects that already exist, such as modules and classes, are frozen and excluded from
@@ -32,7 +32,7 @@ def collect_garbage_seldom() -> None:
     gc.set_threshold(*COLLECT_AFTER)
 
 
-async def collect_by_the_clock(each_s: float = EACH_S, longest_s: float = LONGEST_S) -> None:
+async def collect_periodically(each_s: float = EACH_S, longest_s: float = LONGEST_S) -> None:
     """Collect garbage periodically on the event loop's thread, until cancelled.
 
     Args:
@@ -45,6 +45,6 @@ async def collect_by_the_clock(each_s: float = EACH_S, longest_s: float = LONGES
         began_s = time.thread_time()
         gc.collect()
         if time.thread_time() - began_s > longest_s:
-            for _ in range(SHORT_LOOKS):
+            for _ in range(YOUNG_COLLECTIONS):
                 await asyncio.sleep(each_s)
                 gc.collect(1)

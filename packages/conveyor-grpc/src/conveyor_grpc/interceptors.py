@@ -29,7 +29,7 @@ import grpc
 from opentelemetry import propagate, trace
 from opentelemetry.trace import SpanKind, Status, StatusCode
 
-from conveyor_grpc.client_tracing import UNTRACED, nobody_traces
+from conveyor_grpc.client_tracing import UNTRACED, tracing_is_off
 from conveyor_grpc.client_tracing import (
     trace_client_interceptors as trace_client_interceptors,  # noqa: PLC0414 - offered here, too
 )
@@ -142,7 +142,7 @@ async def traced(name: str, streaming: bool, context: Context) -> AsyncIterator[
     carrier = {
         key: value for key, value in context.invocation_metadata() or () if isinstance(value, str)
     }
-    if "traceparent" not in carrier and nobody_traces():
+    if "traceparent" not in carrier and tracing_is_off():
         yield
         return
     service, _, method = name.lstrip("/").rpartition("/")

@@ -37,7 +37,7 @@ __all__ = ["Telemetry", "configure_logging", "configure_telemetry", "stop_signal
 
 LAST_LINES_S = 0.3
 """How long an immediate exit waits for the remaining log lines to be written."""
-SAME_WISH_S = 1.0
+DUPLICATE_SIGNAL_S = 1.0
 """A SIGTERM within this time of the first signal is treated as a duplicate."""
 
 
@@ -160,7 +160,7 @@ async def stop_signals(
         os._exit(128 + number)
 
     def insists(number: int) -> bool:
-        return number == signal.SIGINT or time.monotonic() - asked_at > SAME_WISH_S
+        return number == signal.SIGINT or time.monotonic() - asked_at > DUPLICATE_SIGNAL_S
 
     def on_signal(number: signal.Signals) -> None:
         nonlocal asked_at

@@ -19,7 +19,7 @@ from conveyor_grpc.errors import InvalidRequestError, TooLargeError
 
 ELEMENTS_MAX = 200_000
 """The limit over all lists of a request. A source with 10,000 partitions needs 20,000."""
-UNSUSPICIOUS_BYTES = 2 * ELEMENTS_MAX
+UNCHECKED_BYTES_MAX = 2 * ELEMENTS_MAX
 """A request of at most this size cannot exceed `ELEMENTS_MAX`."""
 FIELDS_MAX = 1 << 19
 """The limit on scanned fields of any kind. A relayed batch of 1 MiB cannot exceed it."""
@@ -42,7 +42,7 @@ def bounded_parser(parse: Callable[[bytes], Any] | None) -> Callable[[bytes], An
 
     def parsed(data: bytes) -> Any:
         try:
-            if len(data) > UNSUSPICIOUS_BYTES and isinstance(empty := parse(b""), Message):
+            if len(data) > UNCHECKED_BYTES_MAX and isinstance(empty := parse(b""), Message):
                 _Count(data).add(cast(Descriptor, empty.DESCRIPTOR), 0, len(data), _DEPTH_MAX)
             return parse(data)
         except DecodeError as error:

@@ -16,33 +16,33 @@ from typing import Any
 
 
 @asynccontextmanager
-async def knocking(address: str) -> AsyncIterator[Callable[[], bool]]:
+async def tcp_probe(address: str) -> AsyncIterator[Callable[[], bool]]:
     """Start connecting to `host:port`, and yield a function that says whether it succeeded.
 
     The function queries the kernel, so it is accurate even if the event loop has been busy.
     """
     with ExitStack() as stack:
-        knocks: list[socket.socket] = []
-        looking_up = asyncio.create_task(_knock(address, stack, knocks))
+        sockets: list[socket.socket] = []
+        looking_up = asyncio.create_task(_start_connections(address, stack, sockets))
         try:
-            yield lambda: any(map(_is_connected, knocks))
+            yield lambda: any(map(_is_connected, sockets))
         finally:
             looking_up.cancel()
             await asyncio.wait([looking_up])
 
 
-async def _knock(address: str, stack: ExitStack, knocks: list[socket.socket]) -> None:
+async def _start_connections(address: str, stack: ExitStack, sockets: list[socket.socket]) -> None:
     """Start a non-blocking connection to each address that the name resolves to."""
     with suppress(OSError):
-        for family, kind, protocol, _, place in await _places(address):
+        for family, kind, protocol, _, target in await _resolve(address):
             with suppress(OSError):
-                knock = stack.enter_context(socket.socket(family, kind, protocol))
-                knock.setblocking(False)
-                knock.connect_ex(place)
-                knocks.append(knock)
+                sock = stack.enter_context(socket.socket(family, kind, protocol))
+                sock.setblocking(False)
+                sock.connect_ex(target)
+                sockets.append(sock)
 
 
-async def _places(address: str) -> Sequence[tuple[Any, ...]]:
+async def _resolve(address: str) -> Sequence[tuple[Any, ...]]:
     """Resolve a name. A numeric address needs no resolver thread."""
     host, _, port = address.rpartition(":")
     wanted = host.strip("[]"), int(port)
@@ -53,9 +53,9 @@ async def _places(address: str) -> Sequence[tuple[Any, ...]]:
         return await asyncio.get_running_loop().getaddrinfo(*wanted, type=kind)
 
 
-def _is_connected(knock: socket.socket) -> bool:
+def _is_connected(sock: socket.socket) -> bool:
     try:
-        knock.getpeername()
+        sock.getpeername()
     except OSError:
         return False
     return True

@@ -125,7 +125,7 @@ def test_what_a_namespace_may_have_is_not_for_its_own_people() -> None:
     ):
         check_request(ANN, request)
         for who in (BOB, Principal(Role.OPERATOR, "carl", "default")):
-            with pytest.raises(DeniedError, match="allowed: operator of the whole cluster"):
+            with pytest.raises(DeniedError, match="allowed: cluster-wide operator"):
                 check_request(who, request)
 
 

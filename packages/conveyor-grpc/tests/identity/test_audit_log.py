@@ -26,7 +26,7 @@ def test_a_change_has_a_line_with_its_fields(caplog: pytest.LogCaptureFixture) -
         raise ConflictError("somebody was quicker")
     first, second = caplog.records
     assert first.message == (
-        f"operator ann, at {HERE}: apply Pipeline default/flights, a document that is none: done"
+        f"operator ann, at {HERE}: apply Pipeline default/flights, an invalid document: done"
     )
     assert (second.who, second.what, second.outcome) == (
         "operator ann",
@@ -68,7 +68,7 @@ def test_a_token_is_told_without_its_key(caplog: pytest.LogCaptureFixture) -> No
     request = identity_pb2.CreateTokenRequest(role="sidecar", public_key=b"key", uses=5)
     with audited(ANN, HERE, "CreateToken", request):
         pass
-    assert caplog.messages == [f"operator ann, at {HERE}: make a token for 5 sidecar: done"]
+    assert caplog.messages == [f"operator ann, at {HERE}: create a token for 5 sidecar: done"]
 
 
 def test_what_nobody_can_read_keeps_no_call_from_its_answer(
@@ -79,7 +79,7 @@ def test_what_nobody_can_read_keeps_no_call_from_its_answer(
     with audited(ANN, HERE, f"{ADMIN}Apply", admin_pb2.ApplyRequest(documents=[b"[" * 100_000])):
         pass
     (line,) = caplog.messages
-    assert "apply a document that is none: done" in line
+    assert "apply an invalid document: done" in line
 
 
 def test_a_quota_is_that_of_a_namespace(caplog: pytest.LogCaptureFixture) -> None:

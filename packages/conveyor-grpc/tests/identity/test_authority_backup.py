@@ -60,5 +60,5 @@ def test_a_short_passphrase_is_rejected(passphrase: str) -> None:
 
 
 def test_a_key_of_another_authority_is_not_saved() -> None:
-    with pytest.raises(ValueError, match="does not belong"):
+    with pytest.raises(ValueError, match="does not match"):
         AuthorityBackup("conveyor", AUTHORITY.pem, NEXT.key_pem)

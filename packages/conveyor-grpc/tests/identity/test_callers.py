@@ -142,7 +142,7 @@ async def test_a_router_says_for_whom_it_calls(
         with pytest.raises(DeniedError, match="reader eve may not call Seek"):
             await told(by, named.path)
     for wrong in ("", "ann", ROUTER.path, Principal(Role.SIDECAR, "a", "shop").path):
-        with pytest.raises(UnauthenticatedError, match="speaks for people alone"):
+        with pytest.raises(UnauthenticatedError, match="only on behalf of users"):
             await told(own, wrong)
 
 
@@ -159,8 +159,14 @@ ODD: dict[str, tuple[str, Callable[[AnyAuthority], dict[str, object]]]] = {
     "an authority's": ("is an authority's", lambda _: {"uris": [GOOD], "authority": True}),
     "two names": ("exactly one", lambda _: {"uris": [GOOD, GOOD + "2"]}),
     "no name": ("exactly one", lambda _: {}),
-    "not a principal's": ("names nobody", lambda _: {"uris": ["spiffe://conveyor/x/../operator"]}),
-    "another domain's": ("names nobody", lambda _: {"uris": ["spiffe://other/operator/ann"]}),
+    "not a principal's": (
+        "not a valid identity",
+        lambda _: {"uris": ["spiffe://conveyor/x/../operator"]},
+    ),
+    "another domain's": (
+        "not a valid identity",
+        lambda _: {"uris": ["spiffe://other/operator/ann"]},
+    ),
     "for clients only": (
         "must allow both",
         lambda _: {"uris": [GOOD], "purposes": [ExtendedKeyUsageOID.CLIENT_AUTH]},
@@ -387,7 +393,7 @@ async def test_files_that_cannot_be_used_leave_the_old_ones_in_force(
     own.refresh()
     assert own.newest() is before
     assert [one.message for one in caplog.records] == [
-        f"the certificate that was there stays in use: the key {own.files.key} is not that of"
+        f"keeping the current certificate: the key {own.files.key} does not match the certificate"
         f" {own.files.certificate}"
     ]
 

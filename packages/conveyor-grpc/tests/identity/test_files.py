@@ -46,7 +46,7 @@ def test_a_loose_key_is_mended_with_a_warning(
     assert Credentials(files, "conveyor").principal == ANN
     assert mode(files.key) == 0o600
     assert [one.message for one in caplog.records] == [
-        f"{files.key} was open to others (mode 664), and is its owner's alone"
+        f"{files.key} was accessible to other users (mode 664); restricted it to its owner"
     ]
 
 

@@ -33,9 +33,9 @@ def test_a_wrong_character_or_a_missing_end_is_noticed() -> None:
     """Before anybody is asked."""
     text = str(token().at(()))
     other = "A" if text[50] != "A" else "B"
-    with pytest.raises(ValueError, match="wrong character"):
+    with pytest.raises(ValueError, match="invalid checksum"):
         JoinToken.parse(text[:50] + other + text[51:])
-    with pytest.raises(ValueError, match="not whole"):
+    with pytest.raises(ValueError, match="incomplete"):
         JoinToken.parse(text[:-4])
     with pytest.raises(ValueError, match="conveyor token create"):
         JoinToken.parse("K10abc::server:secret")

@@ -44,7 +44,7 @@ def test_a_principal_and_its_uri_are_one_to_one(path: str, principal: Principal)
 )
 def test_what_has_another_form_is_nobody(uri: str) -> None:
     """Nothing is decoded, normalised or cut."""
-    with pytest.raises(ValueError, match="names nobody in the trust domain conveyor"):
+    with pytest.raises(ValueError, match="is not a valid identity in the trust domain conveyor"):
         principal_in((uri,), "conveyor")
 
 
@@ -68,7 +68,7 @@ def test_a_certificate_has_one_uri() -> None:
 )
 def test_a_name_that_no_uri_could_have_is_refused(role: Role, name: str, namespace: str) -> None:
     """When the principal is made, before anything is signed."""
-    with pytest.raises(ValueError, match="is no name of a"):
+    with pytest.raises(ValueError, match=r"is not a valid \w+ name"):
         Principal(role, name, namespace)
 
 

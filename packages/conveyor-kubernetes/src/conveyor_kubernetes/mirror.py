@@ -35,15 +35,15 @@ from conveyor_kubernetes.translation import (
     document_of,
     errors_in,
     how_to_confirm,
+    is_briefly_paused,
     is_ours,
-    rests_briefly,
     status_of,
     told,
 )
 from conveyor_registry.model import DocumentRefused
 
 ROUND_S = 10.0
-BREATH_S = 0.2
+ROUND_PAUSE_S = 0.2
 """The minimum pause between rounds, which batches bursts of changes."""
 RETRY_S = 2.0
 """The delay before retrying an object after an error from Kubernetes or the routers."""
@@ -74,7 +74,7 @@ class Mirror:
             while True:
                 self._objects.changed.clear()
                 await self._round()
-                await asyncio.sleep(BREATH_S)
+                await asyncio.sleep(ROUND_PAUSE_S)
                 try:
                     async with asyncio.timeout(RETRY_S if self._failed else ROUND_S):
                         await self._objects.changed.wait()
@@ -179,7 +179,7 @@ class Mirror:
             return told(error.problems, written)
         if there is not None and there.digest == document.digest:
             return ""
-        if there is not None and rests_briefly(there):
+        if there is not None and is_briefly_paused(there):
             return None
         allowed = allowed_resets(written)
         offer = " ".join([document.digest, *allowed])

@@ -81,7 +81,7 @@ def is_ours(resource: admin_pb2.Resource) -> bool:
     return _labels(resource).get(MARK[0]) == MARK[1]
 
 
-def rests_briefly(resource: admin_pb2.Resource) -> bool:
+def is_briefly_paused(resource: admin_pb2.Resource) -> bool:
     """Return whether a pipeline is in a pause that ends automatically, as for a checkpoint."""
     return not resource.pipeline.enabled and seconds_of(_labels(resource)) is not None
 

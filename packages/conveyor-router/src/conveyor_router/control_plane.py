@@ -33,7 +33,7 @@ from conveyor_raft.router import (
 )
 from conveyor_registry.core.quotas import Quotas
 from conveyor_registry.liveness import Liveness
-from conveyor_router.gated_log import CommonLog
+from conveyor_router.gated_log import GatedLog
 from conveyor_router.operators.checkpoint_reports import CheckpointReports
 from conveyor_router.sidecars.counters import CountersBook
 from conveyor_router.sidecars.ledger_history import AuditBook
@@ -96,14 +96,14 @@ class ControlPlane:
         self.node = node
         self.committer = committer
         self.options = options
-        self.log = CommonLog(node, options.security)
+        self.log = GatedLog(node, options.security)
         self.feed = StateFeed(node)
         self.liveness = Liveness()
         self.counters = CountersBook()
         self.audit = AuditBook()
         self.checkpoints = CheckpointReports()
         self.told_tables: dict[str, tuple[int, int]] = {}
-        self.told_settings: Mapping[str, str] = {}
+        self.reported_settings: Mapping[str, str] = {}
         """The current values of the settings that should match on all routers."""
         self.backup_s: float | None = None
         """The `time.monotonic` of this router's last state backup, if any."""
@@ -253,7 +253,7 @@ class ControlPlane:
     async def propose(self, command: RouterCommand) -> Outcome:
         """Propose a command that all routers support, and wait until it is applied.
 
-        Raises like `require_leading` and `CommonLog.propose`.
+        Raises like `require_leading` and `GatedLog.propose`.
         """
         self.require_leading()
         return await self.log.propose(command, timeout=self.options.propose_timeout_s)

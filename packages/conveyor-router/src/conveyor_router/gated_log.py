@@ -34,7 +34,7 @@ ASK_TIMEOUT_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class _Heard:
+class _MemberLevel:
     """A member's last response."""
 
     level: int
@@ -42,7 +42,7 @@ class _Heard:
     at_s: float
 
 
-class CommonLog:
+class GatedLog:
     """A `RaftPort` that checks the command level before each proposal."""
 
     def __init__(
@@ -52,7 +52,7 @@ class CommonLog:
     ) -> None:
         self._node = node
         self._security = security
-        self._heard: dict[Member, _Heard] = {}
+        self._heard: dict[Member, _MemberLevel] = {}
         self._channel: LeaderChannel | None = None
 
     @property
@@ -143,7 +143,7 @@ class CommonLog:
         with contextlib.suppress(ControlError):
             said = await admin.cluster_status(endpoint=address, brief=True)
             if (said.node_id, said.cluster_id) == (member.node_id, self._node.cluster_id):
-                self._heard[member] = _Heard(
+                self._heard[member] = _MemberLevel(
                     max(said.command_level, levels.FIRST),
                     said.version,
                     asyncio.get_running_loop().time(),

@@ -28,7 +28,7 @@ ASK_TIMEOUT_S = 2.0
 _log = logging.getLogger(__name__)
 
 
-async def seek_heard_leader(node: RouterNode, tls: TlsConfig | None) -> None:
+async def ensure_reachable_leader(node: RouterNode, tls: TlsConfig | None) -> None:
     """Request a leadership transfer whenever no leader is heard from, until cancelled.
 
     Args:

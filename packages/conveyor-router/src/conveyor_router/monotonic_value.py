@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 
-class Level:
+class MonotonicValue:
     """An integer that only increases, such as a revision, with a way to wait for the increase."""
 
     def __init__(self) -> None:

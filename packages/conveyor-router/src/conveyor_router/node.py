@@ -42,11 +42,11 @@ from conveyor_router.identity.joining import end_joining
 from conveyor_router.identity.live_tokens import LiveTokens
 from conveyor_router.identity.own_identity import OwnIdentity, is_secured, own_identity
 from conveyor_router.identity.removed_routers import refuse_removed, revoke_removed
-from conveyor_router.leader_reachability import seek_heard_leader
+from conveyor_router.leader_reachability import ensure_reachable_leader
 from conveyor_router.leadership import Duty, Leadership
 from conveyor_router.metrics import has_leader, no_leader, serve_status_pages
 from conveyor_router.operators.status import newest_events
-from conveyor_router.reported_settings import told_settings
+from conveyor_router.reported_settings import reported_settings
 
 if TYPE_CHECKING:
     from conveyor_router.dashboard.server import Dashboard
@@ -111,7 +111,7 @@ class RouterProcess:
                 options = replace(options, dashboard_address=shown_at, dashboard_url=public_url)
                 _log.info("serving the dashboard on %s", public_url or f"http://{shown_at}")
             plane = ControlPlane(node, committer, options)
-            self._live.on_change(partial(_tell_settings, plane))
+            self._live.on_change(partial(_report_settings, plane))
             add_services(self._server, plane)
             add_settings_service(self._server, self._live)
             if self._identity is not None:
@@ -232,7 +232,7 @@ class RouterProcess:
                     group.create_task(plane.log.run(), name="levels"),
                     group.create_task(self._tell_readiness(plane), name="readiness"),
                     group.create_task(
-                        seek_heard_leader(plane.node, self._raft_tls), name="unheard leader"
+                        ensure_reachable_leader(plane.node, self._raft_tls), name="unheard leader"
                     ),
                     group.create_task(plane.node.wait_stopped(), name="node"),
                 ]
@@ -294,8 +294,8 @@ async def _stop_node(node: RouterNode) -> None:
         _log.error("the node did not stop within %s s", STOP_MAX_S)
 
 
-def _tell_settings(plane: ControlPlane, settings: RouterSettings) -> None:
-    plane.told_settings = told_settings(settings)
+def _report_settings(plane: ControlPlane, settings: RouterSettings) -> None:
+    plane.reported_settings = reported_settings(settings)
 
 
 def _newest_events(plane: ControlPlane, namespace: str, count: int) -> Sequence[Event]:

@@ -13,7 +13,7 @@ _CREDENTIALS = re.compile(r"(?<=//)[^/?]*@|\?.*", re.DOTALL)
 """The parts of a URL that may contain a password."""
 
 
-def told_settings(settings: RouterSettings) -> dict[str, str]:
+def reported_settings(settings: RouterSettings) -> dict[str, str]:
     """Return the settings that should match on all routers, by key."""
     keys = [
         f"{section}.{field}"

@@ -11,7 +11,7 @@ import asyncio
 
 from conveyor_raft.node import RaftNode
 from conveyor_raft.router import Outcome, RouterCommand, RouterState
-from conveyor_router.monotonic_value import Level
+from conveyor_router.monotonic_value import MonotonicValue
 from conveyor_router.sidecars.table_feed import TableFeed
 
 
@@ -21,7 +21,7 @@ class StateFeed:
     def __init__(self, node: RaftNode[RouterCommand, Outcome, RouterState]) -> None:
         self._node = node
         self.state = RouterState()
-        self.revision = Level()
+        self.revision = MonotonicValue()
         self.tables = TableFeed()
 
     async def run(self) -> None:

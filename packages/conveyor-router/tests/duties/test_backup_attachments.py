@@ -12,7 +12,7 @@ from conveyor_grpc.identity.authority_backup import ATTACHMENT, AuthorityBackup
 from conveyor_router.duties.state_backups import backup_attachments
 from conveyor_router.identity.live_tokens import LiveTokens
 from conveyor_router.identity.own_identity import own_identity
-from conveyor_router.reported_settings import told_settings
+from conveyor_router.reported_settings import reported_settings
 
 PASSPHRASE = "correct horse battery"
 
@@ -38,4 +38,4 @@ async def test_the_authority_is_attached_only_with_a_usable_passphrase(
 
 def test_the_passphrase_is_not_among_the_settings_that_a_router_reports() -> None:
     settings = RouterSettings(node_id=1, backup={"passphrase": PASSPHRASE})
-    assert "passphrase" not in str(told_settings(settings))
+    assert "passphrase" not in str(reported_settings(settings))

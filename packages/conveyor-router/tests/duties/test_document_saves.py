@@ -84,9 +84,9 @@ async def test_a_store_that_fails_is_told_once_and_misses_nothing(
         await asyncio.sleep(1.2)
         store.writes_fail = False
         await saved(store, "one", "two", "three")
-        while "are saved again" not in caplog.text:
+        while "has recovered" not in caplog.text:
             await asyncio.sleep(0.02)
-    assert caplog.text.count("it is tried again") == 1
+    assert caplog.text.count("; retrying") == 1
 
 
 async def test_a_leader_of_the_past_is_refused_until_its_state_is_newer(
@@ -101,7 +101,7 @@ async def test_a_leader_of_the_past_is_refused_until_its_state_is_newer(
         await create(router.plane, "one")
         await asyncio.sleep(1.2)
         assert (await saved(store)).token == 1_000_000
-        assert "another cluster goes on from what is there" in caplog.text
+        assert "another cluster or a newer leader is writing" in caplog.text
         assert "older than 1000000" in caplog.text
         await router.node.propose(BeginGeneration())
         assert (await saved(store, "one")).token > 1_000_000

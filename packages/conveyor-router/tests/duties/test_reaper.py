@@ -71,7 +71,7 @@ async def test_a_mass_expiry_is_held_back_until_a_quorum_confirms(
     time.now += LEASE_MS
     with caplog.at_level(logging.WARNING):
         await reap_once(router.plane)
-    assert "held back" in caplog.text
+    assert "delaying lease expiries" in caplog.text
     assert len(router.plane.liveness.held) == 6
     records = (await router.state()).sidecars.values()
     assert {record.health for record in records} == {ServiceHealth.HEALTHY}

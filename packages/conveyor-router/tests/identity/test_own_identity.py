@@ -74,7 +74,7 @@ async def test_routers_that_begin_together_need_one_authority(tmp_path: Path) ->
 async def test_a_router_of_an_open_cluster_makes_no_authority_of_its_own(tmp_path: Path) -> None:
     """The others would make theirs, and the cluster would fall apart."""
     (tmp_path / "LOCK").touch()
-    with pytest.raises(ConfigError, match="have worked without certificates"):
+    with pytest.raises(ConfigError, match="previously ran without certificates"):
         await found(settings(tmp_path, **ELSEWHERE))
 
 
@@ -108,5 +108,5 @@ async def test_a_token_for_another_trust_domain_is_no_way_in(tmp_path: Path) -> 
     token = JoinToken.create(own.authority.certificate, "other", ("127.0.0.1:1",))
     with pytest.raises(ConfigError, match=r"set security\.trust_domain"):
         await found(settings(tmp_path / "two", join=str(token)))
-    with pytest.raises(ConfigError, match="it is no join token"):
+    with pytest.raises(ConfigError, match="not a join token"):
         await found(settings(tmp_path / "two", join="secret"))

@@ -107,7 +107,7 @@ async def test_a_service_account_that_is_named_is_an_operator(pod: Pod) -> None:
         async with LeaderChannel([pod.router], security=security) as channel:
             with pytest.raises(DeniedError):
                 await RouterAdminClient(channel).list("Pipeline")
-    with pytest.raises(UnauthenticatedError, match="Kubernetes does not know the token"):
+    with pytest.raises(UnauthenticatedError, match="Kubernetes rejected the token"):
         await pod.joined("another")
 
 
@@ -125,7 +125,9 @@ async def test_a_pod_gets_no_name_but_its_own(pod: Pod) -> None:
     """
     first, second = (sidecar_of_pod("conveyor", name) for name in ("a-pod", "a-pod-2"))
     for name in (first, f"{first}-2", "a-pod-2", sidecar_of_pod("shop", "a-pod-2")):
-        with pytest.raises(DeniedError, match=f"pod conveyor/a-pod-2, whose sidecar is {second}"):
+        with pytest.raises(
+            DeniedError, match=f"pod conveyor/a-pod-2, whose sidecar ID is {second}"
+        ):
             await pod.joined("conveyor:second", name)
     assert (await pod.joined("conveyor:second", second))[0].name == second
 

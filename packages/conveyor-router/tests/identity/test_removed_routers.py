@@ -329,5 +329,5 @@ async def test_a_router_joins_though_another_new_one_does_not_answer_yet(
     await routers.change(add=[Member(NodeId(9), *free_addresses(2))])
     async with asyncio.TaskGroup() as group:
         group.create_task(routers.join(4, token))
-        await wait_until(lambda: "waits for its certificate" in caplog.text, "it to be put off")
+        await wait_until(lambda: "waiting for a certificate" in caplog.text, "it to be put off")
         await routers.change(remove=[9])

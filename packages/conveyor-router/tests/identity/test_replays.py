@@ -136,7 +136,7 @@ async def test_nobody_takes_the_name_of_a_sidecar_that_lives(secured: IssuingRou
     assert await join(token, "a") == A
     async with secured.channel(A) as channel:
         await SidecarClient(channel).register_sidecar(registration("one"))
-    with pytest.raises(RefusedError, match=r"sidecar a .* is alive, and nobody else may have"):
+    with pytest.raises(RefusedError, match=r"sidecar a .* is already running"):
         await join(token, "a")
     async with asyncio.timeout(60):
         while True:

@@ -53,11 +53,11 @@ async def test_a_good_token_names_its_pod(api: KubernetesApi) -> None:
     [
         (None, "invalid bearer token"),
         (known(audiences=["https://kubernetes.default.svc"]), "invalid for the target audiences"),
-        (known("alice"), "'alice' is no service account"),
-        (known("system:serviceaccount:shop"), "no service account"),
-        (known(user={"extra": {}}), "belongs to no pod"),
+        (known("alice"), "'alice' is not a service account"),
+        (known("system:serviceaccount:shop"), "not a service account"),
+        (known(user={"extra": {}}), "not bound to a pod"),
     ],
-    ids=["unknown", "for others", "a person", "half a name", "no pod"],
+    ids=["unknown", "for others", "a person", "half a name", "not bound to a pod"],
 )
 async def test_a_token_that_proves_nothing_is_refused(
     api: KubernetesApi, answer: dict[str, Any] | None, reason: str
@@ -76,7 +76,7 @@ async def test_an_api_that_knows_no_audiences_has_said_nothing(
     """It takes a token for itself, which any pod could have passed on."""
     answer = {"status": {"authenticated": True, "user": known()["user"]}}
     monkeypatch.setattr(api, "_reviewed", lambda question: answer)
-    with pytest.raises(TokenRefused, match="was not made for the audience 'conveyor'"):
+    with pytest.raises(TokenRefused, match="was not issued for the audience 'conveyor'"):
         await review("good")
 
 
@@ -119,10 +119,12 @@ async def test_an_api_that_is_not_there_or_silent_is_named(
     silent = socket.create_server(("127.0.0.1", 0))
     port = silent.getsockname()[1]
     monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(port))
-    with pytest.raises(ReviewUnavailable, match=f"localhost:{port} does not answer"):
+    with pytest.raises(
+        ReviewUnavailable, match=f"cannot reach the Kubernetes API at localhost:{port}"
+    ):
         await review("good")
     silent.close()
-    with pytest.raises(ReviewUnavailable, match="does not answer"):
+    with pytest.raises(ReviewUnavailable, match="cannot reach the Kubernetes API"):
         await review("good")
 
 

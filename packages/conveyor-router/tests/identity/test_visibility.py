@@ -64,7 +64,7 @@ async def test_a_sidecar_of_another_namespace_is_out_of_reach(
             ),
         ),
     ):
-        with pytest.raises(DeniedError, match="no access to a sidecar 'bank-1'"):
+        with pytest.raises(DeniedError, match="no access to sidecar 'bank-1'"):
             await cluster.channel.call(
                 lambda one, name=method: getattr(SidecarServiceStub(one), name), request
             )
@@ -73,7 +73,7 @@ async def test_a_sidecar_of_another_namespace_is_out_of_reach(
         sidecar_pb2.WatchTableRequest(sidecar_id="bank-1"),
         silence_s=5,
     )
-    with pytest.raises(DeniedError, match="no access to a sidecar 'bank-1'"):
+    with pytest.raises(DeniedError, match="no access to sidecar 'bank-1'"):
         await anext(watching)
     record = (await cluster.leader.state()).sidecars["bank-1"]
     assert (record.namespace, record.boot_id, record.draining) == ("bank", "boot-1", False)
@@ -86,7 +86,7 @@ async def test_what_does_not_exist_is_refused_in_the_same_words(
 ) -> None:
     """But a sidecar that is new may come."""
     speak_as(BOB)
-    with pytest.raises(DeniedError, match="no access to a sidecar 'nobody'"):
+    with pytest.raises(DeniedError, match="no access to sidecar 'nobody'"):
         await cluster.sidecars.drain_sidecar("nobody", "")
     speak_as(POD)
     assert (await cluster.register("bank-1", namespace="shop")).cluster_id
@@ -100,7 +100,7 @@ async def test_services_of_another_namespace_are_not_there(cluster: Any, speak_a
     assert not await cluster.registry.deregister("ledger-1")
     with pytest.raises(NotFoundError, match="register it"):
         await cluster.registry.heartbeat("ledger-1")
-    with pytest.raises(DeniedError, match="somebody else's"):
+    with pytest.raises(DeniedError, match="registered by another sidecar"):
         await cluster.registry.register("ledger-1", SINK, "h:2")
     speak_as(None)
     (found,) = await cluster.registry.list_services()

@@ -311,7 +311,7 @@ async def test_each_reset_gives_new_storage_and_keeps_positions(flights):
         seen.add((await flights.storage())["count"])
     assert len(seen) == 2
     assert await flights.positions() == {"in": 10}
-    with pytest.raises(errors.NotFoundError, match="these do: count"):
+    with pytest.raises(errors.NotFoundError, match="stateful stages: count"):
         await flights.admin.reset_state("flights", ["mid"])
 
 

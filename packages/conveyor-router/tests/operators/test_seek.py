@@ -94,7 +94,7 @@ async def test_an_offset_is_for_sources_that_promise_stable_ones(cluster: Any) -
     for given in ({"offset": 500}, {"position": at}):
         await cluster.admin.seek("flights", partitions=["p1"], **given)
         assert await positions(cluster) == {"p1": (500, at)}
-    with pytest.raises(errors.InvalidRequestError, match="give the number of the next one"):
+    with pytest.raises(errors.InvalidRequestError, match="give the number of the next offset"):
         await cluster.admin.seek("flights", partitions=["p1"], position=b"seven")
 
 
@@ -103,7 +103,7 @@ async def test_an_offset_is_for_sources_that_promise_stable_ones(cluster: Any) -
     ("name", "given", "error", "text"),
     [
         ("fligts", {}, errors.NotFoundError, "did you mean 'default/flights'"),
-        ("flights", {"stage": "mid"}, errors.NotFoundError, "has the sources in"),
+        ("flights", {"stage": "mid"}, errors.NotFoundError, "its sources are in"),
         ("flights", {"partitions": ["p2"]}, errors.NotFoundError, "no partition 'p2'"),
         ("flights", {"position": b"x"}, errors.InvalidRequestError, "say which: p0, p1"),
         (

@@ -78,7 +78,7 @@ def test_a_time_is_judged_when_nothing_of_it_is_under_way() -> None:
     book.take(beat(sent=30, confirmed=10, unconfirmed_ms=20_000), 25_000, 0)
     doubt = told(book, 25_000)[-1]
     assert (doubt.verdict, doubt.from_ms, doubt.to_ms) == (SpanVerdict.UNVERIFIED, 5_000, 25_000)
-    assert "under way, and not confirmed yet" in doubt.reason
+    assert "in flight and not confirmed yet" in doubt.reason
     book.take(beat(sent=40, confirmed=40), 30_000, 0)
     assert told(book, 30_000) == [Span(SpanVerdict.BALANCED, 0, 30_000, 40, 40)]
 
@@ -90,12 +90,12 @@ def test_what_nobody_counted_is_unverified() -> None:
     assert told(book, 5_000 + LEASE_MS)[-1].verdict is SpanVerdict.BALANCED
     silent = told(book, 5_001 + LEASE_MS)[-1]
     assert (silent.verdict, silent.from_ms) == (SpanVerdict.UNVERIFIED, 5_000)
-    assert "nothing is heard of sidecar a" in silent.reason
+    assert "sidecar a, which sends on this edge, is not reporting" in silent.reason
     book.take(beat(boot="2", sent=3, confirmed=3), 9_000, 8_000)
     began_anew = told(book, 9_000)[1]
     assert "sidecar a began anew" in began_anew.reason
     book.take(beat(boot="2", sent=9, confirmed=3, unproven=6), 14_000, 8_000)
-    assert told(book, 14_000)[-1].reason == "the consumers gave no account of 6 records"
+    assert told(book, 14_000)[-1].reason == "the consumers did not account for 6 records"
 
 
 def test_a_sidecar_that_leaves_in_order_leaves_nothing_open() -> None:
@@ -108,10 +108,10 @@ def test_a_sidecar_that_leaves_in_order_leaves_nothing_open() -> None:
     book.leave("c", 6_000)
     book.leave("d", 6_000)
     book.keep_only(set(), {P}, 7_000)
-    unknown = "nobody knows what became of what it sent last"
+    unknown = "the outcome of the last records that it sent is unknown"
     assert [one.reason for one in told(book, 60_000)] == [
         "",
-        f"sidecar d left with records under way: {unknown}",
+        f"sidecar d left with records in flight: {unknown}",
         f"sidecar b vanished: {unknown}",
     ]
     book.keep_only(set(), set(), 7_000)

@@ -100,7 +100,7 @@ async def test_nobody_takes_the_place_of_another(follower: Any) -> None:
     assert fine.revision
     assert isinstance(errors.from_rpc_error(refused, ""), errors.FencedError)
     answer = await follower.Heartbeat(heartbeat("a", "old"))
-    assert "another start" in answer.commands[0].re_register.reason
+    assert "another boot" in answer.commands[0].re_register.reason
 
 
 @pytest.mark.asyncio

@@ -230,7 +230,7 @@ async def test_a_router_behind_the_sidecar_sends_it_elsewhere(
     stream = cluster.channel.stream_any(
         lambda channel: SidecarServiceStub(channel).WatchTable, request, silence_s=5
     )
-    with pytest.raises(errors.NotReadyError, match="already knows"):
+    with pytest.raises(errors.NotReadyError, match="already has"):
         await anext(stream)
 
 

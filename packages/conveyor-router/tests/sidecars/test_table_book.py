@@ -344,7 +344,7 @@ def test_a_difference_upon_something_else_is_refused_and_all_is_asked_for_again(
     finish(book.catch_up(world.state, set()))
     update = teller.update(book, world.state)
     assert update is not None
-    with pytest.raises(FellBehindError, match="watch again"):
+    with pytest.raises(FellBehindError, match="restart the watch"):
         held.take(update, "a")
     assert held.known == []
     update = Differences(request("a", known=held.known)).update(book, world.state)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from conveyor_grpc.wire import sidecar_pb2 as wire
-from conveyor_router.sidecars.vitals import ANSWER_BYTES_MAX, HeardVitals
+from conveyor_router.sidecars.vitals import ANSWER_BYTES_MAX, ReportedVitals
 
 DISK = wire.Vitals(disk_bytes=100, disk_free_bytes=7)
 
@@ -18,7 +18,7 @@ def heartbeat(**answer: Any) -> wire.SidecarHeartbeatRequest:
     return wire.SidecarHeartbeatRequest(sidecar_id="a", boot_id="boot-1", vitals=vitals)
 
 
-def told(heard: HeardVitals, now_ms: int = 0, wall_ms: int = 0) -> wire.Sidecar:
+def told(heard: ReportedVitals, now_ms: int = 0, wall_ms: int = 0) -> wire.Sidecar:
     sidecar = wire.Sidecar()
     heard.add_to(sidecar, now_ms, wall_ms)
     return sidecar
@@ -26,7 +26,7 @@ def told(heard: HeardVitals, now_ms: int = 0, wall_ms: int = 0) -> wire.Sidecar:
 
 def test_every_tenth_heartbeat_is_asked_whether_it_answers_or_not() -> None:
     """Of a sidecar of an earlier release nothing is said."""
-    heard = HeardVitals()
+    heard = ReportedVitals()
     asked = [now_ms for now_ms in range(1, 26) if heard.take(heartbeat(), now_ms)]
     assert asked == [1, 11, 21]
     assert told(heard) == wire.Sidecar()
@@ -34,7 +34,7 @@ def test_every_tenth_heartbeat_is_asked_whether_it_answers_or_not() -> None:
 
 def test_a_clock_is_known_however_late_the_answer_is_and_whatever_the_leaders_does() -> None:
     """It said 50 to 52 s when the steady clock said 1 s."""
-    heard = HeardVitals()
+    heard = ReportedVitals()
     question = heard.take(heartbeat(), 1_000)
     heard.take(heartbeat(question=question, asked_after_ms=50_000, asked_before_ms=52_000), 9_000)
     sidecar = told(heard, now_ms=11_000, wall_ms=61_000)
@@ -48,7 +48,7 @@ def test_a_clock_is_known_however_late_the_answer_is_and_whatever_the_leaders_do
 
 def test_an_answer_to_another_question_and_a_large_one_are_ignored() -> None:
     """The first was the former leader's."""
-    heard = HeardVitals()
+    heard = ReportedVitals()
     question = heard.take(heartbeat(), 1_000)
     heard.take(heartbeat(question=question + 1, found=DISK), 2_000)
     large = wire.Vitals(settings={"a": "x" * ANSWER_BYTES_MAX})

@@ -26,10 +26,10 @@ if TYPE_CHECKING:  # Plaintext servers should not have to import `cryptography`.
     from conveyor_grpc.identity.credentials import Caller, Credentials
 
 _caller: ContextVar[Principal | None] = ContextVar("conveyor caller", default=None)
-_IN_THE_CLEAR = [b"insecure"]
+_PLAINTEXT = [b"insecure"]
 FOR_KEY = "conveyor-for"
 """The metadata key with which a router names the user that it calls for, by URI path."""
-_PEOPLE = frozenset({Role.OPERATOR, Role.READER})
+_USERS = frozenset({Role.OPERATOR, Role.READER})
 
 
 def caller() -> Principal | None:
@@ -37,7 +37,7 @@ def caller() -> Principal | None:
     return _caller.get()
 
 
-def _who_asks(caller: Principal, context: Context) -> Principal:
+def _effective_principal(caller: Principal, context: Context) -> Principal:
     """Return the effective principal: the caller, or the user that a router calls for.
 
     Raises:
@@ -48,7 +48,7 @@ def _who_asks(caller: Principal, context: Context) -> Principal:
     for key, value in context.invocation_metadata() or ():
         if key == FOR_KEY:
             named = Principal.of_path(str(value))
-            if named is None or named.role not in _PEOPLE:
+            if named is None or named.role not in _USERS:
                 raise ValueError(
                     f"{caller} may act only on behalf of users, not {str(value)!r:.200}"
                 )
@@ -78,11 +78,11 @@ class CallerInterceptor(WrappingInterceptor):
             DeniedError: The caller may not call this method.
         """
         known = context.auth_context()
-        if self._loopback_is_open and known.get("transport_security_type") == _IN_THE_CLEAR:
+        if self._loopback_is_open and known.get("transport_security_type") == _PLAINTEXT:
             return None
         try:
             found = self._credentials.caller(known)
-            who = _who_asks(found.principal, context)
+            who = _effective_principal(found.principal, context)
         except ValueError as error:
             raise UnauthenticatedError(str(error)) from None
         check_method(who, method)

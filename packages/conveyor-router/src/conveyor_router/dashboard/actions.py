@@ -32,7 +32,7 @@ from conveyor_operations.dead_letters.sidecars import (
 from conveyor_operations.overview.figures import Data, iso_of
 from conveyor_operations.pipelines.pausing import enable
 from conveyor_operations.taps import LOOK_MAX_S, passing, stages_shown
-from conveyor_router.dashboard.delegated_client import TIMEOUT_S, Deputy
+from conveyor_router.dashboard.delegated_client import TIMEOUT_S, DelegatedClient
 from conveyor_sdk.wire.record_pb2 import Record
 
 LETTERS_TOGETHER = 25
@@ -47,7 +47,7 @@ TOGETHER_S = 0.5
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class ActionParameters:
     """The parameters of an action.
 
     Attributes:
@@ -68,7 +68,7 @@ class Asked:
     filter: str = ""
 
     @classmethod
-    def of(cls, said: object) -> Asked:
+    def of(cls, said: object) -> ActionParameters:
         """Validate a request body.
 
         Raises:
@@ -121,27 +121,29 @@ _FORMS: Mapping[str, Callable[[object], bool]] = {
 }
 
 
-async def switch(deputy: Deputy, pipeline: str, *, enabled: bool) -> Data:
+async def switch(delegate: DelegatedClient, pipeline: str, *, enabled: bool) -> Data:
     """Pause or resume a pipeline."""
     namespace, _, name = pipeline.partition("/")
-    async with deputy.admin() as client:
+    async with delegate.admin() as client:
         answer = await enable(client, namespace, name, enabled=enabled)
     return {"changed": answer.outcome != admin_pb2.APPLY_OUTCOME_UNCHANGED}
 
 
-async def read_letters(deputy: Deputy, pipeline: str, asked: Asked) -> Data:
+async def read_letters(
+    delegate: DelegatedClient, pipeline: str, parameters: ActionParameters
+) -> Data:
     """Return the dead letter counts by cause, and a page of dead letters, oldest first."""
-    wanted = asked.wanted(pipeline)
-    async with deputy.admin() as client:
+    wanted = parameters.wanted(pipeline)
+    async with delegate.admin() as client:
         there = await possible_holders(client, pipeline)
     counted: Answers[wire.ListGroupsResponse] = await ask(
         there,
-        Wanted(pipeline, asked.stage),
+        Wanted(pipeline, parameters.stage),
         lambda one, selection: one.groups(selection),
-        deputy.sidecar,
+        delegate.sidecar,
         timeout_s=TIMEOUT_S,
     )
-    start, away = asked.start, counted.away
+    start, away = parameters.start, counted.away
 
     async def read(holder: Holder) -> Mapping[str, wire.ReadLettersResponse]:
         begin = 0 if start is None else start[holder.sidecar_id]
@@ -149,7 +151,7 @@ async def read_letters(deputy: Deputy, pipeline: str, asked: Asked) -> Data:
             [holder],
             wanted,
             lambda one, chosen: one.read(chosen, from_number=begin, letters_max=LETTERS_TOGETHER),
-            deputy.sidecar,
+            delegate.sidecar,
             timeout_s=TIMEOUT_S,
         )
         away.extend(answers.away)
@@ -180,27 +182,31 @@ async def read_letters(deputy: Deputy, pipeline: str, asked: Asked) -> Data:
     }
 
 
-async def drop_letters(deputy: Deputy, pipeline: str, asked: Asked) -> Data:
+async def drop_letters(
+    delegate: DelegatedClient, pipeline: str, parameters: ActionParameters
+) -> Data:
     """Permanently delete dead letters."""
-    async with deputy.admin() as client:
+    async with delegate.admin() as client:
         there = await possible_holders(client, pipeline)
     dropped = await ask(
         there,
-        asked.wanted(pipeline),
+        parameters.wanted(pipeline),
         lambda one, selection: one.drop(selection),
-        deputy.sidecar,
+        delegate.sidecar,
         timeout_s=TIMEOUT_S,
     )
     return {"dropped": sum(dropped.given.values()), "away": _away(dropped.away)}
 
 
-async def redrive_letters(deputy: Deputy, pipeline: str, asked: Asked) -> AsyncGenerator[Data]:
+async def redrive_letters(
+    delegate: DelegatedClient, pipeline: str, parameters: ActionParameters
+) -> AsyncGenerator[Data]:
     """Redrive dead letters and yield the progress."""
-    wanted = asked.wanted(pipeline)
-    async with deputy.admin() as client:
+    wanted = parameters.wanted(pipeline)
+    async with delegate.admin() as client:
         replay = f"redrive-{secrets.token_hex(4)}"
         request = await redrive_request(client, pipeline, replay=replay)
-        async with aclosing(redrive(client, wanted, request, deputy.sidecar)) as following:
+        async with aclosing(redrive(client, wanted, request, delegate.sidecar)) as following:
             async for state in following:
                 total = state.total
                 yield {
@@ -214,20 +220,22 @@ async def redrive_letters(deputy: Deputy, pipeline: str, asked: Asked) -> AsyncG
                 }
 
 
-async def watch_records(deputy: Deputy, pipeline: str, asked: Asked) -> AsyncGenerator[Data]:
+async def watch_records(
+    delegate: DelegatedClient, pipeline: str, parameters: ActionParameters
+) -> AsyncGenerator[Data]:
     """Yield the records that pass through a stage, for a limited time."""
     namespace, _, name = pipeline.partition("/")
-    async with deputy.admin() as client:
-        stages = await stages_shown(client, namespace, name, asked.stage)
+    async with delegate.admin() as client:
+        stages = await stages_shown(client, namespace, name, parameters.stage)
         there = await possible_holders(client, pipeline)
-    request = TapRequest(pipeline=pipeline, stages=stages, filter=asked.filter)
+    request = TapRequest(pipeline=pipeline, stages=stages, filter=parameters.filter)
     trouble: dict[str, str] = {}
     places = [one.endpoint for one in there if not one.is_gone]
     began = told = time.monotonic()
     yield {"seconds": LOOK_MAX_S}
     if not places:
         raise NotReadyError(f"no sidecar is registered for {pipeline}")
-    looking = passing(places, request, deputy.sidecar, partial(_note_trouble, trouble))
+    looking = passing(places, request, delegate.sidecar, partial(_note_trouble, trouble))
     newest: deque[TappedRecord] = deque(maxlen=RECORDS_TOGETHER)
     passed = 0
     async with aclosing(looking) as following:

@@ -57,17 +57,17 @@ from conveyor_grpc.identity.credentials import Credentials
 from conveyor_grpc.identity.principals import Principal
 from conveyor_operations.overview.figures import Data
 from conveyor_router.dashboard.actions import (
-    Asked,
+    ActionParameters,
     drop_letters,
     read_letters,
     redrive_letters,
     switch,
     watch_records,
 )
-from conveyor_router.dashboard.delegated_client import Deputy
+from conveyor_router.dashboard.delegated_client import DelegatedClient
 from conveyor_router.dashboard.exposure import Exposure
 from conveyor_router.dashboard.page_data import encoded
-from conveyor_router.dashboard.page_pollers import Looks, Page
+from conveyor_router.dashboard.page_pollers import Page, PagePollers
 from conveyor_router.dashboard.shared_poller import Items
 from conveyor_router.dashboard.viewers import ACTIONS, Viewer
 
@@ -92,19 +92,19 @@ _HEADERS = {
 
 
 def application(
-    looks: Looks, credentials: Credentials | None, router: str, exposure: Exposure
+    pollers: PagePollers, credentials: Credentials | None, router: str, exposure: Exposure
 ) -> ASGIApp:
     """Return the dashboard's ASGI application.
 
     Args:
-        looks: The pollers that supply the pages' data.
+        pollers: The pollers that supply the pages' data.
         credentials: This router's credentials, or None if authentication is off.
         router: The address of this router's gRPC services.
         exposure: How browsers reach the dashboard.
     """
     viewer_of = partial(Viewer.of, credentials=credentials, refusal=exposure.anonymous_refusal)
-    events = partial(_events, looks, viewer_of)
-    act = partial(_act, looks, viewer_of, exposure, partial(Deputy, router, credentials))
+    events = partial(_events, pollers, viewer_of)
+    act = partial(_act, pollers, viewer_of, exposure, partial(DelegatedClient, router, credentials))
     routes: list[BaseRoute] = [
         Route("/", _page),
         Route("/events/{kind:str}", events),
@@ -117,7 +117,7 @@ def application(
             Route(prefix, RedirectResponse(f"{prefix}/")),
             Mount(prefix, Router(routes, redirect_slashes=False)),
         ]
-    app = Starlette(routes=routes, middleware=[Middleware(_Protected, exposure=exposure)])
+    app = Starlette(routes=routes, middleware=[Middleware(_SecurityMiddleware, exposure=exposure)])
     app.router.redirect_slashes = False  # Those redirects would bypass a proxy.
     return app
 
@@ -126,9 +126,9 @@ async def _page(request: Request) -> Response:
     return FileResponse(STATIC / "index.html")
 
 
-async def _events(looks: Looks, viewer_of: ViewerOf, request: Request) -> Response:
+async def _events(pollers: PagePollers, viewer_of: ViewerOf, request: Request) -> Response:
     """Respond with a page's event stream, or with an error."""
-    page = _asked(request.path_params)
+    page = _requested_page(request.path_params)
     if page is None:
         return JSONResponse({"error": "unknown page"}, 404)
     try:
@@ -136,14 +136,14 @@ async def _events(looks: Looks, viewer_of: ViewerOf, request: Request) -> Respon
         page = viewer.admitted(page)
     except ControlError as error:
         return _refusal(error)
-    return _stream(_changes(looks, viewer, page))
+    return _stream(_changes(pollers, viewer, page))
 
 
 async def _act(
-    looks: Looks,
+    pollers: PagePollers,
     viewer_of: ViewerOf,
     exposure: Exposure,
-    deputy_of: Callable[[Principal | None], Deputy],
+    delegate_of: Callable[[Principal | None], DelegatedClient],
     request: Request,
 ) -> Response:
     """Run an action on a pipeline on behalf of the viewer."""
@@ -157,24 +157,30 @@ async def _act(
         viewer = viewer_of(request)
         viewer.admitted(Page("pipeline", path["namespace"], path["name"]))
         viewer.check(action)
-        asked = Asked.of(await _body(request))
-        deputy = deputy_of(viewer.principal)
+        parameters = ActionParameters.of(await _body(request))
+        delegate = delegate_of(viewer.principal)
         client = request.client
         address = "" if client is None else f"{client.host}:{client.port}"
         noted = partial(recorded, viewer.name, address, f"dashboard {action}", action)
         match action:
             case "pause" | "resume":
                 with noted(f"Pipeline {pipeline}"):
-                    return JSONResponse(await switch(deputy, pipeline, enabled=action == "resume"))
+                    return JSONResponse(
+                        await switch(delegate, pipeline, enabled=action == "resume")
+                    )
             case "letters":
-                return JSONResponse(await read_letters(deputy, pipeline, asked))
+                return JSONResponse(await read_letters(delegate, pipeline, parameters))
             case "drop":
                 with noted(f"dead letters of {pipeline}"):
-                    return JSONResponse(await drop_letters(deputy, pipeline, asked))
+                    return JSONResponse(await drop_letters(delegate, pipeline, parameters))
             case "redrive":
-                going_on = redrive_letters(deputy, pipeline, asked)
-                return _stream(_told(looks, viewer, going_on, noted(f"dead letters of {pipeline}")))
-        return _stream(_told(looks, viewer, watch_records(deputy, pipeline, asked), nullcontext()))
+                going_on = redrive_letters(delegate, pipeline, parameters)
+                return _stream(
+                    _told(pollers, viewer, going_on, noted(f"dead letters of {pipeline}"))
+                )
+        return _stream(
+            _told(pollers, viewer, watch_records(delegate, pipeline, parameters), nullcontext())
+        )
     except ControlError as error:
         return _refusal(error)
 
@@ -226,7 +232,10 @@ def _stream(events: AsyncIterator[bytes]) -> Response:
 
 
 async def _told(
-    looks: Looks, viewer: Viewer, news: AsyncGenerator[Data], noted: AbstractContextManager[None]
+    pollers: PagePollers,
+    viewer: Viewer,
+    news: AsyncGenerator[Data],
+    noted: AbstractContextManager[None],
 ) -> AsyncIterator[bytes]:
     """Yield an action's progress events, until it ends or the viewer loses access."""
     try:
@@ -234,13 +243,13 @@ async def _told(
             async with aclosing(news):
                 async for one in news:
                     yield b"data: %b\n\n" % orjson.dumps(one)
-                    if looks.closed or not viewer.may_go_on:
+                    if pollers.closed or not viewer.is_valid:
                         return
     except ControlError as error:
         yield b"data: %b\n\n" % orjson.dumps({"error": error.message})
 
 
-def _asked(path: Mapping[str, str]) -> Page | None:
+def _requested_page(path: Mapping[str, str]) -> Page | None:
     if "name" in path:
         return Page("pipeline", path["namespace"], path["name"])
     match path["kind"]:
@@ -249,7 +258,7 @@ def _asked(path: Mapping[str, str]) -> Page | None:
     return None
 
 
-async def _changes(looks: Looks, viewer: Viewer, page: Page) -> AsyncIterator[bytes]:
+async def _changes(pollers: PagePollers, viewer: Viewer, page: Page) -> AsyncIterator[bytes]:
     """Yield the changes to a page after every poll.
 
     Empty events are sent too, so the browser can treat silence as a lost connection.
@@ -257,9 +266,9 @@ async def _changes(looks: Looks, viewer: Viewer, page: Page) -> AsyncIterator[by
     number = 0
     sent: Items = {}
     you = encoded({"you": {"name": viewer.name, "may": viewer.actions}})
-    with looks.at(page) as look:
-        while viewer.may_go_on and not looks.closed:
-            number, seen = await look.after(number)
+    with pollers.at(page) as poller:
+        while viewer.is_valid and not pollers.closed:
+            number, seen = await poller.after(number)
             items = {**seen, **you}
             yield b"data: %b\n\n" % _difference(sent, items)
             sent = items
@@ -272,7 +281,7 @@ def _difference(before: Items, now: Items) -> bytes:
     return orjson.dumps({**changed, **dict.fromkeys(before.keys() - now.keys())})
 
 
-class _Protected:
+class _SecurityMiddleware:
     """Adds security headers to every response, and rejects unknown host names."""
 
     def __init__(self, app: ASGIApp, *, exposure: Exposure) -> None:

@@ -22,7 +22,7 @@ from conveyor_grpc.plain_sidecar import plain_sidecar_channel
 TIMEOUT_S = 10.0
 
 
-class Deputy:
+class DelegatedClient:
     """Makes the calls for one browser request.
 
     Args:

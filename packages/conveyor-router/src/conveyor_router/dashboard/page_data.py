@@ -219,11 +219,11 @@ def sidecar_items(
         yield f"service {resource.name}", _steady(service_data(resource), heard, now)
 
 
-_RESTLESS = ("last_heartbeat", "table_confirmed_at", "partitions", "boot_id")
+_VOLATILE = ("last_heartbeat", "table_confirmed_at", "partitions", "boot_id")
 
 
 def _steady(data: dict[str, Any], heard: float | None, now: float) -> Data:
     """Remove the fields that are large or change with every heartbeat."""
-    kept = {key: value for key, value in data.items() if key not in _RESTLESS}
+    kept = {key: value for key, value in data.items() if key not in _VOLATILE}
     silent = heard is not None and now - heard > SILENT_S
     return {**kept, "silent_since": data["last_heartbeat"] if silent else None}

@@ -29,7 +29,7 @@ from conveyor_router.dashboard.page_data import (
     pipeline_row,
     sidecar_items,
 )
-from conveyor_router.dashboard.shared_poller import Items, SharedLook
+from conveyor_router.dashboard.shared_poller import Items, SharedPoller
 
 CHANGES_SHOWN = 50
 SLICE_ROWS = 25
@@ -49,7 +49,7 @@ class Page:
     name: str = ""
 
 
-class Looks:
+class PagePollers:
     """The pollers of the pages that are currently open.
 
     Args:
@@ -65,7 +65,7 @@ class Looks:
         self._endpoints = endpoints
         self._events = events
         self._closing = asyncio.Event()
-        self._open: dict[Page, SharedLook] = {}
+        self._open: dict[Page, SharedPoller] = {}
 
     def close(self) -> None:
         """Stop polling and wake all waiting viewers."""
@@ -77,22 +77,22 @@ class Looks:
         return self._closing.is_set()
 
     @contextmanager
-    def at(self, page: Page) -> Iterator[SharedLook]:
+    def at(self, page: Page) -> Iterator[SharedPoller]:
         """Yield a page's shared poller, which lives for as long as it has viewers."""
-        look = self._open.get(page)
-        if look is None:
-            asker = _Asker(self._client, self._endpoints, self._events, page)
-            look = self._open[page] = SharedLook(asker.ask, self._closing)
-        look.viewers += 1
+        poller = self._open.get(page)
+        if poller is None:
+            fetcher = _PageFetcher(self._client, self._endpoints, self._events, page)
+            poller = self._open[page] = SharedPoller(fetcher.ask, self._closing)
+        poller.viewers += 1
         try:
-            yield look
+            yield poller
         finally:
-            look.viewers -= 1
-            if not look.viewers:
+            poller.viewers -= 1
+            if not poller.viewers:
                 del self._open[page]
 
 
-class _Asker:
+class _PageFetcher:
     """Fetches the items of one page.
 
     While there is no leader, it keeps the last data from the leader. The routers' own statuses are

@@ -17,7 +17,7 @@ from conveyor_grpc.identity.call_security import CallSecurity
 from conveyor_grpc.identity.credentials import Credentials
 from conveyor_router.dashboard.application import application
 from conveyor_router.dashboard.exposure import Exposure
-from conveyor_router.dashboard.page_pollers import Looks, NewestEvents
+from conveyor_router.dashboard.page_pollers import NewestEvents, PagePollers
 from conveyor_sdk.carrier import wildcard_socket
 
 CONNECTIONS_MAX = 256
@@ -68,10 +68,10 @@ class Dashboard:
         security = None if known is None else CallSecurity.to_routers(known)
         async with LeaderChannel([self._router], security=security) as channel:
             client = RouterAdminClient(channel, timeout_s=ASK_TIMEOUT_S)
-            looks = Looks(client, [self._router], events)
+            pollers = PagePollers(client, [self._router], events)
             server = _Server(
                 uvicorn.Config(
-                    application(looks, self._credentials, self._router, self._exposure),
+                    application(pollers, self._credentials, self._router, self._exposure),
                     lifespan="off",
                     ws="none",
                     http="h11",
@@ -89,7 +89,7 @@ class Dashboard:
                 try:
                     await asyncio.shield(serving)
                 finally:
-                    looks.close()
+                    pollers.close()
                     server.should_exit = True
                     await serving
 

@@ -19,7 +19,7 @@ Items = Mapping[str, bytes]
 """A page's items as JSON, by stable name."""
 
 
-class SharedLook:
+class SharedPoller:
     """The latest items of one page. The owner maintains the `viewers` count.
 
     Args:

@@ -132,7 +132,7 @@ class Viewer:
         return Page(page.kind, request.namespace)
 
     @property
-    def may_go_on(self) -> bool:
+    def is_valid(self) -> bool:
         """Whether the viewer's pass and certificate are still valid."""
         if self.bearer is None or self.credentials is None:
             return True

@@ -12,7 +12,7 @@ import time
 
 from conveyor_control.backups.document_catalog import DocumentCatalog
 from conveyor_router.control_plane import ControlPlane
-from conveyor_router.duties.save_retries import OutsideSaves
+from conveyor_router.duties.save_retries import SaveRetries
 
 COLLECT_S = 0.25
 """How long changes are batched before a save."""
@@ -27,7 +27,7 @@ class DocumentSaves:
     def __init__(self, plane: ControlPlane, catalog: DocumentCatalog) -> None:
         self._plane = plane
         self._catalog = catalog
-        self._saves = OutsideSaves(plane, "pipelines and documents", pause_max_s=_PAUSE_MAX_S)
+        self._saves = SaveRetries(plane, "pipelines and documents", pause_max_s=_PAUSE_MAX_S)
         self._pruned_s = time.monotonic()
 
     async def run(self) -> None:

@@ -33,9 +33,9 @@ from conveyor_router.sidecars.counters import SidecarReport
 IDLE_S = 5.0
 DRAINING_S = 0.1
 """The planning interval during a drain. Heartbeats report its progress, and are not in the log."""
-RESTING_S = 0.01
+PIPELINE_DRAIN_S = 0.01
 """The interval while a whole pipeline drains, as for a checkpoint, when it reads nothing."""
-RESTING_SHARE = 0.1
+PIPELINE_DRAIN_SHARE = 0.1
 """The share of time that such planning may take. The interval grows up to `DRAINING_S`."""
 POSITIONS_SHARE = 0.02
 """The share of time for plans that only follow positions, with a pause of at most the next
@@ -84,7 +84,7 @@ class Planner:
             idle_s = DRAINING_S if self._moving else IDLE_S
             took_s = time.perf_counter() - began_s
             if self._draining:
-                idle_s = min(max(RESTING_S, took_s / RESTING_SHARE), DRAINING_S)
+                idle_s = min(max(PIPELINE_DRAIN_S, took_s / PIPELINE_DRAIN_SHARE), DRAINING_S)
             if await feed.revision.wait_above(planned, idle_s):
                 state = await self._plane.node.state()
                 if state.table_revision == tables:

@@ -17,7 +17,7 @@ from conveyor_raft.errors import CommandRejected
 from conveyor_raft.router import RouterCommand, RouterState
 from conveyor_router.control_plane import ControlPlane
 
-DEAF_MIN_MS = 100
+STALL_MIN_MS = 100
 """A check that is later than this indicates that the process was overloaded or suspended."""
 QUARANTINE_KEEP_MS = 7 * 24 * 3_600_000
 
@@ -33,7 +33,7 @@ async def reap(plane: ControlPlane, interval_s: float) -> None:
         due_ms = plane.now_ms() + round(interval_s * 1_000)
         await asyncio.sleep(interval_s)
         now_ms = plane.now_ms()
-        if now_ms - due_ms > DEAF_MIN_MS:
+        if now_ms - due_ms > STALL_MIN_MS:
             plane.liveness.excuse(now_ms - due_ms, now_ms)
         await reap_once(plane)
 

@@ -19,7 +19,7 @@ _RETRY_S = 1.0
 _log = logging.getLogger(__name__)
 
 
-class OutsideSaves:
+class SaveRetries:
     """The retry state of one duty. `what` is a plural noun for log messages."""
 
     def __init__(self, plane: ControlPlane, what: str, *, pause_max_s: float) -> None:

@@ -20,7 +20,7 @@ from conveyor_raft.config import TlsConfig
 from conveyor_raft.errors import NotLeader
 from conveyor_raft.remote import RemoteNode
 from conveyor_router.control_plane import ControlPlane
-from conveyor_router.duties.save_retries import OutsideSaves
+from conveyor_router.duties.save_retries import SaveRetries
 from conveyor_router.identity.own_identity import OwnIdentity
 
 _DESCRIPTION = "by the leader"
@@ -81,7 +81,7 @@ class StateBackups:
         self._pace = pace
         self._tls = tls
         self._attachments = attachments
-        self._saves = OutsideSaves(plane, "state backups", pause_max_s=pace()[0])
+        self._saves = SaveRetries(plane, "state backups", pause_max_s=pace()[0])
 
     async def run(self) -> None:
         """Take backups while this node is the leader."""

@@ -16,7 +16,7 @@ PLACES_MAX = 4
 TEXT_MAX = 512
 
 
-class _Heard(NamedTuple):
+class _ReceivedReport(NamedTuple):
     report: CheckpointReport
     at_ms: int
 
@@ -33,7 +33,7 @@ class CheckpointReports:
     """The latest report for each pipeline and storage location. Times are monotonic."""
 
     def __init__(self) -> None:
-        self._heard: dict[tuple[str, int], dict[str, _Heard]] = {}
+        self._heard: dict[tuple[str, int], dict[str, _ReceivedReport]] = {}
         """Keyed by pipeline and incarnation."""
 
     def clear(self) -> None:
@@ -67,7 +67,7 @@ class CheckpointReports:
             for place, one in [*places.items()]:
                 if not one.report.HasField("stored_ago_ms") and not one.report.every_ms:
                     del places[place]
-        places[report.place] = _Heard(report, now_ms)
+        places[report.place] = _ReceivedReport(report, now_ms)
         if len(places) > PLACES_MAX:
             del places[next(iter(places))]
 

@@ -88,7 +88,7 @@ def cluster_status(
         dashboard_url=plane.options.dashboard_url,
         disk_free_bytes=vitals.disk_free_bytes,
         disk_bytes=vitals.disk_bytes,
-        settings=plane.told_settings if sees("") else None,
+        settings=plane.reported_settings if sees("") else None,
     )
 
 

@@ -28,7 +28,7 @@ from conveyor_grpc.wire.sidecar_pb2 import (
 )
 from conveyor_operations.overview.why import STUCK_MS
 from conveyor_router.sidecars.recent_counts import COUNTED, RecentWindow
-from conveyor_router.sidecars.vitals import HeardVitals
+from conveyor_router.sidecars.vitals import ReportedVitals
 from conveyor_sdk.wire.frame_pb2 import WATERMARK_STATUS_ACTIVE, WATERMARK_STATUS_IDLE
 
 REPORTS_MAX = 100_000
@@ -88,7 +88,7 @@ class SidecarReport:
     rates: dict[_StageKey, float] = field(default_factory=dict)
     measured_ms: int | None = None
     said_all: bool = False
-    vitals: HeardVitals = field(default_factory=HeardVitals)
+    vitals: ReportedVitals = field(default_factory=ReportedVitals)
     heard_ms: int = 0
     recent: RecentWindow = field(default_factory=RecentWindow)
     _interval_ms: int = 0

@@ -147,7 +147,7 @@ class SidecarServicer(TableWatchServicer):
             cluster_id=plane.node.cluster_id,
         )
         record = state.sidecars.get(request.sidecar_id)
-        stranger = _stranger(record, request)
+        stranger = _re_register_reason(record, request)
         if record is None or stranger:
             command = wire.SidecarCommand(
                 re_register=wire.SidecarCommand.ReRegister(reason=stranger)
@@ -288,7 +288,7 @@ def _revoked(record: SidecarRecord, revoked: Mapping[str, int]) -> Iterator[wire
             yield wire.RevokedIdentity(identity=path, issued_before=timestamp(before_ms))
 
 
-def _stranger(record: SidecarRecord | None, request: wire.SidecarHeartbeatRequest) -> str:
+def _re_register_reason(record: SidecarRecord | None, request: wire.SidecarHeartbeatRequest) -> str:
     """Return why the sidecar must register again, or "" if it need not."""
     if record is None:
         return "this sidecar is not registered: its lease has expired, or it never registered"

@@ -17,14 +17,14 @@ from contextlib import contextmanager, suppress
 from itertools import islice
 
 from conveyor_raft.router import RouterState
-from conveyor_router.monotonic_value import Level
+from conveyor_router.monotonic_value import MonotonicValue
 from conveyor_router.sidecars.table_book import TableBook
 
 QUIET_PER_SIDECAR_S, QUIET_MAX_S = 0.00005, 0.05
 """Changes that are closer together than this are published together."""
 GATHERED_PER_SIDECAR_S, GATHERED_MAX_S = 0.002, 2.0
 """The maximum time that a change waits for the debounce."""
-_QUIET_LOOKS = 5
+_QUIET_CHECKS = 5
 """The number of checks per quiet period. One is not enough, because a busy event loop is late."""
 REST_MAX_S = 0.5
 CALM_S = 0.25
@@ -69,7 +69,7 @@ class TableFeed:
 
     def __init__(self) -> None:
         self.book = TableBook()
-        self.revision = Level()
+        self.revision = MonotonicValue()
         self._newest = 0
         self._news = asyncio.Event()
         self._listeners: dict[str, dict[Listener, None]] = {}
@@ -131,10 +131,10 @@ class TableFeed:
     async def _gather(self) -> None:
         """Wait for a quiet period, up to a maximum delay."""
         loop, sidecars = asyncio.get_running_loop(), len(self._order)
-        look_s = min(sidecars * QUIET_PER_SIDECAR_S, QUIET_MAX_S) / _QUIET_LOOKS
+        look_s = min(sidecars * QUIET_PER_SIDECAR_S, QUIET_MAX_S) / _QUIET_CHECKS
         until_s = loop.time() + min(sidecars * GATHERED_PER_SIDECAR_S, GATHERED_MAX_S)
         newest, quiet = self._newest, 0
-        while quiet < _QUIET_LOOKS and loop.time() < until_s:
+        while quiet < _QUIET_CHECKS and loop.time() < until_s:
             await asyncio.sleep(look_s)
             quiet = quiet + 1 if newest == self._newest else 0
             newest = self._newest

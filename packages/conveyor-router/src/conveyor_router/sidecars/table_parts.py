@@ -110,7 +110,7 @@ class StagePart:
         self.witnesses = list(islice(staying, 2)) or instances[:2]
 
 
-class LocalProcesses:
+class SharedTable:
     """The shared table data for all sidecars that run the same set of a pipeline's stages.
 
     It has every instance that they exchange records with, and the witnesses of the other stages.
@@ -134,7 +134,7 @@ class LocalProcesses:
         parts += [part for stage in self._far for part in stage.witnesses]
         return {part.name: part for part in parts}
 
-    def since(self, old: LocalProcesses | None, known: int = 0) -> Shared:
+    def since(self, old: SharedTable | None, known: int = 0) -> Shared:
         """Return the delta from what a sidecar already has, cached by the base's digest.
 
         Args:
@@ -153,7 +153,7 @@ class LocalProcesses:
             found = self._since[upon] = _encoded(self._difference(old))
         return found
 
-    def _difference(self, old: LocalProcesses | None) -> bytes:
+    def _difference(self, old: SharedTable | None) -> bytes:
         known: Mapping[InstanceName, InstancePart] = {} if old is None else old.instances
         rest = wire.SharedDifference(
             upon=0 if old is None else old.digest,
@@ -207,7 +207,7 @@ class PipelinePart:
         self._stages = {name: StagePart(parts) for name, parts in stages.items()}
         self.owned = _owned(state, self.pipeline_id)
         self._run: dict[str, frozenset[str]] = {}
-        self._surroundings: dict[frozenset[str], LocalProcesses] = {}
+        self._surroundings: dict[frozenset[str], SharedTable] = {}
 
     def _head(self, state: RouterState) -> bytes:
         head = self._head_with(seeks_of(state, self.pipeline_id))
@@ -257,7 +257,7 @@ class PipelinePart:
             new.owned, new.head = _owned(state, self.pipeline_id), self._head(state)
         return new
 
-    def surroundings(self, sidecar_id: str) -> LocalProcesses:
+    def surroundings(self, sidecar_id: str) -> SharedTable:
         """Return what a sidecar needs to know about the other instances."""
         run = self._run.get(sidecar_id)
         if run is None:
@@ -266,7 +266,7 @@ class PipelinePart:
         found = self._surroundings.get(run)
         if found is None:
             near = {one for stage in run for one in self._neighbours.get(stage, self._stages)}
-            found = self._surroundings[run] = LocalProcesses(
+            found = self._surroundings[run] = SharedTable(
                 self.head,
                 [stage for name, stage in self._stages.items() if name in near],
                 [stage for name, stage in self._stages.items() if name not in near],

@@ -49,12 +49,14 @@ class TableWatchServicer(SidecarServiceServicer):
                 f"this router is at table revision {tables.revision.value}, but the sidecar "
                 f"already has {known}; watch another router"
             )
-        teller: _Teller = Differences(request) if request.differences else WholeTables(request)
+        builder: _UpdateBuilder = (
+            Differences(request) if request.differences else WholeTables(request)
+        )
         with tables.listener(request.sidecar_id, always=not request.differences) as listener:
             woken = False
             while not tables.revision.closed:
                 state = await plane.node.state()
-                update = teller.update(tables.book, state)
+                update = builder.update(tables.book, state)
                 if update is not None and not (woken and _says_nothing(update, listener.told)):
                     plane.told_table(request.sidecar_id, update.revision)
                     tables.told(listener, update.revision)
@@ -69,7 +71,7 @@ def _says_nothing(update: wire.TableUpdate, told: int) -> bool:
     return not news and update.revision <= told
 
 
-class _Teller(Protocol):
+class _UpdateBuilder(Protocol):
     """Builds one stream's updates, and tracks what it has sent."""
 
     def update(self, book: TableBook, state: RouterState) -> wire.TableUpdate | None:
@@ -88,7 +90,7 @@ class Differences:
         self._told_boot = ""
 
     def update(self, book: TableBook, state: RouterState) -> wire.TableUpdate | None:
-        """See `_Teller`."""
+        """See `_UpdateBuilder`."""
         sidecar_id = self._sidecar_id
         boot_id = book.boots.get(sidecar_id, "")
         update = wire.TableUpdate(revision=book.revision, registered=boot_id == self._boot_id != "")
@@ -134,7 +136,7 @@ class WholeTables:
         self._told_boot = ""
 
     def update(self, book: TableBook, state: RouterState) -> wire.TableUpdate | None:
-        """See `_Teller`."""
+        """See `_UpdateBuilder`."""
         sidecar_id = self._sidecar_id
         boot_id = book.boots.get(sidecar_id, "")
         update = wire.TableUpdate(revision=book.revision, registered=boot_id == self._boot_id != "")

@@ -17,7 +17,7 @@ ANSWER_BYTES_MAX = 1_024
 """Larger responses are ignored, because they are retained and included in every sidecar listing."""
 
 
-class HeardVitals:
+class ReportedVitals:
     """The latest vitals from one boot of a sidecar, and the pending request."""
 
     __slots__ = ("_clock_error_ms", "_clock_ms", "_found", "_heartbeats", "_question")

@@ -1,8 +1,8 @@
 // The cluster page: the role, health and log position of each router.
 
 import { html } from "./vendor/preact.js";
-import { Table, Title } from "./parts.js";
-import { ago, count, duration, size, span, until } from "./words.js";
+import { Table, Title } from "./components.js";
+import { ago, count, duration, size, span, until } from "./format.js";
 
 export function Cluster({ seen }) {
   const { cluster, changes } = seen.items;

@@ -2,7 +2,7 @@
 
 import * as dagre from "./vendor/dagre.js";
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
-import { duration, shortCount, shortRate, span, toneOf } from "./words.js";
+import { duration, shortCount, shortRate, span, toneOf } from "./format.js";
 
 const NODE = { width: 184, height: 76 };
 const LABEL = { width: 100, height: 60 };

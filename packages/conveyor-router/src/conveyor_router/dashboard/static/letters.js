@@ -1,11 +1,11 @@
 // Lists the dead letters of a stage by cause, and lets the user redrive or drop them.
 
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
-import { ask, following } from "./asking.js";
-import { Empty } from "./parts.js";
-import { Question } from "./question.js";
+import { ask, following } from "./actions.js";
+import { Empty } from "./components.js";
+import { Question } from "./confirmation.js";
 import { Payload, inShort } from "./record.js";
-import { ago, count } from "./words.js";
+import { ago, count } from "./format.js";
 
 const letters = (number) => `${count(number)} dead letter${number === 1 ? "" : "s"}`;
 

@@ -7,7 +7,7 @@ import { Pipeline } from "./pipeline.js";
 import { Pipelines } from "./pipelines.js";
 import { Sidecars } from "./sidecars.js";
 import { useStream } from "./stream.js";
-import { clock } from "./words.js";
+import { clock } from "./format.js";
 
 const PAGES = [
   ["", "Pipelines"],

@@ -1,14 +1,14 @@
 // The pipeline page: diagnosis, graph, and the instances, dead letters and records of a stage.
 
 import { html, useEffect, useState } from "./vendor/preact.js";
-import { ask } from "./asking.js";
+import { ask } from "./actions.js";
 import { Graph, endsOf, isBroken } from "./graph.js";
 import { Letters } from "./letters.js";
-import { Empty, State, Table, Title } from "./parts.js";
+import { Empty, State, Table, Title } from "./components.js";
 import { pathOf } from "./pipelines.js";
-import { Question } from "./question.js";
+import { Question } from "./confirmation.js";
 import { Records } from "./records.js";
-import { ago, count, duration, lowerBound, rate, span } from "./words.js";
+import { ago, count, duration, lowerBound, rate, span } from "./format.js";
 
 export function Pipeline({ seen, id, stage, view }) {
   const { pipeline, why, missing } = seen.items;

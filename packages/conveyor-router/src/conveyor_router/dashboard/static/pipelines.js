@@ -1,9 +1,9 @@
 // The list of pipelines, sorted so that those with problems come first.
 
 import { html, useState } from "./vendor/preact.js";
-import { Empty, Search, State, Table, Title, useSearch } from "./parts.js";
+import { Empty, Search, State, Table, Title, useSearch } from "./components.js";
 import { isCurrent, itemsOf } from "./stream.js";
-import { ago, count, lowerBound, rate, severity } from "./words.js";
+import { ago, count, lowerBound, rate, severity } from "./format.js";
 
 export const pathOf = (id) => `#/pipelines/${id.split("/").map(encodeURIComponent).join("/")}`;
 

@@ -1,7 +1,7 @@
 // Displays one record, with JSON payloads pretty-printed.
 
 import { html } from "./vendor/preact.js";
-import { size } from "./words.js";
+import { size } from "./format.js";
 
 // Changes only the whitespace between tokens. Parsing and serializing the JSON could alter its numbers.
 export function pretty(text) {

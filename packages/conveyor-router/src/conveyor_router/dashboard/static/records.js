@@ -1,10 +1,10 @@
 // A live view of the records that pass through a stage, newest first.
 
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
-import { following } from "./asking.js";
-import { Empty } from "./parts.js";
+import { following } from "./actions.js";
+import { Empty } from "./components.js";
 import { Payload, inShort } from "./record.js";
-import { count, duration, exactClock } from "./words.js";
+import { count, duration, exactClock } from "./format.js";
 
 const SHOWN = 100;
 

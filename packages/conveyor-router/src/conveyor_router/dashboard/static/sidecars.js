@@ -1,9 +1,9 @@
 // The page that lists sidecars and their services.
 
 import { html } from "./vendor/preact.js";
-import { Empty, Search, State, Table, Title, useSearch } from "./parts.js";
+import { Empty, Search, State, Table, Title, useSearch } from "./components.js";
 import { isCurrent, itemsOf } from "./stream.js";
-import { ago, count, lowerBound, severity } from "./words.js";
+import { ago, count, lowerBound, severity } from "./format.js";
 
 export function Sidecars({ seen }) {
   const search = useSearch("sidecars");

@@ -1,7 +1,7 @@
 // Components that several pages share.
 
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
-import { toneOf } from "./words.js";
+import { toneOf } from "./format.js";
 
 export const State = ({ of }) =>
   html`<span class="state ${toneOf(of)}"><span class="dot" aria-hidden="true"></span>${of}</span>`;
