@@ -1,6 +1,7 @@
 #!/bin/sh
-# Installs packages of this checkout into $VIRTUAL_ENV: install.sh FOLDER_OF_WHEELS PACKAGE...
-# What others have written must have the hashes of the lock; for our own names no index is asked.
+# Installs packages of this checkout into $VIRTUAL_ENV: install.sh WHEEL_DIRECTORY PACKAGE...
+# Dependencies must match the hashes in the lock file. Conveyor's own packages are never fetched
+# from an index.
 set -eu
 wheels=$1
 shift

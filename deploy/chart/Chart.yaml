@@ -1,8 +1,8 @@
 apiVersion: v2
 name: conveyor
-description: Conveyor's routers, pipelines as resources, and what watches over them
+description: Conveyor routers, the Pipeline controller, and monitoring
 type: application
 version: 0.3.0
 appVersion: 0.3.0
-# Sidecars are containers with restartPolicy: Always.
+# Sidecars are init containers with restartPolicy: Always, which needs Kubernetes 1.29.
 kubeVersion: ">=1.29.0-0"

@@ -1,79 +1,88 @@
 image:
-  # Where the images conveyor-router and conveyor-kubernetes are, such as registry.example/team. Required.
+  # Required. The registry of the conveyor-router and conveyor-kubernetes images, such as
+  # registry.example/team.
   registry: ""
-  # Without it: the version of the chart's application.
+  # Defaults to the chart's appVersion.
   tag: ""
-  # Pin an image by digest (sha256:...), which takes precedence over the tag. The sidecar's appears in the release notes.
+  # Pins an image by digest (sha256:...), which takes precedence over the tag. The sidecar's digest
+  # is used only in the `conveyor inject` command that Helm prints.
   digests:
     router: ""
     kubernetes: ""
     sidecar: ""
   pullPolicy: IfNotPresent
 
-# The network is trusted: links between routers, sidecars and commands are plain, and nobody proves who he is.
+# Disables TLS and authentication between routers, sidecars and clients. Use it only on a trusted
+# network.
 insecure: false
 
 ca:
-  # A Secret with tls.crt and tls.key of the authority that issues all certificates: CN=conveyor, and a key of P-256.
-  # Without it the chart makes one, and keeps it. Name one if Argo CD or `helm template` renders the chart: these
-  # cannot see the Secret that is there, and would make a new authority each time.
+  # An existing Secret with the tls.crt and tls.key of the certificate authority, which must have
+  # CN=conveyor and a P-256 key. By default the chart creates one and keeps it. Set this if you use
+  # Argo CD or `helm template`: they cannot see an existing Secret and would create a new authority
+  # on every run.
   secret: ""
 
 routers:
-  # 1, 3 or 5. What else a change of a running cluster takes: docs/kubernetes.md.
+  # 1, 3 or 5. To change it in a running cluster, see docs/kubernetes.md.
   replicas: 3
-  # Settings by the name of their variable, such as CONVEYOR_BACKUP__URL: s3://backups/prod.
+  # Router settings as environment variables, such as CONVEYOR_BACKUP__URL: s3://backups/prod.
   env: {}
-  # The same from Secrets and ConfigMaps, such as [{secretRef: {name: s3-credentials}}].
+  # Variables from Secrets and ConfigMaps, such as [{secretRef: {name: s3-credentials}}].
   envFrom: []
-  # "[::]" where pods have IPv6 addresses only; the controller's, too.
+  # Use "[::]" in IPv6-only clusters. It also applies to the controller.
   listenHost: 0.0.0.0
   storage:
     size: 10Gi
-    # Without it: the cluster's default. A local disk makes commands quick.
+    # Defaults to the cluster's storage class. Local disks give the lowest commit latency.
     className: null
-  # A limit of processor time would cost elections.
+  # There is no CPU limit, because throttling causes leader elections.
   resources:
     requests: {cpu: 250m, memory: 256Mi}
   podAnnotations: {}
-  # Further fields of the pods: nodeSelector, tolerations, priorityClassName, imagePullSecrets...
+  # Additional pod spec fields: nodeSelector, tolerations, priorityClassName, imagePullSecrets...
   pod: {}
   serviceAccount:
-    # For instance a cloud's role for backups.
+    # For example, a cloud IAM role for backups.
     annotations: {}
 
-# Pipelines as resources: `kubectl get pipelines`.
+# The controller for Pipeline resources (`kubectl get pipelines`).
 controller:
   enabled: true
-  # It has rights only in these, which must exist; without any: in all.
+  # Limits the controller to these namespaces, which must exist. Empty means all.
   namespaces: []
-  # Install the definition of Pipeline, too. One release of a cluster does; others have namespaces of their own.
+  # Installs the Pipeline CRD. With several releases in one cluster, enable it in only one, and give
+  # each release its own namespaces.
   definition: true
   resources:
     requests: {cpu: 20m, memory: 96Mi}
   podAnnotations: {}
   pod: {}
 
-# The pods that `conveyor inject` has given a sidecar for these routers.
+# Describes the pods that `conveyor inject` has connected to these routers.
 sidecars:
-  # Where they are, for monitoring and NetworkPolicies; without any: everywhere. Name them if the cluster has several releases.
+  # Their namespaces, for monitoring and NetworkPolicies. Empty means all. Set it if the cluster has
+  # several releases.
   namespaces: []
-  # --port and --metrics-port of `conveyor inject`.
+  # Must match --port and --metrics-port of `conveyor inject`.
   port: 9091
   metricsPort: 9101
 
 networkPolicy:
-  # Routers are reached by sidecars, by this release's pods, and by these peers (from: of a NetworkPolicy).
+  # Allows traffic to the routers only from sidecars, this release's pods and `clients`, which lists
+  # peers in the format of a NetworkPolicy's `from`.
   enabled: true
   clients: []
-  # A policy in each of sidecars.namespaces: sidecars are reached by those of their namespace, by routers and by `clients`.
-  # It closes the other ports of their pods, too: what your containers serve then needs a policy of yours.
+  # Adds a policy to each of sidecars.namespaces that allows traffic to sidecars only from sidecars
+  # in the same namespace, routers and `clients`. It also closes the pods' other ports, so your
+  # containers then need their own policy.
   sidecars: false
 
 monitoring:
-  # ServiceMonitor, PodMonitor and alarms; needs the Prometheus operator.
+  # Creates a ServiceMonitor, a PodMonitor and alert rules. Requires the Prometheus operator.
   enabled: false
-  # What your Prometheus selects monitors and rules by, such as {release: kube-prometheus-stack}.
+  # The labels by which your Prometheus selects monitors and rules, such as {release:
+  # kube-prometheus-stack}.
   labels: {}
-  # A ConfigMap for Grafana's sidecar.
+  # Creates a ConfigMap with a Grafana dashboard, for Grafana's dashboard sidecar.
   dashboard: false

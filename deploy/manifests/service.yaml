@@ -1,4 +1,4 @@
-# A service as you have it: its gRPC server listens on a port from 50051 to 50060.
+# An example service before injection. Its gRPC server listens on a port from 50051 to 50060.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,4 +1,4 @@
-# Five numbers from a source to a sink, for a real cluster.
+# A pipeline that sends five numbers from a source to a sink, for tests in a real cluster.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: first}
@@ -30,7 +30,7 @@ spec:
       securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: first
-          image: localhost/conveyor-sidecar:test # which has the SDK
+          image: localhost/conveyor-sidecar:test # This image has the SDK.
           command: [python, /first/first.py]
           ports: [{containerPort: 50051}]
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The chart in a real cluster, from the images to records that have arrived. `nox -s kind` runs it; it needs docker,
-# kind, kubectl and helm.
+# Tests the chart end to end in a kind cluster, from building the images to delivered records. Run
+# it with `nox -s kind`. It needs docker, kind, kubectl and helm.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 cluster=conveyor-$$

@@ -6,7 +6,7 @@
 {{ .Release.Name | trunc 40 | trimSuffix "-" }}-controller
 {{- end }}
 
-{{/* What selects the pods of a role: dict "role" "router" "all" . */}}
+{{/* The selector labels of a component's pods. Argument: dict "role" "router" "all" . */}}
 {{- define "conveyor.selector" -}}
 app.kubernetes.io/name: conveyor
 app.kubernetes.io/instance: {{ quote .all.Release.Name }}
@@ -19,9 +19,9 @@ app.kubernetes.io/version: {{ .all.Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .all.Release.Service }}
 {{- end }}
 
-{{/* dict "name" "conveyor-router" "all" . */}}
+{{/* An image reference. Argument: dict "name" "conveyor-router" "all" . */}}
 {{- define "conveyor.image" -}}
-{{- $unnamed := "image.registry is empty, and Docker Hub's images of these names are not ours; say where yours are: --set image.registry=registry.example/team" -}}
+{{- $unnamed := "image.registry is required, because Docker Hub images with these names are not Conveyor's; use --set image.registry=registry.example/team" -}}
 {{- $tag := include "conveyor.string" .all.Values.image.tag | default .all.Chart.AppVersion -}}
 {{ required $unnamed .all.Values.image.registry | trimSuffix "/" }}/{{ .name }}:{{ $tag }}
 {{- with get (.all.Values.image.digests | default dict) (trimPrefix "conveyor-" .name) }}@{{ . }}{{ end }}
@@ -59,12 +59,12 @@ app.kubernetes.io/managed-by: {{ .all.Release.Service }}
 {{ include "conveyor.string" .Values.ca.secret | default (printf "%s-ca" (include "conveyor.router" .)) }}
 {{- end }}
 
-{{/* The label `conveyor` of this release's metrics and alarms. */}}
+{{/* The label `conveyor` of this release's metrics and alerts. */}}
 {{- define "conveyor.release" -}}
 {{ .Release.Namespace }}/{{ .Release.Name }}
 {{- end }}
 
-{{/* The kubelet speaks gRPC in the clear only, so it has a port of its own. A restart is the last resort. */}}
+{{/* The kubelet's gRPC probes do not support TLS, so they use a separate port. Liveness is lenient because a restart is the last resort. */}}
 {{- define "conveyor.probes" -}}
 livenessProbe:
   grpc: {port: 9102}

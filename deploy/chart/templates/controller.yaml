@@ -39,7 +39,7 @@ subjects:
   - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote $.Release.Namespace }}}
 {{- end }}
 ---
-# Lets people who may view or edit a namespace do so with its pipelines.
+# Extends the built-in view and edit roles to Pipeline objects.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -69,7 +69,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "conveyor.labels" $role | nindent 4 }}
 spec:
-  # Never two of them.
+  # Only one controller may run at a time.
   replicas: 1
   strategy: {type: Recreate}
   selector:
@@ -103,7 +103,7 @@ spec:
             {{- end }}
           ports:
             - {name: health, containerPort: 9102}
-          # Ready while Kubernetes and the routers answer.
+          # Ready while both Kubernetes and the routers respond.
           {{- include "conveyor.probes" . | nindent 10 }}
           resources: {{- toYaml .Values.controller.resources | nindent 12 }}
           securityContext: {{- include "conveyor.containerSecurity" . | nindent 12 }}

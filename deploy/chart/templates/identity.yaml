@@ -12,7 +12,7 @@ metadata:
 automountServiceAccountToken: false
 {{- else }}
 ---
-# Lets routers ask whose token a sidecar has.
+# Allows the routers to verify service account tokens with TokenReview.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:

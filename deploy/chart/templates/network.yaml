@@ -16,7 +16,7 @@ spec:
             matchLabels: {{- include "conveyor.selector" $role | nindent 14 }}
     - ports: [{port: grpc}]
       from:
-        # Pods that `conveyor inject` has given a sidecar, in the namespaces of this release's sidecars.
+        # Pods with an injected sidecar, in this release's sidecar namespaces.
         {{- with .Values.sidecars.namespaces }}
         - namespaceSelector:
             matchExpressions: [{key: kubernetes.io/metadata.name, operator: In, values: {{ include "conveyor.stringList" . }}}]
@@ -35,7 +35,7 @@ spec:
     - ports: [{port: metrics}]
 {{- if .Values.networkPolicy.sidecars }}
 {{- if not .Values.sidecars.namespaces }}
-{{- fail "networkPolicy.sidecars needs sidecars.namespaces: a policy holds in one namespace, so name those with sidecars" }}
+{{- fail "networkPolicy.sidecars needs sidecars.namespaces: a NetworkPolicy applies to one namespace, so list those that have sidecars" }}
 {{- end }}
 {{- range $namespace := include "conveyor.stringList" .Values.sidecars.namespaces | fromJsonArray }}
 ---
@@ -49,13 +49,14 @@ spec:
   podSelector:
     matchLabels: {conveyor.dev/sidecar: injected}
   policyTypes: [Ingress]
-  # Ports by their numbers: not every network plugin finds the names of an init container's.
+  # Ports are given by number, because some network plugins cannot resolve an init container's port
+  # names.
   ingress:
     - ports: [{port: {{ $.Values.sidecars.port }}}]
       from:
         - podSelector:
             matchLabels: {conveyor.dev/sidecar: injected}
-        # The dashboard, and commands in the routers' pods.
+        # For the dashboard, and for commands run in the router pods.
         - namespaceSelector:
             matchLabels: {kubernetes.io/metadata.name: {{ quote $.Release.Namespace }}}
           podSelector:

@@ -1,13 +1,13 @@
 {{- $name := include "conveyor.router" . }}
 {{- $role := dict "role" "router" "all" . }}
 {{- if not (has (int .Values.routers.replicas) (list 1 3 5 7)) }}
-{{- fail (printf "routers.replicas is %v; a majority needs an odd number: 1, 3 or 5" .Values.routers.replicas) }}
+{{- fail (printf "routers.replicas is %v; it must be an odd number: 1, 3 or 5" .Values.routers.replicas) }}
 {{- end }}
 {{- $peers := list }}
 {{- range $index := until (int .Values.routers.replicas) }}
 {{- $peers = append $peers (printf "%s-%d.%s-peers.%s:50052" $name (add1 $index) $name $.Release.Namespace) }}
 {{- end }}
-# For clients: any router that is ready.
+# The Service for clients, which selects any ready router.
 apiVersion: v1
 kind: Service
 metadata:
@@ -18,7 +18,7 @@ spec:
   ports:
     - {name: grpc, port: 50051, targetPort: grpc{{ if .Values.insecure }}, appProtocol: kubernetes.io/h2c{{ end }}}
 ---
-# For the routers themselves, which have to find each other before any of them can be ready.
+# The Service for peers. Routers must find each other before any of them can become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -43,9 +43,9 @@ metadata:
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.routers.replicas }}
-  # Routers have numbers from 1.
+  # Node IDs start at 1.
   ordinals: {start: 1}
-  # None of them is ready before a majority is there.
+  # No router becomes ready until a majority is running.
   podManagementPolicy: Parallel
   minReadySeconds: 5
   selector:
@@ -59,7 +59,7 @@ spec:
     spec:
       serviceAccountName: {{ $name }}
       enableServiceLinks: false
-      # The hook waits for 10 seconds at most, and the process ends within 20.
+      # The preStop hook takes at most 10 seconds, and the shutdown at most 20.
       terminationGracePeriodSeconds: 40
       securityContext: {{- include "conveyor.podSecurity" . | nindent 8 }}
       {{- $spread := dict "maxSkew" 1 "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" (dict "matchLabels" (include "conveyor.selector" $role | fromYaml)) }}
@@ -93,7 +93,7 @@ spec:
             {{- if .Values.controller.enabled }}
             - {name: CONVEYOR_SECURITY__KUBERNETES_OPERATORS, value: {{ .Release.Namespace }}/{{ include "conveyor.controller" . }}}
             {{- end }}
-            # Where `conveyor login` keeps who you are in this pod.
+            # Where `conveyor login` stores its certificate in this pod.
             - {name: CONVEYOR_IDENTITY, value: /data/login}
             {{- end }}
             {{- range $variable, $value := .Values.routers.env }}
@@ -107,10 +107,11 @@ spec:
             - {name: raft, containerPort: 50052}
             - {name: metrics, containerPort: 9100}
             - {name: health, containerPort: 9102}
-          # Alive from before it reads its log; ready when it knows a leader.
+          # A router is live even while it reads its log, and ready once it knows the leader.
           {{- include "conveyor.probes" . | nindent 10 }}
           {{- if gt (int .Values.routers.replicas) 1 }}
-          # A leader hands over while it still serves. If that fails, it tries again on SIGTERM.
+          # The leader transfers leadership while it is still serving. If that fails, it retries on
+          # SIGTERM.
           lifecycle:
             preStop:
               exec:
@@ -120,7 +121,7 @@ spec:
           securityContext: {{- include "conveyor.containerSecurity" . | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /data}
-            # Backups, restores and checkpoints pass through here.
+            # Scratch space for backups, restores and checkpoints.
             - {name: tmp, mountPath: /tmp}
             {{- if not .Values.insecure }}
             - {name: ca, mountPath: /var/run/secrets/conveyor-ca, readOnly: true}
@@ -141,7 +142,8 @@ spec:
         resources: {requests: {storage: {{ include "conveyor.string" .Values.routers.storage.size | quote }}}}
 {{- if gt (int .Values.routers.replicas) 1 }}
 ---
-# One at a time; one that is not ready serves nobody, and holds up no node that is emptied.
+# Evict one router at a time. An unready router serves no clients, so it must not block a node
+# drain.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -93,7 +93,7 @@ def test_what_nobody_counted_is_unverified() -> None:
     assert "sidecar a, which sends on this edge, is not reporting" in silent.reason
     book.take(beat(boot="2", sent=3, confirmed=3), 9_000, 8_000)
     began_anew = told(book, 9_000)[1]
-    assert "sidecar a began anew" in began_anew.reason
+    assert "sidecar a restarted" in began_anew.reason
     book.take(beat(boot="2", sent=9, confirmed=3, unproven=6), 14_000, 8_000)
     assert told(book, 14_000)[-1].reason == "the consumers did not account for 6 records"
 
