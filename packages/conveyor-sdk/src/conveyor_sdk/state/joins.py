@@ -1,13 +1,13 @@
-"""A join of two kinds of records by key within a time: an interval join.
+"""An interval join of two record types, by key and event time.
 
-Each side keeps its records until the watermark says that no partner can come any more. A record
-from before the watermark is late, for some of its partners may be gone. So what comes out is what
-SQL makes of all records that were not late, in whatever order they came.
+Each side keeps its records until the watermark shows that no match can still arrive. A record from
+before the watermark is late, because some of its matches may have expired. The result therefore
+equals the SQL join of all records that were not late, whatever their order of arrival.
 
-A record is an entry with the key `[key]`, whose `start` is its event time. Further ones with the
-same key and time have the key `[key, time]` and are numbered, so that none is written again for
-another one. The value is the record's, whether it has had a partner, and how many further ones
-there are.
+A record is stored as an entry with the key `[key]` and its event time as `start`. Further records
+with the same key and time have the key `[key, time]` and a sequence number, so that adding one does
+not rewrite the others. An entry's value holds the record's value, whether it has been matched, and
+the number of further records.
 
 As in SQL, a null key matches nothing, and neither does a composite key that contains a null.
 """
@@ -42,14 +42,15 @@ _DIGITS_MAX = 400
 
 
 class Pair(NamedTuple):
-    """Two records that belong together, or one for which no other has come.
+    """Two matching records of a join, or one unmatched record of an outer join.
 
     Attributes:
-        key: As it was given, but a list is a tuple, and bytes are text if they are UTF-8.
-        left: The value of one, as `of=` declares it or else as JSON has it; None if there is none.
-        right: That of the other.
-        left_time: The event time of one; None if there is none.
-        right_time: That of the other.
+        key: The join key. A list becomes a tuple, and UTF-8 bytes become a string.
+        left: The left record's value, in the type declared by `of=` or else as JSON. None if there
+            is no left record.
+        right: The right record's value, likewise.
+        left_time: The left record's event time, or None if there is no left record.
+        right_time: The right record's event time, likewise.
     """
 
     key: Any
@@ -60,14 +61,14 @@ class Pair(NamedTuple):
 
 
 class JoinSide(EndedEntries):
-    """The records of one type that wait for partners.
+    """The buffered records of one side of a join.
 
     Args:
-        record_type: Their `Record.type`.
-        entries: Where they are kept.
-        until: Records from before then are late; None: none are.
-        reach: By so much a partner may be later than one of them.
-        is_outer: Those without a partner are given out; else they are forgotten.
+        record_type: The `Record.type` of this side.
+        entries: The stored entries.
+        until: Records before this time are late. If None, none are.
+        reach: How much later than a record of this side its match may be.
+        is_outer: Whether unmatched records are emitted rather than discarded.
         source: See `EndedEntries`.
     """
 
@@ -91,12 +92,12 @@ class JoinSide(EndedEntries):
 
     @property
     def given_out(self) -> int | None:
-        """See `EndedEntries`; a record is given out by its reach after its event time."""
+        """See `EndedEntries`. A record is emitted `reach` after its event time."""
         until = super().given_out
         return None if until is None else until - self.reach
 
     def keep(self, key: str, moment: int, value: str, *, is_matched: bool) -> None:
-        """Keep a record; key and value are given as they are stored."""
+        """Buffer a record, whose key and value are already encoded."""
         end, text = moment + self.reach + 1, _text(value, is_matched, 0)
         first = self._entries.at(f"[{key}]", moment)
         if first is None:
@@ -108,7 +109,7 @@ class JoinSide(EndedEntries):
         self._entries.put(Entry(f"[{key},{moment}]", further + 1, end, text))
 
     def partners(self, key: str, earliest: int, latest: int) -> list[tuple[Any, datetime]]:
-        """Return value and event time of a key's records in a stretch; they have a partner now."""
+        """Return the value and time of a key's records in an interval, and mark them as matched."""
         found = []
         for first in self._entries.of_key(f"[{key}]", earliest, latest, EARLIEST):
             entries, time = [first], time_of(first.start)
@@ -122,7 +123,7 @@ class JoinSide(EndedEntries):
         return found
 
     def unmatched(self, most: int, *, is_left: bool) -> list[tuple[Pair, Item]]:
-        """Forget records whose time is over; return those that have had no partner."""
+        """Remove expired records, and return those that were never matched."""
 
         def pair(item: Item) -> Pair:
             value = self._type.read(value_of(item.entry.value)[0], key_text(item.key))
@@ -142,47 +143,56 @@ class JoinSide(EndedEntries):
 
 
 class Join:
-    """What `State.join` returns."""
+    """An interval join of two record types, as returned by `State.join`.
+
+    ```python
+    @transform
+    def paid(record: Record, state: State):
+        for pair in state.join("order", "payment", within="10m").add(record):
+            yield {"order": pair.left, "payment": pair.right}
+    ```
+    """
 
     def __init__(self, left: JoinSide, right: JoinSide, late_before: int | None) -> None:
-        """Prepare.
+        """Combine two sides. Use `State.join` instead of calling this.
 
         Args:
-            left: One side.
-            right: The other.
-            late_before: Records from before then are late; None: none are.
+            left: The left side.
+            right: The right side.
+            late_before: Records before this time are late. If None, none are.
         """
         self._left, self._right = left, right
         self._late_before = late_before
 
     def add(self, record: Record[Any], *, key: Hashable | EllipsisType = ...) -> list[Pair]:
-        """Keep a record, and return its pairs with those that came before it, the earliest first.
+        """Add a record, and return its matches among the buffered records, earliest first.
 
         Args:
-            record: Its `type` says which side it is on. Without an event time it happened now.
-            key: By which it is joined; by default the record's. None, or a tuple that contains
-                None, matches nothing; on an outer side the record is then unmatched.
+            record: The record. Its `type` selects the side. If it has no event time, the current
+                time is used.
+            key: The join key. Defaults to the record's key. None, or a tuple that contains None,
+                matches nothing; on an outer side the record is then unmatched.
 
         Raises:
-            Late: It is from before the watermark, and nothing is kept.
-            Reject: It has neither of the two types, or no key.
-            TypeError: The key or the value has no form in JSON.
-            ValueError: The same.
+            Late: The record is older than the watermark allows. It is not stored.
+            Reject: The record has neither of the two types, or has no key.
+            TypeError: The type of the key or value has no JSON form.
+            ValueError: The key or value has no JSON form.
         """
         left, right = self._left, self._right
         if record.type not in (left.type, right.type):
             raise Reject(
-                f"a record of type {record.type!r} has come to the join of {left.type!r} and"
-                f" {right.type!r}; where it is made, say which it is: Record(value, type=...)"
+                f"a record of type {record.type!r} reached the join of {left.type!r} and "
+                f"{right.type!r}; set its type upstream with Record(value, type=...)"
             )
         if key is ... and not record.key:
             raise Reject(
-                f"a record of type {record.type!r} has no key to be joined by; give it one where it"
-                " is made, or use join.add(record, key=...)"
+                f"a record of type {record.type!r} has no join key; set its key upstream, or use "
+                "join.add(record, key=...)"
             )
         moment = moment_of(record.event_time or datetime.now(UTC))
         if self._late_before is not None and moment < self._late_before:
-            raise Late(moment, f"the join takes records from {time_of(self._late_before)} on")
+            raise Late(moment, f"the join accepts records from {time_of(self._late_before)} on")
         own, other = (left, right) if record.type == left.type else (right, left)
         given = record.key if key is ... else key
         literal, comparable = literal_text(key_text(given)), _comparable(given)
@@ -203,22 +213,22 @@ class Join:
         return [Pair(key, one, read(value_of(value), text), then, time) for one, then in found]
 
     def unmatched(self, most: int = TAKEN_MAX) -> list[Pair]:
-        """Return records of an outer side for which no partner has come or can come, each once.
+        """Remove and return the records of an outer side that expired without a match.
 
         An output emitted in a loop over them gets the record's event time and its join key.
 
         Args:
-            most: So many records of each side are looked at, and forgotten, at a time; the next
-                look has the others.
+            most: The maximum number of expired records to examine on each side. The next call
+                continues with the rest.
         """
         made = self._left.unmatched(most, is_left=True) + self._right.unmatched(most, is_left=False)
         return TrackedList(self._left.emissions, made) if made else []
 
 
 def _comparable(key: Any) -> Any:
-    """Return a key in the form in which the two sides compare it, as SQL does.
+    """Normalize a key so that both sides compare it as SQL does.
 
-    Numbers are equal whatever their types, and times whatever their zones.
+    Equal numbers match regardless of type, and equal times regardless of zone.
     """
     if isinstance(key, tuple | list):
         return tuple(map(_comparable, key))

@@ -1,4 +1,4 @@
-"""How long the entries of a state last: until they are deleted, or for a while in event time."""
+"""The lifetime of state entries: unlimited, or a TTL in event time."""
 
 from __future__ import annotations
 
@@ -9,24 +9,24 @@ from conveyor_sdk.state.backends.persistent_values import FOREVER
 from conveyor_sdk.state.entries import Entries
 
 EARLIEST = -FOREVER
-"""Before every moment."""
+"""A time before all others."""
 
 
 class Lifetime:
-    """That of the entries of one name, within one call.
+    """Computes the expiry of one named state's entries during one call.
 
-    A while is counted from the event time of the record that is handled. The watermark will not do:
-    where old records are read, it is days behind them at one moment and has caught up at the next.
+    A TTL counts from the event time of the current record. The watermark would be unsuitable:
+    during a backfill it can be days behind the records and then suddenly catch up.
 
     Args:
-        entries: Whose it is.
-        watermark: If it is known.
-        kept: For so long an entry lasts after it was set; None: until it is deleted.
-        record_moment: Returns the event time of what is handled, if there is one.
+        entries: The state's entries.
+        watermark: The watermark, if it is known.
+        kept: The TTL in microseconds, or None for no expiry.
+        record_moment: Returns the event time of the current record, if there is one.
 
     Attributes:
-        now: The time of entries that end until then is over.
-        is_limited: Whether entries end by themselves.
+        now: Entries that end at or before this time have expired.
+        is_limited: Whether entries expire.
     """
 
     def __init__(
@@ -48,13 +48,14 @@ class Lifetime:
             entries.expire(watermark)
 
     def end(self, *, is_final: bool = False) -> int:
-        """Return until when an entry lasts that is set now.
+        """Return the expiry time of an entry that is set now.
 
-        Without event time and watermark nobody knows when that is, and the first watermark tells
-        (`Entries.date`). A record from the future counts as one of the present.
+        Without an event time or a watermark, this is a placeholder that the first watermark
+        replaces (`Entries.date`). An event time in the future counts as the present.
 
         Args:
-            is_final: It is compared with other ends, so it must not change: then the clock tells.
+            is_final: The result will be compared with other ends, so use the wall clock instead of
+                a placeholder.
         """
         if self._kept is None:
             return FOREVER

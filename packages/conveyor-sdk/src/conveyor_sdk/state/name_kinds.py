@@ -17,14 +17,14 @@ from conveyor_sdk.state.backends.state_table import SAMPLE, WITHIN, Entry
 from conveyor_sdk.state.backends.state_text import key_text
 
 SHARED_NAMES = "names with several kinds"
-"""The state that has, for each such name, the list of its kinds."""
+"""The name of the state that lists the kinds of each name that has several."""
 _PREFIXES = {"values": "", "windows": "", "lists": "lists ", "maps": "maps ", "timers": "timers "}
 _YEAR_US = 366 * 86_400 * 1_000_000
 RETRY_AFTER_S = 5.0
 
 
 class KindChanged(Busy):
-    """See the module. As with any `Busy`, the records stay in flight and are retried."""
+    """A state was stored as another kind. As with any `Busy`, the records are retried."""
 
 
 def stored_name(kind: str, name: str) -> str:
@@ -36,15 +36,15 @@ def stored_name(kind: str, name: str) -> str:
     if not name:
         raise ValueError("a state's name cannot be empty")
     if "\0" in name:
-        raise ValueError(f"the state name {name!r} has a NUL character; choose another name")
+        raise ValueError(f"the state name {name!r} contains a NUL character; choose another name")
     return _PREFIXES.get(kind, "") + name
 
 
 class NameKinds:
-    """What one process has found out about the names of one stage.
+    """The results of one process's checks of a stage's state names.
 
     Args:
-        reset_command: Empties the stage's state; for the message.
+        reset_command: The command that empties the stage's state, for the error message.
     """
 
     def __init__(self, reset_command: str) -> None:
@@ -57,7 +57,7 @@ class NameKinds:
         return (kind, name) in self._accepted
 
     def open(self, transaction: SqlTransaction, stage: str, kind: str, name: str) -> set[str]:
-        """Note that the code opens a state; return the kinds that it may have had before."""
+        """Record that the code opens a state. Return the other kinds that it may have had."""
         self._opened[name] = self._opened.get(name, frozenset()) | {kind}
         stored = _stored_kinds(transaction, stage, name)
         if not stored or kind in stored:

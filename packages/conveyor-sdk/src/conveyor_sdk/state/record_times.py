@@ -1,4 +1,4 @@
-"""The event time of what a handler is busy with, which its `State` finds out when it is needed."""
+"""Finds the event time of the handler's current record when `State` needs it."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from conveyor_sdk.wire import record_pb2
 
 
 class RecordTimes:
-    """Those of one call.
+    """The event times of one call's records, parsed on demand.
 
     Args:
-        others: What its records have beside their payloads; empty if nothing.
-        place: Returns that of the record which the handler has; None: it has all, as a batch.
+        others: The serialized metadata of the records, or an empty list if there is none.
+        place: Returns the index of the handler's current record, or None in a batch handler.
     """
 
     def __init__(self, others: Sequence[bytes], place: Callable[[], int | None]) -> None:
@@ -22,11 +22,11 @@ class RecordTimes:
 
     @property
     def is_of_one(self) -> bool:
-        """Whether the handler has one record, and neither a batch nor none."""
+        """Whether the handler is processing a single record."""
         return self.place() is not None
 
     def moment(self) -> int | None:
-        """Return the event time of that record, or the latest of the batch; None: there is none."""
+        """Return the current record's event time, or the batch's latest. None if there is none."""
         place = self.place()
         if place not in self._known:
             others = self._others if place is None else self._others[place : place + 1]
@@ -38,4 +38,4 @@ class RecordTimes:
 
 
 NO_RECORD = RecordTimes((), lambda: None)
-"""As in the functions of `at_end` and `at_tick`."""
+"""For the `at_end` and `at_tick` functions, which have no record."""

@@ -1,4 +1,4 @@
-"""`State`: what a handler gets by its parameter `state`."""
+"""`State`, which a transform's handler receives in its `state` parameter."""
 
 from __future__ import annotations
 
@@ -33,24 +33,35 @@ from conveyor_sdk.state.windows import Window, Windows
 
 Duration = str | timedelta
 _AHEAD_MAX = timedelta(hours=1)
-"""A watermark that is further in the future was said by a wrong clock."""
+"""A stored watermark further than this in the future is taken to come from a wrong clock."""
 _ENDED = "ended"
 """The value of the entry `WATERMARK` after the end of input."""
 
 
 class State:
-    """What a stage of a pipeline remembers; each record changes it once, whatever is killed.
+    """The durable state of a stage. Add a `state` parameter to a transform to receive it.
 
-    It lasts as long as a call of the handler. Several states of one stage have names.
+    ```python
+    @transform
+    def numbered(order: dict, state: State) -> dict:
+        counts = state.values("orders")
+        counts[order["customer"]] = counts.get(order["customer"], 0) + 1
+        return {**order, "number": counts[order["customer"]]}
+    ```
 
-    The watermark is remembered, too, and what was closed stays so: after a restart it is not known
-    for a while, and one instance may be far behind another. Only after a seek it begins anew: then
-    windows open again. So they do for all that comes after the end of input.
+    Each record changes the state exactly once, even across crashes. A stage can have several
+    states, which are distinguished by name. The `State` object itself is valid only during one call
+    of the handler.
+
+    The watermark is stored with the state, so closed windows stay closed after a restart and on an
+    instance that lags behind. The stored watermark is reset, and windows can open again, only after
+    a seek or when records arrive after the end of input.
 
     Attributes:
-        watermark: As `Context.watermark`, or the latest one that this stage had.
-        record_times: Set by whoever calls a handler with records.
-        emissions: Tracks the closed windows, due timers and unmatched rows that it has returned.
+        watermark: The later of `Context.watermark` and the stage's stored watermark.
+        record_times: Internal. Provides the event time of the current record.
+        emissions: Internal. Tracks the closed windows, due timers and unmatched rows that were
+            returned.
     """
 
     def __init__(
@@ -63,18 +74,18 @@ class State:
         is_end: bool = False,
         kinds: NameKinds | None = None,
     ) -> None:
-        """Have the state until the transaction ends.
+        """Open a stage's state until the transaction ends. The SDK calls this.
 
         Args:
-            transaction: That it is read and changed in.
-            stage: With its pipeline.
-            watermark: Of the call.
-            seeks: Of the call.
-            is_end: It is for what is given out at the end of input.
-            kinds: Detects names whose kind has changed; None: they are not checked.
+            transaction: The transaction in which the state is read and changed.
+            stage: The stage's name, qualified by its pipeline.
+            watermark: The call's watermark.
+            seeks: The call's seek counter.
+            is_end: Whether the state is opened for the `at_end` function.
+            kinds: Detects names whose kind has changed. If None, names are not checked.
 
         Raises:
-            Busy: The database has taken the transaction back.
+            Busy: The database has rolled the transaction back.
         """
         transaction.take_state(stage)
         self._transaction = transaction
@@ -88,7 +99,7 @@ class State:
         now = None if watermark is None else moment_of(watermark)
         self._looked_at: list[tuple[str, EndedEntries]] = []
         self._windows: dict[tuple[object, ...], Windows] = {}
-        """Those that were asked for; handlers do so with each record."""
+        """Cached, because handlers ask for their windows with every record."""
         self._joins: dict[tuple[object, ...], Join] = {}
         self._lifetimes: dict[tuple[object, ...], Lifetime] = {}
         self._kinds = kinds
@@ -102,42 +113,42 @@ class State:
 
     @property
     def has_ended(self) -> bool:
-        """Whether all was given out at the end of input, and nothing has come since."""
+        """Whether everything was emitted at the end of input, and no record has arrived since."""
         known = self._watermark_entry()
         return known is not None and known.value == _ENDED
 
     @property
     def has_more(self) -> bool:
-        """Whether more windows are closed, or timers due, than were asked for."""
+        """Whether more closed windows or due timers remain than were returned."""
         return any(one.has_more for _, one in self._looked_at)
 
     @property
     def is_polled(self) -> bool:
-        """Whether closed windows, due timers or unmatched rows were asked for."""
+        """Whether the handler has asked for closed windows, due timers or unmatched rows."""
         return any(one.is_polled for _, one in self._looked_at)
 
     @property
     def latest_us(self) -> int | None:
-        """The last moment within the windows that were closed here, in microseconds of Unix time.
+        """The latest event time of the returned windows, in microseconds of Unix time.
 
-        Without any it is the latest watermark that the stage had; None: it had none.
+        If none was returned, this is the stage's latest watermark, or None if it has none.
         """
         looked_at = [one.latest_us for _, one in self._looked_at if one.latest_us is not None]
         return max(looked_at, default=self._now)
 
     def given_out(self, before: dict[str, int], *, polled_only: bool = False) -> int | None:
-        """Return until when all windows and timers are given out; None if it cannot be said.
+        """Return the time up to which all windows and timers are emitted, or None if unknown.
 
         Args:
-            before: The same of each name, as the last calls have left it; it is brought up to date.
-                Those that this call has not looked at are where they were.
-            polled_only: Ignore states whose closed windows or due timers were not asked for.
+            before: That time for each state name, as of the previous calls. It is updated in place
+                for the states that this call has used.
+            polled_only: Ignore states whose closed windows or due timers were not requested.
         """
         if self._now is None:
             before.clear()
             return None
         for name, until in before.items():
-            if until > self._now:  # records are read once more
+            if until > self._now:  # The watermark went back, so records are being read again.
                 before[name] = 0
         for name, one in self._looked_at:
             if one.is_polled or not polled_only:
@@ -145,7 +156,7 @@ class State:
         return min([self._now, *before.values()]) or None
 
     def end(self) -> None:
-        """Remember that all was given out."""
+        """Record that everything was emitted at the end of input."""
         self._entries(WATERMARK).put(Entry("", 0, self._known() or 0, _ENDED))
 
     def _watermark_entry(self) -> Entry | None:
@@ -157,7 +168,7 @@ class State:
         return known.end or None if known is not None else None
 
     def _latest(self, now: int | None, seeks: int) -> int | None:
-        """Return the latest watermark since the last seek, and remember a later one."""
+        """Return the highest watermark since the last seek, storing `now` if it is higher."""
         known, follows_seek = self._watermark_entry(), self._follows_seek(seeks)
         if known is not None and (follows_seek or known.value == _ENDED):
             self._entries(WATERMARK).drop(known)
@@ -169,7 +180,7 @@ class State:
         return now
 
     def _follows_seek(self, seeks: int) -> bool:
-        """Return whether this call is the first one after a seek, and remember its number."""
+        """Return whether this is the first call after a seek, and store the seek counter."""
         if not seeks:
             return False
         entries = self._entries(SEEKS)
@@ -187,18 +198,19 @@ class State:
         ttl: Duration | None = None,
         kept: Duration | None = None,
     ) -> KeyedValues:
-        """Return a dictionary that stays.
+        """Return a persistent dictionary.
 
         Args:
-            name: Tells several of them apart.
-            of: The type of the values, such as `Decimal` or `list[Order]`: any type that a
-                handler's hint may name. None: values come back as JSON has them.
-            ttl: An entry lasts until the watermark is so far beyond the record that has set it,
-                such as `"7d"`; None: until it is deleted.
+            name: The state's name, which distinguishes it from the stage's other states.
+            of: The type of the values, such as `Decimal` or `list[Order]`. Any type that a
+                handler's hint may name is allowed. If None, values are returned in their JSON form.
+            ttl: The time to live in event time, such as `"7d"`. An entry expires when the watermark
+                is this far past the record that set it. If None, entries never expire.
             kept: The former name of `ttl`.
 
         Raises:
-            ValueError: `ttl` is no duration, or the name is empty.
+            ValueError: `ttl` is not a duration, or the name is empty.
+            TypeError: Both `ttl` and `kept` were passed.
         """
         if kept is not None:
             ttl = _former_ttl("values", ttl, kept)
@@ -226,7 +238,7 @@ class State:
     ) -> KeyedLists:
         """Return a list for each key: `state.lists("visits")[user].append(page)`.
 
-        Args and errors are those of `values`; `of` and `ttl` apply to each item.
+        The arguments and errors are those of `values`. `of` and `ttl` apply to each item.
         """
         if kept is not None:
             ttl = _former_ttl("lists", ttl, kept)
@@ -245,7 +257,7 @@ class State:
     ) -> KeyedMaps:
         """Return a dictionary for each key: `state.maps("carts")[user][product] = 2`.
 
-        Args and errors are those of `values`; `of` and `ttl` apply to each field's value.
+        The arguments and errors are those of `values`. `of` and `ttl` apply to each field.
         """
         if kept is not None:
             ttl = _former_ttl("maps", ttl, kept)
@@ -264,31 +276,39 @@ class State:
         time: datetime | EllipsisType | None = ...,
         lateness: Duration | None = None,
     ) -> Window:
-        """Return the record's window. It is one of `windows`, which gives out the closed ones.
+        """Return the window that the current record belongs to.
+
+        Use `windows(...).closed()`, with the same arguments, to get the closed windows.
+
+        ```python
+        hour = state.window(tumbling("1h"), key=sale["product"])
+        hour.value = (hour.value or 0) + sale["amount"]
+        ```
 
         Args:
-            kind: `tumbling` or `session`.
-            name: As for `windows`.
-            key: Whose window it is.
-            of: As for `windows`.
-            time: By default the event time of the handler's record. None is now.
-            lateness: As for `windows`.
+            kind: The result of `tumbling` or `session`.
+            name: See `windows`.
+            key: The window's key.
+            of: See `windows`.
+            time: The event time. Defaults to that of the current record. None means the current
+                time.
+            lateness: See `windows`.
 
         Raises:
-            Late: That window is closed.
-            ValueError: A record belongs to several windows of this kind; or the handler has no
-                single record, and the time is not given.
+            Late: The window is closed.
+            ValueError: The windows overlap, or `time` is missing in a handler that has no single
+                record.
         """
         if isinstance(kind, Regular) and kind.every != kind.size:
             raise ValueError(
-                f"a record belongs to several windows of {kind}: use"
-                " state.windows(kind).of(key, time)"
+                f"a record belongs to several windows of {kind}; use state.windows(kind).of(key, "
+                "time)"
             )
         if isinstance(time, EllipsisType):
             if not self.record_times.is_of_one:
                 raise ValueError(
-                    "state.window knows the event time in a handler of single records; here say"
-                    " it: time=record.event_time"
+                    "state.window knows the event time only in a handler of single records; pass "
+                    "time=record.event_time"
                 )
             time = _time(self.record_times.moment())
         time = time or datetime.now(UTC)
@@ -299,16 +319,16 @@ class State:
     def windows(
         self, kind: WindowKind, name: str = "", *, of: Any = None, lateness: Duration | None = None
     ) -> Windows:
-        """Return windows of event time.
+        """Return a set of event-time windows.
 
         Args:
-            kind: `tumbling`, `sliding` or `session`.
-            name: Tells several of them apart; by default it is the kind with its size.
+            kind: The result of `tumbling`, `sliding` or `session`.
+            name: The state's name. Defaults to a name derived from the kind and its size.
             of: The type of a window's value; see `values`.
-            lateness: For so long a window stays open after the watermark has passed its end.
+            lateness: How long a window stays open after the watermark has passed its end.
 
         Raises:
-            ValueError: `lateness` is no duration.
+            ValueError: `lateness` is not a duration.
         """
         asked = kind, name, of, lateness
         if (known := self._windows.get(asked)) is not None:
@@ -322,10 +342,10 @@ class State:
         return windows
 
     def timers(self, name: str = "timers", *, of: Any = None) -> Timers:
-        """Return timers in event time; at the end of input all are due.
+        """Return a set of event-time timers. At the end of input, all timers are due.
 
         Args:
-            name: Tells several of them apart.
+            name: The state's name, which distinguishes it from the stage's other states.
             of: The type of a timer's value; see `values`.
 
         Raises:
@@ -349,26 +369,29 @@ class State:
         outer: Literal["left", "right", "full"] | None = None,
         lateness: Duration | None = None,
     ) -> Join:
-        """Return a join of records of two types, which have equal keys and are near in event time.
+        """Return an interval join, which pairs records with equal keys and nearby event times.
 
         Args:
-            left: The `Record.type` of one side.
-            right: That of the other.
-            name: Tells several joins of the same types apart.
-            within: By so much the two times may differ. A pair says how long before the left record
-                the right one may be, and how long after: `("0s", "10m")`.
+            left: The `Record.type` of the left side.
+            right: The `Record.type` of the right side.
+            name: Distinguishes several joins of the same types.
+            within: The maximum difference between the two event times. A pair, such as `("0s",
+                "10m")`, gives how long before and how long after the left record the right one may
+                be.
             of: The types of the left and the right values; see `values`.
-            outer: Of which side `unmatched` returns records without a partner; None: of neither.
-            lateness: A record may be so much before the watermark without being late.
+            outer: The side whose unmatched records `Join.unmatched` returns. None is an inner join.
+            lateness: How far behind the watermark a record may be without being late.
 
         Raises:
-            ValueError: The types are equal, or another argument is none of these.
+            ValueError: The two types are equal, or another argument is invalid.
         """
         asked = left, right, name, within, of, outer, lateness
         if (known := self._joins.get(asked)) is not None:
             return known
         if left == right:
-            raise ValueError(f"both sides of the join have the type {left!r}: give each its own")
+            raise ValueError(
+                f"both sides of the join have the type {left!r}; give each side its own type"
+            )
         if outer not in ("left", "right", "full", None):
             raise ValueError(f'outer={outer!r}: use "left", "right", "full" or None')
         if not isinstance(of, tuple) or len(of) != 2:
@@ -398,16 +421,16 @@ class State:
 
     @property
     def _come_to(self) -> int | None:
-        """The moment until which everything closes."""
+        """The time up to which windows close and timers fire."""
         return HIGHEST_WATERMARK_US if self._closes_all else self._now
 
     def save(self) -> None:
-        """Write what has changed into the table, where the handler's own SQL finds it."""
+        """Write pending changes to the state table, so that the handler's own SQL sees them."""
         self._transaction.settle_state()
         self.leave()
 
     def leave(self) -> None:
-        """Hand over what has changed, as is done when the handler has returned."""
+        """Pass pending changes to the transaction. The SDK calls this after the handler."""
         for values in self._lasting_ones.values():
             values.save()
         for entries in self._named.values():
@@ -429,7 +452,7 @@ class State:
         return self._entries(name)
 
     def _open(self, kind: str, name: str) -> str:
-        """Return the name under which a state is stored, and note it for `check_kinds`."""
+        """Return the name under which a state is stored, and register it for `check_kinds`."""
         stored, kinds = stored_name(kind, name), self._kinds
         if not (
             kinds is None or kinds.is_accepted(kind, name) or (kind, name) in self._former_kinds
@@ -482,7 +505,7 @@ class State:
 
 
 def _holds(watermark: int, instead_of: int) -> bool:
-    """Whether the stage's watermark counts, and not that of a call."""
+    """Return whether the stage's stored watermark takes precedence over the call's."""
     return instead_of < watermark < moment_of(datetime.now(UTC) + _AHEAD_MAX)
 
 

@@ -23,7 +23,7 @@ from conveyor_sdk.state.entries import Entries
 KEY_BYTES_MAX = 2_048
 """A longer key is stored by its digest. The rest of the index entry is for stage and name."""
 SHORT_KEY = KEY_BYTES_MAX // 6 - 1
-"""A string of so many characters is never too long: JSON needs at most six bytes for each."""
+"""A string of this length is never too long, because JSON needs at most six bytes per character."""
 DIGEST = '{"$sha256":"'
 _decode_prefix = json.JSONDecoder().raw_decode
 
@@ -34,12 +34,12 @@ def is_direct(text: str) -> bool:
 
 
 class AnyKeyEntries(Entries):
-    """`Entries` that take and return any key; see the module."""
+    """`Entries` that accept any key, translating it to and from its stored form."""
 
     def __init__(self, transaction: SqlTransaction, stage: str, name: str) -> None:
         super().__init__(transaction, stage, name)
         self._stored_keys: dict[str, str] = {}
-        """By the literal text of each key that is not direct."""
+        """The stored form of each key that is not direct, by its literal text."""
 
     def at(self, key: str, start: int) -> Entry | None:
         """See `Entries`."""

@@ -1,4 +1,4 @@
-"""Timers of a state: what is to be looked at when event time has come to a moment."""
+"""Event-time timers."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from conveyor_sdk.state.window_kinds import moment_of, time_of
 
 
 class Timer(NamedTuple):
-    """One timer whose moment has come.
+    """A timer that is due.
 
     Attributes:
-        key: As it was given, but a list is a tuple.
-        time: That it was set to.
-        value: What was stored with it, as `of=` declares it or else as JSON has it.
+        key: The timer's key. A list becomes a tuple.
+        time: The time that the timer was set to.
+        value: The value stored with it, in the type declared by `of=` or else as JSON.
     """
 
     key: Any
@@ -29,7 +29,15 @@ class Timer(NamedTuple):
 
 
 class Timers(EndedEntries):
-    """What `State.timers` returns. A key has one timer at most."""
+    """Event-time timers, as returned by `State.timers`. Each key has at most one.
+
+    ```python
+    timers = state.timers()
+    timers.set(record.key, record.event_time + timedelta(minutes=30))
+    for timer in timers.due():
+        yield {"idle": timer.key}
+    ```
+    """
 
     def __init__(
         self,
@@ -39,25 +47,26 @@ class Timers(EndedEntries):
         is_end: bool = False,
         source: ItemSource | None = None,
     ) -> None:
-        """Prepare.
+        """Wrap stored timers. Use `State.timers` instead of calling this.
 
         Args:
-            entries: Where they are kept.
-            now: The moment that event time has come to; None: nobody knows.
-            is_end: Nothing follows: all timers are due, and none that is set has a later moment.
+            entries: The stored entries.
+            now: The current event time, or None if it is unknown.
+            is_end: Whether the input has ended, so that all timers are due and no new ones can be
+                set.
             source: See `EndedEntries`.
         """
         super().__init__(entries, now, source)
         self._is_end = is_end
 
     def set(self, key: Hashable, time: datetime, value: object = None) -> None:
-        """Have a key looked at again at a time, instead of the one that it was set to before.
+        """Set the timer of a key, replacing any previous one.
 
-        At the end of input that time never comes: the key has no timer then.
+        A timer set after the end of input never fires.
 
         Raises:
-            TypeError: The key or the value has no form in JSON.
-            ValueError: The same, or the time has no time zone.
+            TypeError: The type of the key or value has no JSON form.
+            ValueError: The key or value has no JSON form, or the time has no time zone.
         """
         timer = Entry(key_text(key), 0, moment_of(time), self._type.text(value))
         if self._is_end:
@@ -66,19 +75,19 @@ class Timers(EndedEntries):
             self._entries.put(timer)
 
     def cancel(self, key: Hashable) -> None:
-        """Forget the timer of a key; it need not have one."""
+        """Cancel the timer of a key, if it has one."""
         (known,) = self._entries.beginning(key_text(key), (0,))
         if known is not None:
             self._entries.drop(known)
 
     def due(self, most: int = TAKEN_MAX) -> list[Timer]:
-        """Return those whose time the watermark has reached, the earliest first, and forget them.
+        """Remove and return the timers that the watermark has reached, earliest first.
 
         An output emitted in a loop over them gets the timer's time and key.
 
         Args:
-            most: So many at a time, or fewer if their values are long; the next look has the
-                others.
+            most: The maximum number of timers. Fewer are returned if their values are large. The
+                next call returns the rest.
         """
         taken = self._take(most)
         if not taken:

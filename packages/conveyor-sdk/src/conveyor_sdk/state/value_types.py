@@ -27,7 +27,7 @@ _JSON = frozenset({int, str, bool, float, type(None)})
 
 
 class ValueType:
-    """Untyped values, which come back as JSON has them.
+    """The encoding of untyped values, which are returned in their JSON form.
 
     Args:
         label: The state, as messages name it: `values("prices")`.
@@ -37,12 +37,12 @@ class ValueType:
         self.label = label
 
     def text(self, value: object) -> str:
-        """Return a value as it is stored.
+        """Encode a value for storage.
 
         Raises:
-            TypeError: It has no JSON form.
-            ValueError: The same.
-            Reject: The state is typed, and the value would not come back equal.
+            TypeError: The value's type has no JSON form.
+            ValueError: The value has no JSON form.
+            Reject: The state is typed, and the value would not be read back equal.
         """
         if type(value) is int:
             return str(value)
@@ -145,9 +145,10 @@ def value_type(label: str, hint: Hashable) -> ValueType:
 
 
 def _difference(given: Any, back: Any, path: str) -> str:
-    """Say which part of a value comes back changed; empty if none does.
+    """Describe the part of a value that a round trip changes, or return an empty string.
 
-    JSON scalars do not count: the hint converts them as it does in a record, `"3"` to 3.
+    JSON scalars are exempt, because the hint converts them as it does in a record, such as `"3"` to
+    3.
     """
     if type(given) in _JSON or _is_equal(given, back):
         return ""

@@ -1,13 +1,7 @@
-"""Kinds of windows: which stretches of event time a moment belongs to.
+"""Window kinds, which assign an event time to intervals, and time conversions.
 
-    tumbling("1h")                    each moment to one hour
-    tumbling("1d", zone="Asia/Tokyo") to one day of that calendar
-    sliding("1h", every="5m")         to the twelve hours that begin every five minutes
-    session("30m", merge=add)         to whatever has come without a pause of half an hour
-
-Moments are microseconds since 1970 in UTC, and so are the limits of a window; its end is outside.
-
-Handlers ask for the same few kinds with each record, so each is made once.
+A *moment* is a time in microseconds of Unix time. Window intervals are half-open pairs of moments.
+Handlers ask for the same few kinds with every record, so the constructors are cached.
 """
 
 from __future__ import annotations
@@ -31,23 +25,23 @@ _UNITS = {
 _BEGINNING = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 AT_ONCE_MAX = 1_000
-"""Sliding windows that one moment may belong to."""
+"""The maximum number of sliding windows that one moment may belong to."""
 
 Stretch = tuple[int, int]
-"""From when on, and until when."""
+"""A half-open interval `[start, end)`."""
 
 
 class WindowKind(ABC):
-    """What `tumbling`, `sliding` and `session` return."""
+    """A way of assigning event times to windows: `tumbling`, `sliding` or `session`."""
 
     @abstractmethod
     def stretches(self, moment: int) -> Sequence[Stretch]:
-        """Return where a moment belongs, in order."""
+        """Return the intervals of the windows that contain `moment`, in order."""
 
 
 @dataclass(frozen=True, slots=True)
 class Regular(WindowKind):
-    """Windows of one size that begin at regular moments, whatever comes."""
+    """Fixed-size windows that start at regular intervals."""
 
     size: int
     every: int
@@ -67,7 +61,7 @@ class Regular(WindowKind):
 
 @dataclass(frozen=True, slots=True)
 class LocalDays(WindowKind):
-    """Windows from midnight to midnight in a time zone, however long its days are."""
+    """Windows from midnight to midnight in a time zone, including days with a clock change."""
 
     days: int
     zone: ZoneInfo
@@ -75,7 +69,7 @@ class LocalDays(WindowKind):
     def stretches(self, moment: int) -> Sequence[Stretch]:
         """See `WindowKind`."""
         day = time_of(moment).astimezone(self.zone).toordinal()
-        first = day - (day - 1) % self.days  # the first day of the calendar was a Monday
+        first = day - (day - 1) % self.days  # Day 1 of the calendar is a Monday.
         start, end = self._midnight(first), self._midnight(first + self.days)
         if moment >= end:  # clocks were set back across midnight
             start, end = end, self._midnight(first + 2 * self.days)
@@ -90,13 +84,13 @@ class LocalDays(WindowKind):
 
 @dataclass(frozen=True, slots=True)
 class Session(WindowKind):
-    """Windows that grow with what comes, and end with a pause."""
+    """Windows that grow with each record and end after a gap."""
 
     pause: int
     merge: Callable[[Any, Any], Any]
 
     def stretches(self, moment: int) -> Sequence[Stretch]:
-        """See `WindowKind`; what this touches belongs to the same session."""
+        """Return a record's own interval. Sessions that overlap it are merged."""
         return [(moment, moment + self.pause)]
 
     def __str__(self) -> str:
@@ -105,68 +99,75 @@ class Session(WindowKind):
 
 @lru_cache
 def tumbling(size: str | timedelta, *, zone: str | None = None) -> WindowKind:
-    """Return windows side by side.
+    """Define tumbling windows: fixed-size windows that do not overlap.
 
     Args:
-        size: Such as `"1h"`. Windows are counted from 1970 in UTC.
-        zone: Such as `"Europe/Berlin"`, for whole days: they begin at midnight there, so one may
-            have 23 or 25 hours, and `"7d"` begins on Monday.
+        size: The window size, such as `"1h"`. Windows are aligned to the Unix epoch in UTC.
+        zone: A time zone such as `"Europe/Berlin"`, for a size of whole days. Windows then start at
+            local midnight, so a day may have 23 or 25 hours, and `"7d"` starts on Monday.
 
     Raises:
-        ValueError: The size is none; or the zone is not known, or the size is no whole days.
+        ValueError: The size is not a duration, the zone is unknown, or a zone is given with a size
+            that is not whole days.
     """
     length = microseconds(size)
     if zone is not None:
         days, rest = divmod(length, microseconds("1d"))
         if rest:
-            raise ValueError(f"windows of {size} in {zone}: a zone is for whole days, such as 1d")
+            raise ValueError(
+                f"windows of {size} in {zone}: zone= needs a size of whole days, such as 1d"
+            )
         try:
             return LocalDays(days, ZoneInfo(zone))
         except (ZoneInfoNotFoundError, ValueError, OSError) as error:
             raise ValueError(
-                f"there is no time zone {zone!r} here; write it like Europe/Berlin. On a machine"
-                " that has none at all: pip install tzdata"
+                f"unknown time zone {zone!r}; use a name like Europe/Berlin. If this machine has "
+                "no time zone database, run pip install tzdata"
             ) from error
     return Regular(length, length)
 
 
 @lru_cache
 def sliding(size: str | timedelta, *, every: str | timedelta) -> WindowKind:
-    """Return windows that overlap: one of this size begins every so often.
+    """Define sliding windows: overlapping, fixed-size windows that start at intervals.
+
+    Args:
+        size: The window size, such as `"1h"`.
+        every: The interval between window starts, such as `"5m"`.
 
     Raises:
-        ValueError: One of the two is no duration, or a moment would belong to none, or to more than
-            1,000.
+        ValueError: An argument is not a duration, or `size` is not between 1 and 1,000 times
+            `every`.
     """
     length, step = microseconds(size), microseconds(every)
     if not step <= length <= step * AT_ONCE_MAX:
         raise ValueError(
-            f"windows of {size} every {every}: use a size from `every` up to {AT_ONCE_MAX:,} times"
-            " as long"
+            f"windows of {size} every {every}: the size must be between 1 and {AT_ONCE_MAX:,} "
+            "times `every`"
         )
     return Regular(length, step)
 
 
 def session(pause: str | timedelta, *, merge: Callable[[Any, Any], Any]) -> WindowKind:
-    """Return windows that last until nothing has come for so long.
+    """Define session windows, which end when a key has had no record for a while.
 
     Args:
-        pause: In event time, such as `"30m"`.
-        merge: Makes one value of those of two sessions when a late record joins them; the earlier
-            one comes first.
+        pause: The gap in event time that ends a session, such as `"30m"`.
+        merge: Combines the values of two sessions that an out-of-order record connects. The earlier
+            session's value is the first argument.
 
     Raises:
-        ValueError: The pause is no duration.
+        ValueError: `pause` is not a duration.
     """
     return Session(microseconds(pause), merge)
 
 
 @lru_cache
 def microseconds(duration: str | timedelta, *, may_be_zero: bool = False) -> int:
-    """Return a duration, above 0 unless it may be that, in microseconds.
+    """Convert a duration to microseconds.
 
     Raises:
-        ValueError: It is none.
+        ValueError: The duration is malformed or negative, or is zero without `may_be_zero`.
     """
     if isinstance(duration, str):
         found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h|d)", duration.strip())
@@ -174,15 +175,15 @@ def microseconds(duration: str | timedelta, *, may_be_zero: bool = False) -> int
             raise ValueError(f"{duration!r} is not a duration; write it like 30s (ms, s, m, h, d)")
         duration = float(found[1]) * _UNITS[found[2]]
     if duration < timedelta() or not (duration or may_be_zero):
-        raise ValueError(f"{duration}: a duration has to be above 0")
+        raise ValueError(f"{duration}: a duration must be above 0")
     return duration // _MICROSECOND
 
 
 def moment_of(time: datetime) -> int:
-    """Return a time as a moment.
+    """Convert a time to microseconds of Unix time.
 
     Raises:
-        ValueError: It has no time zone.
+        ValueError: The time has no time zone.
     """
     if time.tzinfo is None:
         raise ValueError(f"{time} has no time zone; event times need one")
@@ -190,13 +191,13 @@ def moment_of(time: datetime) -> int:
 
 
 def time_of(moment: int) -> datetime:
-    """Return a moment as a time in UTC."""
+    """Convert microseconds of Unix time to a time in UTC."""
     return _BEGINNING + moment * _MICROSECOND
 
 
 @lru_cache
 def _text(length: int) -> str:
-    """Return a duration in the largest unit that divides it."""
+    """Format a duration in the largest unit that divides it."""
     for unit, size in reversed(_UNITS.items()):
         if length * _MICROSECOND % size == timedelta():
             return f"{length * _MICROSECOND // size}{unit}"

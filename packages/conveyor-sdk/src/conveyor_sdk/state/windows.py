@@ -1,4 +1,4 @@
-"""The windows of one state: where a record belongs, and which are complete."""
+"""Event-time windows: assigning records to them, and emitting the closed ones."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from conveyor_sdk.state.window_kinds import (
 
 
 class Window:
-    """One window of one key. To set its `value` keeps it; a new one has None."""
+    """One window of one key. Assign to `value` to store it; a new window's value is None."""
 
     __slots__ = ("_entries", "_key", "_on_read", "_stretch", "_text", "_type", "_value")
 
-    def __init__(  # noqa: PLR0917 - one is made for each record, and keywords are slower
+    def __init__(  # noqa: PLR0917 - created for each record, and keywords are slower
         self,
         entries: Entries | None,
         key: Any,
@@ -43,27 +43,27 @@ class Window:
 
     @property
     def key(self) -> Any:
-        """The key. A closed window has it as JSON does, but with tuples for arrays."""
+        """The window's key. In a closed window it has its JSON form, with tuples for arrays."""
         return self._key
 
     @property
     def start(self) -> datetime:
-        """The first moment in it."""
+        """The start of the window, inclusive."""
         return time_of(self._stretch[0])
 
     @property
     def end(self) -> datetime:
-        """The first moment after it."""
+        """The end of the window, exclusive."""
         return time_of(self._stretch[1])
 
     @property
     def event_time(self) -> datetime:
-        """Its last microsecond: the event time for outputs that are made from it."""
+        """The last microsecond of the window, which is the event time of its outputs."""
         return time_of(self._stretch[1] - 1)
 
     @property
     def value(self) -> Any:
-        """What is stored for the window, as `of=` declares it or else as JSON has it."""
+        """The stored value, in the type declared by `of=` or else as JSON."""
         if self._on_read is not None:
             self._on_read()
         return self._value
@@ -71,7 +71,7 @@ class Window:
     @value.setter
     def value(self, value: object) -> None:
         if self._entries is None:
-            raise ValueError(f"{self} is closed: its value cannot change any more")
+            raise ValueError(f"{self} is closed, so its value cannot be changed")
         text, converted = self._type.stored(value)
         self._entries.put(Entry(self._text, *self._stretch, text))
         self._value = converted
@@ -81,7 +81,16 @@ class Window:
 
 
 class Windows(EndedEntries):
-    """What `State.windows` returns."""
+    """A set of event-time windows, as returned by `State.windows`.
+
+    ```python
+    hours = state.windows(tumbling("1h"))
+    for hour in hours.of(record.key, record.event_time):
+        hour.value = (hour.value or 0) + 1
+    for hour in hours.closed():
+        yield {"key": hour.key, "count": hour.value}
+    ```
+    """
 
     def __init__(
         self,
@@ -90,26 +99,25 @@ class Windows(EndedEntries):
         closed_until: int | None,
         source: ItemSource | None = None,
     ) -> None:
-        """Prepare.
+        """Wrap stored windows. Use `State.windows` instead of calling this.
 
         Args:
-            kind: Of the windows.
-            entries: Where they are kept.
-            closed_until: Windows that end until then are closed; None: none are.
+            kind: The kind of windows.
+            entries: The stored entries.
+            closed_until: Windows that end at or before this time are closed. If None, none are.
             source: See `EndedEntries`.
         """
         super().__init__(entries, closed_until, source)
         self._kind = kind
 
     def of(self, key: Hashable, time: datetime | None) -> list[Window]:
-        """Return the windows of a key that a time belongs to, in order.
+        """Return the open windows of a key that contain a time, in order.
 
-        Those that are closed are left out. So a record for which there is none is late, and what
-        becomes of it is the handler's to say. None is now: a record without an event time happened
-        when it was read.
+        An empty list means that the record is late, and the handler decides what to do with it. If
+        `time` is None, the current time is used.
 
         Raises:
-            ValueError: The time has no time zone, or the key no form in JSON.
+            ValueError: The time has no time zone, or the key has no JSON form.
         """
         text, stretches = key_text(key), self._kind.stretches(moment_of(time or datetime.now(UTC)))
         if len(stretches) == 1 and type(self._kind) is Regular:
@@ -135,15 +143,16 @@ class Windows(EndedEntries):
         ]
 
     def closed(self, most: int = TAKEN_MAX, *, together: bool = False) -> list[Window]:
-        """Return windows that are complete, the earliest first, and forget them.
+        """Remove and return the closed windows, earliest first.
 
-        An output emitted in a loop over them gets the window's key, and its `event_time`. A window
-        for which the loop fails becomes a dead letter.
+        An output emitted in a loop over them gets the window's key and `event_time`. A window for
+        which the loop fails is dead-lettered.
 
         Args:
-            most: So many at a time, or fewer if their values are long; the next look has the
-                others. What a handler makes of one record has to find room in one answer.
-            together: Never part windows that end at the same moment, however many there are:
+            most: The maximum number of windows. Fewer are returned if their values are large, and
+                the next call returns the rest. All outputs for one input record must fit in one
+                response.
+            together: Always return windows with the same end together, even beyond `most`. This is
                 required to aggregate across keys, such as the highest count of each hour. Set
                 `event_time` on such an output.
         """
@@ -173,9 +182,9 @@ class Windows(EndedEntries):
     def _session(
         self, key: Hashable, text: str, stretch: Stretch, merge: Callable[[Any, Any], Any]
     ) -> Window | None:
-        """Return the session that a stretch belongs to, made of all that it touches.
+        """Merge an interval with the sessions that it overlaps. Return None if that is closed.
 
-        None: that is closed. A late record may still belong to a session that goes on.
+        A record behind the watermark may still belong to a session that is open.
         """
         known = self._entries.overlapping(text, *stretch)
         starts, ends = [one.start for one in known], [one.end for one in known]

@@ -1,8 +1,10 @@
-"""Run a chain of services in a test: no cluster, no sockets, but the real messages.
+"""Run services as a pipeline in a test, with real messages but no cluster or sockets.
 
-    assert run_pipeline(orders, priced, save).dead_letters == []
+```python
+assert run_pipeline(orders, priced, save).dead_letters == []
+```
 
-`run_pipeline` has what can be asked for: several sources, virtual time, disorder and crashes.
+`run_pipeline` also supports several sources, virtual time, out-of-order records and crashes.
 """
 
 from conveyor_sdk.testing.pipeline import run_pipeline, run_pipeline_async, source_of

@@ -1,8 +1,8 @@
-"""Kills the services of a run in the middle of calls, as far as one process can do that to itself.
+"""Simulates crashes of the services in the middle of calls, within one process.
 
-A transaction is taken back, or its answer is lost; then nothing is known of any database but what
-it has. What handlers keep in variables of their own stays: so it counts what was taken back, too,
-and the test sees that it does not belong there.
+A crash either rolls a transaction back or loses its response, and then discards everything that the
+databases have not committed. A handler's own variables survive. They therefore include the effects
+of rolled-back calls, which shows the test that such data belongs in state.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from conveyor_sdk.handlers.transactional.database_transforms import DatabaseTran
 from conveyor_sdk.testing.scenario import Scenario
 
 IN_A_ROW_MAX = 2
-"""Crashes of one stage, after which records have to end before it has another one."""
+"""The maximum number of consecutive crashes of a stage before records must be acknowledged."""
 
 
 class Crashed(Exception):  # noqa: N818 - internal signal
-    """The services were killed: all records that have not ended come again."""
+    """The services have crashed. All unacknowledged records are redelivered."""
 
 
 class _Moment(Enum):
@@ -33,21 +33,21 @@ class _Moment(Enum):
 
 
 class Crashes:
-    """Decides in which calls the services die."""
+    """Decides in which calls the services crash."""
 
     def __init__(self, stages: Sequence[CalledService], scenario: Scenario) -> None:
         self._stages = stages
         self._share = scenario.crashes
         self._chance = scenario.chance("crashes")
         self._owed = {stage: list(_Moment) for stage in stages}
-        """They come first, so that no test is too small to have them."""
+        """Each stage first gets one crash of each kind, so that even a small test has them."""
         self._in_a_row: Counter[CalledService] = Counter()
 
     async def answer(self, stage: CalledService, call: Callable[[], Awaitable[bytes]]) -> bytes:
-        """Return the answer to a call, unless it is one in which the services die.
+        """Make a call and return its response, unless it is chosen to crash.
 
         Raises:
-            Crashed: It is.
+            Crashed: The services crashed during the call.
         """
         moment = self._moment(stage)
         if moment is None:
@@ -66,7 +66,7 @@ class Crashes:
         raise Crashed
 
     def ended(self) -> None:
-        """Take note that records have ended."""
+        """Record that records were acknowledged."""
         self._in_a_row.clear()
 
     def _moment(self, stage: CalledService) -> _Moment | None:
@@ -78,7 +78,7 @@ class Crashes:
 
 
 def _without_commits(database: Database) -> AbstractContextManager[object]:
-    """Have each transaction taken back when all but its commit is done."""
+    """Make every transaction roll back just before its commit."""
     real = database.transaction
 
     @contextmanager

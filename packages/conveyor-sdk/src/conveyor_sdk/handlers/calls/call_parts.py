@@ -1,12 +1,11 @@
-"""Calls that several handlers work on side by side.
+"""Splits a call into parts that several handlers process concurrently.
 
-`concurrency=10` says how many handlers run at once, whatever the calls look like. A call brings
-many records, and a handler of single records takes one at a time, so the call is cut into parts:
-enough of them that a slow record holds up few others. Each part is a request of its own, and their
-answers together are the answer to the call, in its order.
+`concurrency=10` means ten concurrent handlers, however the records are batched into calls. A call
+to a handler of single records is therefore split into parts, enough of them that a slow record
+delays few others. Each part is a request of its own, and their responses are joined in order.
 
-Records of one turn (on an ordered edge) stay in one part, where they are handled in their order. A
-handler of batches gets the whole call.
+On an ordered edge, records with the same *turn* (their key or partition) stay in one part, in
+order. A batch handler gets the whole call.
 """
 
 from __future__ import annotations
@@ -24,16 +23,16 @@ from conveyor_sdk.handlers.calls.record_requests import SinkRequest, TransformRe
 from conveyor_sdk.wire import closed_pb2, lookup_pb2, sink_pb2
 
 PARTS_FOR_EACH = 4
-"""Parts that each handler gets of a large call."""
+"""The number of parts per handler for a large call."""
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """Some records of a call.
+    """Some of the records of a call.
 
     Attributes:
-        places: Where they stand in the call, ascending.
-        request: With these records alone.
+        places: Their indexes in the call, ascending.
+        request: A request with only these records.
     """
 
     places: Sequence[int]
@@ -41,13 +40,13 @@ class Part:
 
 
 def size_of(request: Any) -> int:
-    """Return how many records, or keys, a call has."""
+    """Return the number of records or keys in a request."""
     lookup = isinstance(request, lookup_pb2.LookupRequest)
     return len(request.keys if lookup else request.payloads)
 
 
 def untouched(request: Any, time: CallTime) -> bytes:
-    """Return the answer to a call that gives all of it back."""
+    """Return a response that reports every record as not started."""
     return unhandled(request, [time.given_back()] * size_of(request))
 
 
@@ -69,11 +68,11 @@ def unhandled(request: Any, outcomes: Sequence[BaseException]) -> bytes:
 
 
 def parts_of(service: CalledService, request: Any) -> list[Part]:
-    """Cut a call into parts that may be handled side by side; one part: as it is.
+    """Split a call into parts that can run concurrently. A single part is the whole call.
 
     Args:
-        service: That is called.
-        request: Of its kind.
+        service: The called service.
+        request: A request for that kind of service.
     """
     lookup = isinstance(request, lookup_pb2.LookupRequest)
     count, handlers = size_of(request), service.limits.concurrency
@@ -81,7 +80,7 @@ def parts_of(service: CalledService, request: Any) -> list[Part]:
     if handlers == 1 or count < 2 or service.input.batched:
         return whole
     if not lookup and len(request.lineage) not in (0, LINEAGE_BYTES * count):
-        return whole  # the handler refuses it
+        return whole  # The service reports the malformed request.
     size = -(-count // (PARTS_FOR_EACH * handlers))
     if not lookup and request.turns:
         shares = _by_turn(request.turns, size)
@@ -91,7 +90,7 @@ def parts_of(service: CalledService, request: Any) -> list[Part]:
 
 
 def part_of(request: Any, places: Sequence[int]) -> Part:
-    """Return those records of a call that stand at `places`, which ascend."""
+    """Return the part with the records at the ascending indexes `places`."""
     if isinstance(request, lookup_pb2.LookupRequest):
         keys = [request.keys[place] for place in places]
         return Part(places, lookup_pb2.LookupRequest(call=request.call, keys=keys))
@@ -99,7 +98,7 @@ def part_of(request: Any, places: Sequence[int]) -> Part:
 
 
 def _by_turn(turns: Sequence[int], size: int) -> list[Sequence[int]]:
-    """Return shares of at least `size` places, each turn in one share."""
+    """Group indexes into shares of at least `size`, keeping each turn in one share."""
     together: defaultdict[int, list[int]] = defaultdict(list)
     for place, turn in enumerate(turns):
         together[turn].append(place)
@@ -112,11 +111,11 @@ def _by_turn(turns: Sequence[int], size: int) -> list[Sequence[int]]:
 
 
 def single_answers(request: Any, data: bytes) -> list[Any]:
-    """Return an answer for each record of a call as if it had been alone.
+    """Split a response into a separate response for each record.
 
     Args:
-        request: To a transform or a sink.
-        data: The answer to it.
+        request: A request to a transform or sink.
+        data: The serialized response to it.
     """
     transforms = isinstance(request, TransformRequest)
     kind: Any = closed_pb2.ClosedTransformResponse if transforms else sink_pb2.SinkResponse
@@ -135,7 +134,7 @@ def single_answers(request: Any, data: bytes) -> list[Any]:
 
 
 def joined(request: Any, parts: Sequence[Part], answers: Sequence[bytes]) -> bytes:
-    """Return the answer to a call from those to its parts."""
+    """Join the responses to a call's parts into the response to the call."""
     if isinstance(request, TransformRequest):
         return _joined_outputs(request, parts, answers)
     whole: Any
@@ -169,7 +168,7 @@ def _joined_outputs(
         whole.parents.extend([part.places[parent] for parent in answer.parents])
         routed = routed or bool(answer.routes)
         routes += answer.routes or [""] * len(answer.parents)
-        if answer.HasField("given_out"):  # by all of them, since they share a database
+        if answer.HasField("given_out"):  # This holds for all parts, because they share a database.
             whole.given_out.CopyFrom(answer.given_out)
         _add_failures(whole, part, answer)
     if routed:

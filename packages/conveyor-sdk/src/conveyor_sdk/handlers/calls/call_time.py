@@ -1,13 +1,12 @@
-"""How long a call may go on to begin with further records.
+"""The deadline after which a call starts no further records.
 
-A sidecar that gets no answer in time gives the call up and makes it again, though most of its
-records may have been handled. So a handler of single records ends a call well before that: it
-answers what is done and gives the rest back untouched. It does the same when the process is about
-to stop.
+When a call times out, the sidecar cancels and repeats it, although most of its records may have
+been handled. A handler of single records therefore stops well before the timeout: it responds for
+the finished records and reports the rest as not started. It does the same at shutdown.
 
-A call whose turn has not come by then is given back whole, and so is one whose record would be
-answered too late if it took as long as the one before. Else a slow record would cost those behind
-it their attempts, though nobody has looked at them.
+A call that has not got a handler slot by then is returned whole, and so is a call whose record
+would time out if it took as long as the previous one. Otherwise a slow record would use up the
+attempts of the records queued after it.
 """
 
 from __future__ import annotations
@@ -20,18 +19,18 @@ from conveyor_sdk.errors import Busy, Outcome
 from conveyor_sdk.handlers.calls.failures import NotBegun
 
 SHARE = 0.5
-"""Of the time-out; the rest is left to the record that was begun last."""
+"""The fraction of the timeout in which records are started. The rest is for the last one to
+finish.
+"""
 
 
 class CallTime:
-    """The time of one call.
-
-    It is read from threads, and set by the first of them alone.
+    """The deadline of one call. Several threads read it, but only the first one starts it.
 
     Args:
-        timeout_s: What one record may take; 0: the sidecar has not said it.
-        stopping: Whether the process is about to stop.
-        records: How many the call has.
+        timeout_s: The time limit for one record, or 0 if the sidecar did not send one.
+        stopping: Returns whether the process is shutting down.
+        records: The number of records in the call.
     """
 
     def __init__(
@@ -52,33 +51,35 @@ class CallTime:
         return self._timeout_s
 
     def seconds_until(self, share: float) -> float:
-        """Return the time left until a share of the call's whole time has passed."""
+        """Return the seconds left until the fraction `share` of the call's total time has
+        passed.
+        """
         return self._came + share * self._allowed_s - time.monotonic()
 
     def start(self) -> None:
-        """The call begins to be handled, or a further part of it."""
+        """Start the deadline, unless another part of the call has already done so."""
         if self._until is None and self._timeout_s:
             self._until = time.monotonic() + SHARE * self._timeout_s
 
     @property
     def over(self) -> bool:
-        """Begin with no further record."""
+        """Whether no further record should be started."""
         return self._stopping() or (self._until is not None and time.monotonic() >= self._until)
 
     def turn_s(self) -> float | None:
-        """Return how long the call, or a further part of it, may wait for its turn; None: long."""
+        """Return how long the call or part may wait for a handler slot, or None for no limit."""
         if not self._timeout_s:
             return None
         until = self._came + SHARE * self._timeout_s if self._until is None else self._until
         return until - time.monotonic()
 
     def has(self, seconds: float) -> bool:
-        """Whether an answer in so many seconds is in time."""
+        """Return whether a response after `seconds` would be in time."""
         return not self._timeout_s or time.monotonic() + seconds <= self._came + self._allowed_s
 
     def given_back(self) -> Outcome:
-        """Return the outcome of a record that was not begun."""
-        # A sidecar that does not say the time-out does not know what is given back, either.
+        """Return the outcome of a record that was not started."""
+        # A sidecar that sends no timeout does not understand `NotBegun` either.
         return NotBegun() if self._timeout_s else Busy("the service is shutting down", after=0)
 
 

@@ -1,8 +1,8 @@
-"""A call of a sidecar as its handler sees it: values that could be read, and the context.
+"""The base class of services that are called with records, and the decoding of calls.
 
-Handlers that run in a thread and handlers that run on the event loop share their code. It is
-written as coroutines; for plain functions and generators these never wait, so `run_unwaiting`
-drives one to its end inside a thread, in one step.
+Handlers in a thread and handlers on the event loop share this code, which is written as coroutines.
+For plain functions and generators the coroutines never suspend, so `run_unwaiting` runs one to
+completion in a single step inside a thread.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ BATCH_RECORDS_MAX = 100_000
 CONCURRENCY_MAX = 64
 
 
-class MalformedCall(SdkError):  # noqa: N818 - it names what the call is
-    """The request contradicts itself; nothing was handled."""
+class MalformedCall(SdkError):  # noqa: N818 - named for the call
+    """The request is inconsistent. No record was handled."""
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """How much of the handler's work may be asked for at once.
+    """The limits on a handler's calls.
 
     Attributes:
-        batch: Records in one call; 0 leaves it to the sidecar.
-        batch_bytes: Bytes in one call; 0 leaves it to the sidecar.
-        concurrency: Handlers that run at the same time, whatever the calls look like. One more
-            call may wait in the process.
+        batch: The maximum number of records per call. If 0, the sidecar decides.
+        batch_bytes: The maximum number of bytes per call. If 0, the sidecar decides.
+        concurrency: The number of handlers that run at once, however records are batched. One more
+            call may be queued in the process.
     """
 
     batch: int = 0
@@ -50,7 +50,7 @@ class Limits:
     concurrency: int = 1
 
     def check(self, service: Service) -> None:
-        """Refuse numbers that make no sense, with the service's error."""
+        """Raise a `DefinitionError` for `service` if a limit is out of range."""
         if not 0 <= self.batch <= BATCH_RECORDS_MAX:
             raise service.refused(f"batch={self.batch}: use 0 (no limit) to {BATCH_RECORDS_MAX}")
         if self.batch_bytes < 0:
@@ -59,14 +59,14 @@ class Limits:
             raise service.refused(f"concurrency={self.concurrency}: use 1 to {CONCURRENCY_MAX}")
 
     def describe(self, description: info_pb2.ServiceDescription) -> None:
-        """Put the limits into a description."""
+        """Add the limits to a service description."""
         description.batch_records_max = self.batch
         description.batch_bytes_max = self.batch_bytes
         description.concurrency_max = self.concurrency + 1
 
 
 class CalledService(Service, ABC):
-    """A service that is handed records: what transforms and sinks have in common."""
+    """Base class of the services that the sidecar calls: transforms, sinks and lookups."""
 
     def __init__(self, function: Any, options: Options, limits: Limits) -> None:
         super().__init__(function, options)
@@ -74,45 +74,47 @@ class CalledService(Service, ABC):
         self.limits = limits
         self.input = self.asks_for()
         self.handler: Callable[..., Any] = function
-        """What is called with records."""
+        """The function to call with records."""
 
     @property
     def wants_lineage(self) -> bool:
-        """Whether it needs that of the records of a call."""
+        """Whether calls must include record IDs."""
         return self.input.wants_context
 
     @cached_property
     def on_loop(self) -> bool:
-        """Whether it answers on the event loop of the process; else in a thread."""
+        """Whether calls run on the process's event loop rather than in a thread."""
         return self.shape.on_loop
 
     def run_in_thread(self, answer: Coroutine[Any, Any, bytes]) -> bytes:
-        """Return an answer that is not made `on_loop`; the thread is the caller's."""
+        """Run an `answer` coroutine in the calling thread, for a service that is not `on_loop`."""
         return run_unwaiting(answer)
 
     def asks_for(self) -> Input:
-        """Return what the function takes.
+        """Inspect the handler's signature.
 
         Raises:
-            DefinitionError: It cannot be given.
+            DefinitionError: The signature is not supported.
         """
         return input_of(self)
 
     @abstractmethod
     async def answer(self, request: Any, traceparent: str = "", time: CallTime = NO_LIMIT) -> bytes:
-        """Return the serialized answer to a request; never waits unless the handler is async.
+        """Handle a request and return the serialized response.
+
+        This never suspends unless the handler is async.
 
         Args:
-            request: The kind's.
-            traceparent: W3C trace context of the call, or empty.
-            time: Says when to begin with no further record.
+            request: A request for this kind of service.
+            traceparent: The W3C trace context of the call, or an empty string.
+            time: The call's deadline.
 
         Raises:
-            MalformedCall: The request contradicts itself.
+            MalformedCall: The request is inconsistent.
         """
 
     async def describe(self) -> info_pb2.ServiceDescription:
-        """Return what `Describe` says of it."""
+        """Return the service's entry in the `Describe` response."""
         description = await super().describe()
         self.limits.describe(description)
         return description
@@ -120,12 +122,12 @@ class CalledService(Service, ABC):
 
 @dataclass(frozen=True, slots=True)
 class Values:
-    """The records of a request that could be read.
+    """The decoded records of a request.
 
     Attributes:
-        indexes: Their places in the request.
-        values: What the handler gets, in the same order.
-        errors: The records that could not be read, by place.
+        indexes: The indexes of the decoded records in the request.
+        values: Their values, in the same order.
+        errors: The errors of the records that could not be decoded, by index.
     """
 
     indexes: Sequence[int]
@@ -134,10 +136,10 @@ class Values:
 
 
 def read_values(asked: Input, request: RecordsRequest) -> Values:
-    """Read the records of a request.
+    """Decode the records of a request.
 
     Raises:
-        MalformedCall: The lineage is not that of the records.
+        MalformedCall: The number of record IDs does not match the number of records.
     """
     payloads, others, codec = request.payloads, request.others, asked.codec
     count = len(payloads)
@@ -158,24 +160,25 @@ def read_values(asked: Input, request: RecordsRequest) -> Values:
                 values.append(codec(payload))
         except CodecError as error:
             errors[index] = unreadable(error)
-        except handler_errors() as error:  # of a dataclass that checks its fields
+        # For example, from a dataclass that validates its fields.
+        except handler_errors() as error:
             errors[index] = error
     indexes = range(count) if not errors else [i for i in range(count) if i not in errors]
     return Values(indexes, values, errors)
 
 
 class Arguments:
-    """Makes the keyword arguments of a handler.
+    """Builds the keyword arguments of a handler.
 
     Args:
-        wants_context: It has a parameter `ctx`.
-        call: That it is in.
-        lineage: Of all records of the call.
-        traceparent: W3C trace context of the call, or empty.
-        given: What else the handler gets by name.
+        wants_context: Whether the handler has a `ctx` parameter.
+        call: The call's metadata.
+        lineage: The IDs of all records of the call.
+        traceparent: The W3C trace context of the call, or an empty string.
+        given: Additional keyword arguments.
 
     Attributes:
-        place: Of the record that a transform of single records has; else None.
+        place: The index of the current record in a transform of single records, or else None.
     """
 
     def __init__(
@@ -207,10 +210,10 @@ class Arguments:
 
 
 def run_unwaiting(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Return the result of a coroutine that never waits.
+    """Run a coroutine that never suspends, and return its result.
 
     Raises:
-        RuntimeError: It waited.
+        RuntimeError: The coroutine suspended.
     """
     try:
         coroutine.send(None)

@@ -1,8 +1,8 @@
-"""Exceptions of user code as failures of records: the one place where the two meet.
+"""Converts exceptions from user code to record failures.
 
-Whatever user code raises is an answer about its record, its partition or its call, and never the
-end of the task that called it. Nothing here raises in its turn: not for an exception whose text
-cannot be had, nor for an outcome whose reason is no text.
+Whatever user code raises is an outcome for its record, partition or call, and never terminates the
+calling task. The conversion itself never raises, even if an exception's `__str__` fails or an
+outcome's reason is not a string.
 """
 
 from __future__ import annotations
@@ -20,23 +20,24 @@ from conveyor_sdk.wire import record_pb2
 REASON_CHARS_MAX = 500
 DETAIL_CHARS_MAX = 4000
 DETAIL_CHARS_TOTAL = 64_000
-"""Characters of detail in one answer, shared among its failures."""
+"""The total size of the details in one response, shared among its failures."""
 
 RETRY_AFTER_S_MAX = 3600.0
-"""The longest pause that a sidecar grants."""
+"""The longest retry delay that a sidecar accepts."""
 
 
 def handler_errors(
     cancelled: bool | None = None,
 ) -> type[BaseException] | tuple[type[BaseException], ...]:
-    """Return what an `except` clause around user code catches, asked when something was raised.
+    """Return the exception types to catch around user code. Call it in the `except` clause.
 
-    That is everything. Client libraries cancel what waits for them when their connection breaks, so
-    `CancelledError` is a failure like any other, unless the running task itself was cancelled.
+    That is normally `BaseException`. Client libraries cancel their waiters when a connection
+    breaks, so `CancelledError` is an ordinary failure unless the running task itself was cancelled.
 
     Args:
-        cancelled: Whether it was, for tasks that live long and know: some libraries cancel the task
-            for a time-out and never take that back, so that its count says nothing later on.
+        cancelled: Whether the task was cancelled, for long-lived tasks that track this themselves.
+            Some libraries cancel a task on a timeout and never uncancel it, which makes its
+            cancellation count unreliable.
     """
     if cancelled is None:
         cancelled = cancellations() > 0
@@ -44,10 +45,11 @@ def handler_errors(
 
 
 def meant(error: BaseException) -> BaseException:
-    """Return what user code has said with an exception, below what Python has wrapped it in.
+    """Unwrap the exception that user code raised from the wrappers that Python adds.
 
-    A group, as `TaskGroup` raises it, stands for its only member, or for the first of several
-    outcomes of one kind. `StopIteration` leaves a coroutine or a generator as a `RuntimeError`.
+    An exception group, as from `TaskGroup`, unwraps to its only member, or to the first of several
+    outcomes of one type. Python wraps `StopIteration` from a coroutine or generator in a
+    `RuntimeError`.
     """
     if isinstance(error, RuntimeError) and isinstance(error.__cause__, StopIteration):
         return error.__cause__
@@ -59,15 +61,15 @@ def meant(error: BaseException) -> BaseException:
 
 
 ANSWER_BYTES_MAX = 12 * 1024 * 1024
-"""Bytes of records in one answer; inputs whose outputs find no room in it are asked for again."""
+"""The maximum size of the records in one response. Inputs whose outputs do not fit are retried."""
 
 
 class NotBegun(Outcome):
-    """The call ended before its turn came: the record is given back as it came."""
+    """The record was not started before the call's deadline, and is returned unchanged."""
 
 
 class InputError(Reject):
-    """The payload is not what the handler asks for; no later attempt would change that."""
+    """The payload does not have the handler's type, so a retry cannot succeed."""
 
 
 def unreadable(error: CodecError) -> InputError:
@@ -76,24 +78,28 @@ def unreadable(error: CodecError) -> InputError:
 
 
 def too_large(size: int) -> Reject:
-    """Return the outcome of an input whose output is above the limit."""
+    """Return the outcome of an input whose output exceeds the record size limit."""
     return Reject(f"an output record has {size} bytes; the limit is {RECORD_BYTES_MAX}")
 
 
 def answer_full() -> Busy:
-    """Return the outcome of an input whose outputs find no room in the answer."""
-    return Busy("the answer to this call is full", after=0)
+    """Return the outcome of an input whose outputs do not fit in the response."""
+    return Busy("the response to this call is full", after=0)
 
 
 def kind_of(
     error: BaseException,
 ) -> tuple[record_pb2.FailureKind.ValueType, str, float | None]:
-    """Return kind, reason and seconds to wait for what a handler raised."""
+    """Return the failure kind, reason and retry delay for a handler's exception."""
     error = meant(error)
     if isinstance(error, NotBegun):
-        return record_pb2.FAILURE_KIND_NOT_BEGUN, "not begun: its turn did not come in time", None
+        return (
+            record_pb2.FAILURE_KIND_NOT_BEGUN,
+            "not started: no handler was free before the call's deadline",
+            None,
+        )
     if isinstance(error, Reject | Busy | Retry):
-        # A subclass may have left out the constructor that sets these.
+        # A subclass may not have called the constructor that sets these.
         reason = getattr(error, "reason", None)
         after = getattr(error, "after", None)
         return (
@@ -105,7 +111,9 @@ def kind_of(
     if isinstance(error, CodecError):
         return record_pb2.FAILURE_KIND_RETRY, _reason(text), None
     if isinstance(error, asyncio.CancelledError) and not text:
-        text = "what was waited for was cancelled, as by a client that lost its connection"
+        text = (
+            "an awaited operation was cancelled, for example by a client that lost its connection"
+        )
     name = type(error).__name__
     return record_pb2.FAILURE_KIND_RETRY, _reason(f"{name}: {text}" if text else name), None
 
@@ -121,16 +129,17 @@ def _kind(outcome: Reject | Busy | Retry) -> record_pb2.FailureKind.ValueType:
 def failure(
     index: int, error: BaseException, detail_chars: int, *, alone: bool = True
 ) -> record_pb2.Failure:
-    """Return the failure of record `index` for what its handler raised.
+    """Convert a handler's exception to the failure of record `index`.
 
-    A value without a payload form is refused for good, since no later attempt gives another one. If
-    something unexpected fails a whole batch, the sidecar is told that the cause may be any of it.
+    A value that cannot be encoded is rejected permanently, because a retry would produce the same
+    value. If an unexpected exception fails a whole batch, the failure is marked as shared, since
+    any record may be the cause.
 
     Args:
-        index: Place in the request.
-        error: What was raised; unexpected exceptions carry their stack trace.
-        detail_chars: Room for the stack trace, of which the end is kept.
-        alone: No other record fails with the same exception.
+        index: The record's index in the request.
+        error: The exception. An unexpected one gets its stack trace as the detail.
+        detail_chars: The maximum length of the stack trace, whose end is kept.
+        alone: Whether this is the only record that failed with this exception.
     """
     kind, reason, after = kind_of(error)
     if alone and isinstance(meant(error), CodecError):
@@ -148,7 +157,7 @@ def failure(
 
 
 def failures(errors: dict[int, BaseException]) -> list[record_pb2.Failure]:
-    """Return the failures of a request, by index, with the room for details shared among them."""
+    """Convert errors to failures in index order, dividing the space for details among them."""
     if not errors:
         return []
     detail_chars = min(DETAIL_CHARS_MAX, DETAIL_CHARS_TOTAL // len(errors))
@@ -164,5 +173,5 @@ def _reason(text: str) -> str:
 
 
 def valid_text(text: str) -> str:
-    """Return `text` as protobuf accepts it: without lone surrogates."""
+    """Replace lone surrogates, which protobuf rejects."""
     return text.encode("utf-8", "replace").decode()

@@ -1,8 +1,8 @@
-"""Requests with records, as handlers need them: payloads at hand, all else in the records closed.
+"""Parses requests into payloads, leaving the other fields of each record serialized.
 
-Most handlers want a payload and nothing else, and what a transform makes of it keeps the other
-fields of its record. So those are cut out in one piece, and protobuf parses them only for a handler
-that asks for a `Record`. They stay as they came, fields of later versions included.
+Most handlers need only the payload, and a transform's output inherits the other fields of its
+input. Those fields are therefore cut out in one piece, and parsed only for a handler that takes a
+`Record`. They are passed on unchanged, including fields from later releases.
 """
 
 from __future__ import annotations
@@ -27,14 +27,15 @@ class RecordsRequest:
     """A `TransformRequest` or a `SinkRequest`, which are the same on the wire.
 
     Attributes:
-        call: Who calls, and for what.
-        payloads: Of its records.
-        others: The other fields of each record, serialized; empty if no record has any.
-        lineage: 16 bytes for each record, or empty.
-        batch_id: The answer carries it.
-        turns: On an ordered edge one for each record of a sink; else empty.
-        ended: To a transactional sink 16 bytes for each mark below which all has ended.
-        progress: To a transactional service, the commit marks.
+        call: The call's metadata.
+        payloads: The payload of each record.
+        others: The other fields of each record, serialized. Empty if no record has any.
+        lineage: The 16-byte ID of each record, or empty.
+        batch_id: The ID that the response must echo.
+        turns: For a sink after an ordered edge, each record's ordering group. Otherwise empty.
+        ended: For a transactional sink, 16 bytes for each mark below which all records are
+            acknowledged.
+        progress: For a transactional service, the commit marks.
     """
 
     call: record_pb2.Call
@@ -48,10 +49,10 @@ class RecordsRequest:
 
     @classmethod
     def parse(cls, data: bytes | memoryview) -> Self:
-        """Return the request that `data` holds.
+        """Parse a serialized request.
 
         Raises:
-            DecodeError: It is none.
+            DecodeError: The data is not a valid request.
         """
         data = bytes(data)
         at = native.loops.place_of(data, 0, _RECORDS_TAG) if native.COMPILED else -1
@@ -88,7 +89,7 @@ class RecordsRequest:
         )
 
     def select(self, places: Sequence[int]) -> Self:
-        """Return the request with those records alone that stand at `places`."""
+        """Return a copy of the request with only the records at the indexes `places`."""
         lineage, turns = self.lineage, self.turns
         starts = [LINEAGE_BYTES * place for place in places] if lineage else []
         return replace(

@@ -1,4 +1,4 @@
-"""What sinks and transforms with a database have in common."""
+"""The base class of transactional sinks and transforms."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from conveyor_sdk.wire import info_pb2
 
 
 class StageName(Protocol):
-    """Messages that say for which stage they are."""
+    """A message that identifies a stage."""
 
     pipeline: str
     stage: str
@@ -23,23 +23,23 @@ class StageName(Protocol):
 
 
 def noted_stage(message: StageName) -> str:
-    """Return the name under which a database keeps what it knows of a stage, such as the caller's.
+    """Return the name under which a database stores a stage's data.
 
-    A pipeline that was deleted and applied again reads its sources anew, so it does not go by what
-    the former one of its name has written.
+    The name includes the incarnation. A pipeline that was deleted and applied again rereads its
+    sources, so it must not see the deduplication records of its predecessor.
     """
     incarnation = f"@{message.incarnation}" if message.incarnation else ""
     return f"{message.pipeline}{incarnation}/{message.stage}"
 
 
 class DatabaseService(CalledService):
-    """A declared service whose handler uses a database, by one of several parameters."""
+    """A service whose handler runs in a database transaction."""
 
     database: Database
     database_name: DatabaseName
     offered: Sequence[str] = ("db",)
     given: Sequence[str] = ()
-    """Those of `offered` that the handler has."""
+    """The parameters from `offered` that the handler has."""
 
     @cached_property
     def _loop(self) -> HandlerLoop:
@@ -47,41 +47,44 @@ class DatabaseService(CalledService):
 
     @property
     def word(self) -> str:
-        """The kind as a word."""
+        """The decorator's name, such as `sink`, for use in messages."""
         return super().word.removeprefix("database")
 
     @property
     def wants_lineage(self) -> bool:
-        """By it records are known."""
+        """Always True, because deduplication needs record IDs."""
         return True
 
     @property
     def on_loop(self) -> bool:
-        """Never: transactions block."""
+        """Always False, because transactions block."""
         return False
 
     def run_in_thread(self, answer: Coroutine[Any, Any, bytes]) -> bytes:
-        """See `CalledService`; an async handler has a loop of its own."""
+        """Run a call in the calling thread. An async handler gets its own event loop."""
         return self._loop.run(answer) if self.shape.on_loop else super().run_in_thread(answer)
 
     def asks_for(self) -> Input:
-        """Return what the function takes beside that."""
+        """Inspect the handler's signature, which must include one of the `offered` parameters."""
         named = parameters(self)
         self.given = [one for one in self.offered if one in named]
         if not self.given:
-            raise self.refused(f"with a database it needs a parameter {' or '.join(self.offered)}")
+            raise self.refused(
+                "with a database or destination, the handler needs a parameter "
+                f"{' or '.join(self.offered)}"
+            )
         return input_of(self, given=self.given)
 
     def use(self, database: Database) -> None:
-        """Take the database.
+        """Attach the database.
 
         Raises:
-            DefinitionError: The function is async, and is to run several times at once.
+            DefinitionError: The handler is async and `concurrency` is above 1.
         """
         if self.shape.on_loop and self.limits.concurrency > 1:
             raise self.refused(
-                f"an async {self.word} with a database gets one call at a time: leave concurrency"
-                " out, and take a batch to wait for many records at once"
+                f"an async {self.word} with a database handles one call at a time; remove "
+                "concurrency, and take a batch to await many records at once"
             )
         if self.shape.on_loop:
             self.handler = leaving_no_tasks(self.function)
@@ -89,7 +92,7 @@ class DatabaseService(CalledService):
         self.database_name = DatabaseName(database)
 
     async def describe(self) -> info_pb2.ServiceDescription:
-        """Return what `Describe` says of it."""
+        """Return the service's entry in the `Describe` response."""
         description = await super().describe()
         description.transactional = description.commit_marks = True
         if self.database.prepared_timeout is not None:
@@ -98,6 +101,6 @@ class DatabaseService(CalledService):
 
 
 def flush_databases(services: Iterable[object]) -> None:
-    """Have tables complete when services stop; see `Database.flush`."""
+    """Flush the services' databases at shutdown; see `Database.flush`."""
     for database in {one.database for one in services if isinstance(one, DatabaseService)}:
         database.flush()

@@ -1,13 +1,13 @@
-"""Sinks that write each record exactly once: `@sink(database=...)`.
+"""Exactly-once sinks: `@sink(destination=...)`.
 
-The handler has a second parameter, `db`: a connection within a transaction, which is committed
-after it together with the note of which records it has written (`databases`). What is written
-already does not reach the handler. So it may add numbers up, and needs no key of its own.
+The handler writes through `db`, inside a transaction that also stores the IDs of its records. A
+record that is already written never reaches the handler, so the handler can increment totals and
+needs no key to deduplicate on.
 
-A record that fails has written nothing, and neither has a batch that fails. A handler that raises
-`Partial` says which records of a batch it has not written; the others are committed.
+The writes of a failed record or batch are rolled back. If the handler raises `Partial`, the records
+that it does not list are committed.
 
-A failure of the database itself makes records wait (`server_trouble`). A batch that exceeds the
+If the database itself fails, the records wait (`server_trouble.py`). A batch that exceeds the
 statement timeout is written in halves, so that a slow record does not hold up the others.
 """
 
@@ -36,7 +36,7 @@ from conveyor_sdk.handlers.transactional.database_service import DatabaseService
 
 
 class DatabaseSink(DatabaseService, Sink):
-    """A declared sink with a database."""
+    """A sink with a transactional destination."""
 
     def __init__(
         self, function: Callable[..., Any], options: Options, limits: Limits, database: Database
@@ -47,21 +47,22 @@ class DatabaseSink(DatabaseService, Sink):
     async def answer(
         self, request: SinkRequest, traceparent: str = "", time: CallTime = NO_LIMIT
     ) -> bytes:
-        """Return the serialized answer to a request; see `CalledService`."""
+        """Handle a request in one transaction and return the serialized response."""
         time.start()
         values = read_values(self.input, request)
         if not request.lineage and values.values:
-            raise MalformedCall("a sink with a database needs the lineage of its records")
+            raise MalformedCall("a sink with a destination needs the IDs of its records")
         self.database.allow_calls_of(time.timeout_s)
         try:
             with self.database.transaction() as transaction:
                 self.database_name.check(transaction, request.call.database)
                 await self._write_once(transaction, values, request, traceparent, time)
-        except handler_errors() as error:  # whatever it was, nothing is written
+        except handler_errors() as error:  # The transaction was rolled back, so every record fails.
             values.errors.update(
                 {place: error for place in values.indexes if place not in values.errors}
             )
-            if isinstance(error, ServerTrouble) and error.is_statement_timeout:  # at the commit
+            # The commit timed out.
+            if isinstance(error, ServerTrouble) and error.is_statement_timeout:
                 slow = [place for place in values.indexes if values.errors[place] is error]
                 values.errors.update(zip(slow, halved(len(slow), error, time), strict=True))
         return answer_of(request, values)
@@ -69,7 +70,7 @@ class DatabaseSink(DatabaseService, Sink):
     async def handle(
         self, values: Values, write: Write, turns: Sequence[int], time: CallTime
     ) -> None:
-        """See `Sink`; records of a batch that exceed the statement timeout are tried in halves."""
+        """Write the values, halving a batch that exceeds the statement timeout."""
         await super().handle(values, write, turns, time)
         if not (values.errors and self.input.batched and len(values.indexes) > 1):
             return
@@ -105,7 +106,7 @@ class DatabaseSink(DatabaseService, Sink):
         traceparent: str,
         time: CallTime,
     ) -> None:
-        """Have those records written that are not yet, and note it."""
+        """Write the records that are not duplicates, and store their IDs."""
         call = request.call
         stage = noted_stage(call)
         records = WrittenRecords(
@@ -136,7 +137,7 @@ class DatabaseSink(DatabaseService, Sink):
 
 
 def _without_trouble(partial: Partial, transaction: Transaction) -> Partial:
-    """Make the records wait whose failure may be the database's."""
+    """Replace the failures that the database caused with `Busy`, so that those records wait."""
     return Partial(
         {
             place: error if isinstance(error, Busy) else transaction.trouble(error) or error
@@ -146,7 +147,7 @@ def _without_trouble(partial: Partial, transaction: Transaction) -> Partial:
 
 
 def _among(values: Values, places: Sequence[int], count: int) -> Values:
-    """Return the values at some of the `count` places of a call; the errors are shared."""
+    """Select the values at `places` from a call of `count` records. The errors are shared."""
     if len(places) == count:
         return values
     asked = set(places)

@@ -1,19 +1,17 @@
-"""Transforms with a state that each record changes exactly once: `@transform(database=...)`.
+"""Stateful transforms, in which each record changes the state exactly once.
 
-The handler has a second parameter: `db`, a connection within a transaction, or `state`, which keeps
-values and windows for it (`state`); or both. What it does with them is committed after it, together
-with what it has made of the records (`databases`). When a record comes again, the
-stages after this one get the same outputs, and the handler is not asked. So it may count, join and
-remember, and need not give equal answers to equal records.
+The handler takes `state`, `db` or both. Its changes are committed together with its outputs. On
+redelivery the stored outputs are sent downstream without calling the handler, so the handler need
+not be deterministic.
 
-A record that fails has changed nothing. Where one of several fails, all are taken back and handled
-one by one. A closed window that cannot be emitted does not fail its record (`state_calls`). A
-failure of the database itself makes all records wait (`server_trouble`), except that after a
-statement timeout they are tried one by one, so that a slow record does not hold up the others.
+A failed record changes nothing. If one of several records fails, all are rolled back and handled
+one by one. A closed window that cannot be emitted does not fail its record (`state_calls.py`). If
+the database itself fails, all records wait (`server_trouble.py`), except that after a statement
+timeout they are tried one by one, so that a slow record does not hold up the others.
 
-When all sources have ended, the function of `at_end` gives out what is left (`end_handler`). A
-sidecar says so by a record of its own (`carrier.end_of_input`), which is noted like any other.
-Ticks of a `clock` come to the function of `at_tick`, if there is one, and not to the handler.
+At the end of input, the `at_end` function emits the remaining results (`end_handler.py`). The
+sidecar signals that with a special record (`carrier/end_of_input.py`), which is deduplicated like
+any other. Ticks of a `clock` go to the `at_tick` function instead of the handler, if there is one.
 """
 
 from __future__ import annotations
@@ -56,16 +54,16 @@ _END = END_OF_INPUT.encode()
 
 
 class _Failed(Exception):  # noqa: N818 - internal signal
-    """A record has failed: what has been written for it is taken back."""
+    """A record has failed. Raised to roll back the savepoint."""
 
 
 class _Handled(NamedTuple):
-    """What the handler has made of some records.
+    """The handler's results for some records.
 
     Attributes:
-        answers: To each record as if it had been alone.
-        undone: The places of those that are not handled.
-        whole: The answer to all of them, if they were handled together.
+        answers: A separate response for each record.
+        undone: The indexes of the records that were not handled.
+        whole: The combined response, if the records were handled together.
     """
 
     answers: Sequence[bytes]
@@ -74,10 +72,11 @@ class _Handled(NamedTuple):
 
 
 class DatabaseTransform(DatabaseService, Transform):
-    """A declared transform with a database.
+    """A transform with state or a database.
 
     Attributes:
-        names_database: Whether it was declared with one; else it has the `default_database`.
+        names_database: Whether it was declared with `database=`. Otherwise it uses
+            `default_database`.
     """
 
     offered = ("db", "state")
@@ -94,37 +93,40 @@ class DatabaseTransform(DatabaseService, Transform):
         if database is None:
             database = default_database(self.name, os.environ)
         if not database.keeps_answers:
-            raise self.refused(f"{type(database).__name__} is for sinks")
+            raise self.refused(f"{type(database).__name__} can only be used by sinks")
         self.use(database)
         self._at_end: EndHandler | None = None
         self._at_tick: StateFunction | None = None
         self._given_out: dict[str, dict[str, int]] = {}
-        """By stage and name, until when its windows are given out."""
+        """By stage and state name, the time up to which windows have been emitted."""
         self._knowledge: dict[str, StageKnowledge] = {}
 
     @property
     def writes_tables(self) -> bool:
-        """Whether any of its functions writes tables by itself."""
+        """Whether any of its functions takes `db`, and so may write to the user's tables."""
         others = [one.given for one in (self._at_end, self._at_tick) if one is not None]
         return any("db" in given for given in (self.given, *others))
 
     def at_end(self, function: F) -> F:
-        """Declare what is given out when all sources have ended: what the last windows hold.
+        """Register a function that emits the remaining results at the end of input.
 
-            @per_hour.at_end
-            def totals(state: State) -> Iterator[dict]:
-                for hour in state.windows(tumbling("1h")).closed():
-                    yield {"product": hour.key, "total": hour.value}
+        ```python
+        @per_hour.at_end
+        def totals(state: State) -> Iterator[dict]:
+            for hour in state.windows(tumbling("1h")).closed():
+                yield {"product": hour.key, "total": hour.value}
+        ```
 
-        The function has a parameter `state`, and perhaps `db`. All windows are closed in it. It is
-        called again while `closed` has more than it has returned. The function itself is returned,
-        so that the handler can use it, too.
+        The function takes `state` and optionally `db`. All windows are closed while it runs, and it
+        is called repeatedly until `closed` has returned them all. The decorator returns the
+        function unchanged, so the handler can also call it.
 
         Raises:
-            DefinitionError: The function cannot be called so.
+            DefinitionError: The function's signature is not supported, or one is already
+                registered.
         """
         if self._at_end is not None:
-            raise self.refused("it has a function with at_end already")
+            raise self.refused("it already has an at_end function")
         try:
             self._at_end = EndHandler(function, self.offered)
         except ValueError as error:
@@ -132,17 +134,18 @@ class DatabaseTransform(DatabaseService, Transform):
         return function
 
     def at_tick(self, function: F) -> F:
-        """Declare what is given out when a `clock` ticks: windows that close while nothing comes.
+        """Register a function that runs on each tick of a `clock`, to close idle windows.
 
-        The function is one as `at_end` takes; `closed` returns what the watermark has passed. Where
-        there is more than it asks for, the rest comes with the next tick. The function itself is
-        returned, so that it can be that of `at_end`, too.
+        The function has the same signature as for `at_end`. `closed` returns the windows that the
+        watermark has passed, and any that exceed its limit follow with the next tick. The decorator
+        returns the function unchanged, so it can be stacked with `at_end`.
 
         Raises:
-            DefinitionError: The function cannot be called so.
+            DefinitionError: The function's signature is not supported, or one is already
+                registered.
         """
         if self._at_tick is not None:
-            raise self.refused("it has a function with at_tick already")
+            raise self.refused("it already has an at_tick function")
         try:
             self._at_tick = StateFunction(function, self.offered, "at_tick")
         except ValueError as error:
@@ -150,12 +153,12 @@ class DatabaseTransform(DatabaseService, Transform):
         return function
 
     def abandon(self) -> None:
-        """Know nothing of earlier calls; see `Database.abandon`."""
+        """Forget what earlier calls have cached; see `Database.abandon`."""
         self._given_out.clear()
         self._knowledge.clear()
 
     async def describe(self) -> info_pb2.ServiceDescription:
-        """Return what `Describe` says of it."""
+        """Return the service's entry in the `Describe` response."""
         description = await super().describe()
         description.hears_of_end = self._at_end is not None
         return description
@@ -163,11 +166,11 @@ class DatabaseTransform(DatabaseService, Transform):
     async def answer(
         self, request: TransformRequest, traceparent: str = "", time: CallTime = NO_LIMIT
     ) -> bytes:
-        """Return the serialized answer to a request; see `CalledService`."""
+        """Handle a request transactionally and return the serialized response."""
         time.start()
         count = len(request.payloads)
         if len(request.lineage) != LINEAGE_BYTES * count:
-            raise MalformedCall("a transform with a database needs the lineage of its records")
+            raise MalformedCall("a transform with a database needs the IDs of its records")
 
         async def work(transaction: Transaction, time: CallTime) -> tuple[bytes, list[State]]:
             self.database_name.check(transaction, request.call.database)
@@ -180,7 +183,7 @@ class DatabaseTransform(DatabaseService, Transform):
         self.database.allow_calls_of(time.timeout_s)
         try:
             done = await committed(self.database, request.call, time, work)
-        except handler_errors() as error:  # whatever it was, nothing has changed
+        except handler_errors() as error:  # The transaction was rolled back, so every record fails.
             failed = failures(dict.fromkeys(range(count), error))
             answer = closed_pb2.ClosedTransformResponse(batch_id=request.batch_id, failures=failed)
             return answer.SerializeToString()
@@ -188,10 +191,10 @@ class DatabaseTransform(DatabaseService, Transform):
         return whole + self._said_of(states, request.call)
 
     def _said_of(self, states: Sequence[State], call: record_pb2.Call) -> bytes:
-        """Return the field of an answer that says until when all windows are given out.
+        """Serialize the response field `given_out`: the time up to which windows are emitted.
 
-        Without `at_end` the sidecar learns from this field that the stage has windows; 0 says so
-        while the time is not known.
+        Without `at_end`, this field also tells the sidecar that the stage has windows. It is then 0
+        while the time is unknown.
         """
         is_implicit, stage = self._at_end is None, noted_stage(call)
         if is_implicit and not (stage in self._given_out or any(one.is_polled for one in states)):
@@ -214,7 +217,7 @@ class DatabaseTransform(DatabaseService, Transform):
         traceparent: str,
         time: CallTime,
     ) -> bytes:
-        """Return the answer to all records, and note those that are new."""
+        """Return the response for all records, and store the IDs and outputs of new ones."""
         transaction = calls.transaction
         assert isinstance(transaction, AnswerTransaction)
         stage = noted_stage(request.call)
@@ -245,7 +248,8 @@ class DatabaseTransform(DatabaseService, Transform):
         singles |= {one: _response(await calls.ticked(request.select([one]))) for one in ticks}
         for place, inherited in ends.items():
             singles[place] = (
-                closed_pb2.ClosedTransformResponse()  # another version has asked to hear of the end
+                # Another version of the service asked for the end of input.
+                closed_pb2.ClosedTransformResponse()
                 if self._at_end is None
                 else _response(await calls.ended(request.select([place]), inherited))
             )
@@ -265,7 +269,7 @@ class DatabaseTransform(DatabaseService, Transform):
         return known
 
     def _outputs(self, request: TransformRequest, given: Mapping[str, object]) -> Outputs:
-        """Have outputs that are made from a window get its event time and key."""
+        """Collect outputs so that those made from a window get its event time and key."""
         state = given.get("state")
         if isinstance(state, State):
             return ItemOutputs(request, state.emissions, has_record=True)
@@ -274,7 +278,7 @@ class DatabaseTransform(DatabaseService, Transform):
     def _arguments(
         self, request: TransformRequest, traceparent: str, given: Mapping[str, object]
     ) -> Arguments:
-        """Also let the state know the event time of what the handler has."""
+        """Build the arguments, and tell the state how to find the current event time."""
         arguments = super()._arguments(request, traceparent, given)
         if isinstance(state := given.get("state"), State):
             state.record_times = RecordTimes(request.others, lambda: arguments.place)
@@ -288,7 +292,7 @@ class DatabaseTransform(DatabaseService, Transform):
         traceparent: str,
         time: CallTime,
     ) -> _Handled:
-        """Have records handled together, or one by one if any fails."""
+        """Handle the records together, or one by one if any of them fails."""
         given = calls.given(self.given)
         state, count = given.get("state"), len(request.payloads)
         errors: dict[int, BaseException] = {}
@@ -332,7 +336,7 @@ class DatabaseTransform(DatabaseService, Transform):
         *,
         is_slow: bool = False,
     ) -> _Handled:
-        """Handle each record alone. If they may be slow, stop when the call's time is over."""
+        """Handle each record separately. If they may be slow, stop at the call's deadline."""
         answers: list[bytes] = []
         undone: list[int] = []
         for place in range(len(request.payloads)):
@@ -347,7 +351,7 @@ class DatabaseTransform(DatabaseService, Transform):
     async def _isolated(
         self, calls: StateCalls, request: TransformRequest, traceparent: str
     ) -> _Handled:
-        """Handle a record again whose failure may be that of a window which it has closed."""
+        """Retry a record whose failure may have been caused by a window that it closed."""
 
         async def handle(given: Mapping[str, object]) -> Outputs:
             outputs, errors = await self.made(request, traceparent, NO_LIMIT, given)
@@ -361,7 +365,7 @@ class DatabaseTransform(DatabaseService, Transform):
 
 
 def _joined(request: TransformRequest, answers: Sequence[bytes]) -> bytes:
-    """Return the response to a call from those to each of its records."""
+    """Join the responses to single records into the response to the call."""
     return joined(request, [Part([place], None) for place in range(len(answers))], answers)
 
 
@@ -373,7 +377,7 @@ def _amended(request: TransformRequest, handled: _Handled, amended: Mapping[int,
 
 
 def _ends(request: TransformRequest, places: Sequence[int]) -> Mapping[int, bytes]:
-    """Return which records say that all sources have ended, with what outputs inherit of them."""
+    """Return the end-of-input records by index, with the fields that their outputs inherit."""
     if not request.others:
         return {}
     others = request.others
@@ -384,7 +388,7 @@ def _ends(request: TransformRequest, places: Sequence[int]) -> Mapping[int, byte
 
 
 def _of_type(request: TransformRequest, places: Sequence[int], name: str) -> Sequence[int]:
-    """Return which records have a type."""
+    """Return the indexes of the records with the type `name`."""
     encoded = name.encode()
     if encoded not in b"".join(request.others):
         return ()
@@ -397,7 +401,7 @@ def _of_type(request: TransformRequest, places: Sequence[int], name: str) -> Seq
 
 
 def _response(attempt: Attempt) -> closed_pb2.ClosedTransformResponse:
-    """Return the result of an attempt as the answer to one record."""
+    """Convert an attempt to the response for one record."""
     if attempt.error is not None:
         return closed_pb2.ClosedTransformResponse(failures=failures({0: attempt.error}))
     assert attempt.outputs is not None
@@ -407,25 +411,25 @@ def _response(attempt: Attempt) -> closed_pb2.ClosedTransformResponse:
 
 
 def _failure(error: BaseException) -> bytes:
-    """Return the answer to a record that is not handled."""
+    """Serialize the response for one failed record."""
     failed = closed_pb2.ClosedTransformResponse(failures=failures({0: error}))
     return failed.SerializeToString()
 
 
 def _has_failed(errors: Mapping[int, BaseException]) -> bool:
-    """Whether the handler was asked about a record, and has not handled it."""
+    """Return whether any record has failed, as opposed to not being started."""
     return not all(isinstance(error, NotBegun) for error in errors.values())
 
 
 def _raise_trouble(transaction: Transaction, errors: Mapping[int, BaseException]) -> None:
-    """Raise the database's own failure, if it is behind that of any record."""
+    """Raise the database's failure if it caused the failure of any record."""
     for error in errors.values():
         if not isinstance(error, NotBegun) and (trouble := transaction.trouble(error)):
             raise trouble
 
 
 def _save(state: State, errors: dict[int, BaseException], count: int) -> None:
-    """Write what the handler has remembered; if the database rejects it, all records fail."""
+    """Save the state's changes. If the database rejects them, fail all records."""
     try:
         state.leave()
     except handler_errors() as error:

@@ -1,7 +1,8 @@
-"""Where the state of a transform is kept that names no database.
+"""The database of a stateful transform that does not name one.
 
-`CONVEYOR_STATE` says it, so that the same code runs on a laptop and in a cluster: a folder, in
-which each transform has a SQLite file, or a PostgreSQL database, which instances can share.
+`CONVEYOR_STATE` selects it, so that the same code runs on a laptop and in a cluster. It is either a
+directory, in which each transform has a SQLite file, or a PostgreSQL database that instances can
+share.
 """
 
 from __future__ import annotations
@@ -19,10 +20,11 @@ _POSTGRESQL = frozenset({"postgresql", "postgres"})
 
 
 def default_database(service: str, environ: Mapping[str, str]) -> Database:
-    """Return the database of a service by its name; nothing is made before it is used.
+    """Return the default database of a service. Nothing is created until it is used.
 
     Raises:
-        DefinitionError: The variable names neither, or PostgreSQL's library is not installed.
+        DefinitionError: The variable is neither a directory nor a PostgreSQL URL, or psycopg is not
+            installed.
     """
     place = environ.get(VARIABLE, "").strip()
     scheme, is_address, rest = place.partition("://")
@@ -30,9 +32,9 @@ def default_database(service: str, environ: Mapping[str, str]) -> Database:
         return PostgresDatabase(f"postgresql://{rest}")
     folder = Path(place).expanduser().absolute()
     if is_address or not folder.is_dir():
-        said = f"{scheme}://…" if is_address else folder  # an address may have a password
+        said = f"{scheme}://…" if is_address else folder  # A URL may contain a password.
         raise DefinitionError(
-            f"{VARIABLE} says where {service} keeps its state, and {said} is no folder: name one"
-            " that exists, or postgresql://USER@HOST/DATABASE"
+            f"cannot store the state of {service}: {said} is not a directory; set {VARIABLE} to "
+            "an existing directory or to postgresql://USER@HOST/DATABASE"
         )
     return SqliteDatabase(folder / f"{service}.state.sqlite")

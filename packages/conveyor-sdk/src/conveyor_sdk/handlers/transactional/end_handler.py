@@ -1,9 +1,10 @@
-"""The function of `at_end`: what a transform gives out when all its sources have ended.
+"""Runs the `at_end` function, which emits a transform's results at the end of input.
 
-It gets no record. It is called in a thread, in a transaction, with the highest watermark, so that
-all windows are closed; and again, as long as there are more of them than it has asked for.
-An output made from a window has that window's time. Any other has the time that the sidecar gives,
-or else that of the last window that the function has looked at.
+The function gets no record. It runs in a thread, in a transaction, with the highest watermark, so
+all windows are closed. It is called repeatedly until it has taken all of them.
+
+An output made from a window has that window's time. Any other output has the time that the sidecar
+supplies, or else that of the last window that the function has taken.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ HIGHEST_WATERMARK = time_of(HIGHEST_WATERMARK_US)
 
 
 class EndHandler:
-    """A function that is called at the end; see `StateFunction`."""
+    """The `at_end` function of a transform; see `StateFunction`."""
 
     def __init__(self, function: Callable[..., Any], offered: Sequence[str]) -> None:
         self.function = StateFunction(function, offered, "at_end")
@@ -38,18 +39,19 @@ class EndHandler:
         given: Mapping[str, object],
         time: CallTime,
     ) -> Outputs | None:
-        """Return what it gives out, and remember whether that was all.
-
-        None: it has given out nothing yet, and shall go on in another call.
+        """Run the function, and record in the state whether everything has been emitted.
 
         Args:
-            request: With one record, from which outputs inherit what they do not say.
-            state: At the highest watermark.
-            given: The arguments.
-            time: Of the call.
+            request: A request with one record, whose metadata the outputs inherit.
+            state: The state, at the highest watermark.
+            given: The function's arguments.
+            time: The call's deadline.
+
+        Returns:
+            The outputs, or None if there are none yet and the work must continue in another call.
 
         Raises:
-            Reject: It is too much at a time.
+            Reject: The outputs do not fit in one response.
             BaseException: Whatever the function raises.
         """
         emissions, is_dated = state.emissions, bool(request.others)
@@ -73,7 +75,7 @@ class EndHandler:
 
 
 def _dated(state: State) -> list[bytes]:
-    """Return what outputs inherit where the sidecar does not know how far event time has come."""
+    """Return the metadata that outputs inherit when the sidecar supplies no event time."""
     if (moment := state.latest_us) is None:
         return []
     record = record_pb2.Record()

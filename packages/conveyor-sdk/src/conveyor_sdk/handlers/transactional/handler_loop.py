@@ -1,13 +1,13 @@
-"""The event loop of an async handler that has a database.
+"""The private event loop of an async handler that has a database.
 
-A transaction blocks: for its lock, for reads, for the disk. On the loop of the process that would
-hold up all other services. So such a handler runs in a thread like a plain one, on a loop of its
-own. It is the same loop for each call, since clients of libraries belong to the one that they were
-first used on, and it turns only while a call is handled.
+A transaction blocks on locks, reads and the disk, which on the process's loop would stall all other
+services. Such a handler therefore runs in a thread, on its own loop. Every call uses the same loop,
+because client libraries bind to the loop on which they are first used. The loop runs only during a
+call.
 
-Tasks that a handler has started end with it. One that lived on, as the others of a `gather` do when
-one has failed, would write into the transaction of the next attempt. So a client that needs a task
-in the background is opened and closed within the handler.
+Tasks that a handler starts are cancelled when it ends. A surviving task, such as the rest of a
+failed `gather`, could otherwise write into the next attempt's transaction. A client that needs a
+background task must therefore be opened and closed within the handler.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ T = TypeVar("T")
 
 
 class HandlerLoop:
-    """See the module. Any thread may run it, but one at a time."""
+    """An event loop that any thread may run, but only one at a time."""
 
     def __init__(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Return what a coroutine returns."""
+        """Run a coroutine to completion and return its result."""
         if self._loop is None:
             self._loop = asyncio.new_event_loop()
             weakref.finalize(self, _close, self._loop)
@@ -37,7 +37,7 @@ class HandlerLoop:
 
 
 def leaving_no_tasks(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return an async function or generator as one whose tasks are cancelled at its end."""
+    """Wrap an async function or generator so that its tasks are cancelled when it ends."""
 
     async def awaited(value: object, **given: object) -> object:
         async with _own_tasks():
@@ -64,5 +64,5 @@ async def _own_tasks() -> AsyncIterator[None]:
 
 
 def _close(loop: asyncio.AbstractEventLoop) -> None:
-    if not loop.is_running():  # a handler that hangs does not keep its process from ending
+    if not loop.is_running():  # A stuck handler must not prevent the process from exiting.
         loop.close()

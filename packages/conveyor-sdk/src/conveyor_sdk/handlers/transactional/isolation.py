@@ -22,9 +22,11 @@ from conveyor_sdk.handlers.transforms import Outputs
 from conveyor_sdk.state.emissions import Emissions, Plan
 
 FAILED_MAX = 32
-"""Units that are isolated for one record; each costs two attempts. The rest wait for the next."""
+"""The maximum number of units isolated per record. Each costs two attempts. The rest wait for the
+next record.
+"""
 TRANSIENT_CALLS = 5
-"""So many calls fail with a transient error before its unit becomes a dead letter."""
+"""The number of calls that may fail with a transient error before the unit is dead-lettered."""
 _TRACKED_MAX = 1_000
 
 
@@ -32,9 +34,9 @@ class Attempt(NamedTuple):
     """The result of one attempt.
 
     Attributes:
-        emissions: Of its state.
-        outputs: None if it has failed, or has to continue in another call.
-        error: What it has raised; then it has been rolled back.
+        emissions: The items that the attempt took from its state.
+        outputs: The outputs, or None if the attempt failed or must continue in another call.
+        error: The exception, if the attempt failed and was rolled back.
     """
 
     emissions: Emissions
@@ -53,9 +55,9 @@ class TransientFailures:
         self._calls: dict[Hashable, tuple[int, object]] = {}
 
     def retry(self, unit: Hashable, error: BaseException, call: object) -> Busy | None:
-        """Return how the record is retried; None if the unit becomes a dead letter now.
+        """Return the outcome that retries the record, or None to dead-letter the unit now.
 
-        It is `Busy`, because the attempts of the record are not to be spent on the unit.
+        The outcome is `Busy`, so that the unit does not use up the record's attempts.
         """
         if not _is_transient(meant(error)):
             return None
@@ -76,12 +78,12 @@ async def isolated(
     time: CallTime,
     retry: Callable[[Hashable, BaseException], Busy | None],
 ) -> Attempt:
-    """Run a function until it succeeds or its failure is not that of a unit; see the module.
+    """Run a function until it succeeds, or fails for a reason other than a unit.
 
     Args:
         run: Makes one attempt.
-        plan: Of the first attempt.
-        time: Of the call; when it is over, no further unit is isolated.
+        plan: The plan of the first attempt.
+        time: The call's deadline, after which no further unit is isolated.
         retry: See `TransientFailures.retry`.
     """
     attempt = await run(plan, True)
@@ -129,7 +131,7 @@ def _is_busy(attempt: Attempt) -> bool:
 
 
 def _is_transient(error: BaseException) -> bool:
-    """Whether a failure may pass: `Retry`, I/O errors, and a DB-API `OperationalError`."""
+    """Whether a failure may be temporary: `Retry`, `OSError` or a DB-API `OperationalError`."""
     return isinstance(error, Retry | OSError) or any(
         kind.__name__ == "OperationalError" for kind in type(error).__mro__
     )

@@ -16,12 +16,12 @@ from conveyor_sdk.wire import record_pb2
 
 
 class ItemOutputs(Outputs):
-    """See the module; the same holds for timers and unmatched join rows.
+    """Outputs that inherit the event time and key of their window, timer or join row.
 
     Args:
-        request: That is answered.
-        emissions: Of the state that the function has.
-        has_record: The function is the handler, and not that of `at_end` or `at_tick`.
+        request: The request being handled.
+        emissions: The items taken from the function's state.
+        has_record: Whether the function is the handler rather than `at_end` or `at_tick`.
         items_only: Discard outputs that are not made from an item.
     """
 

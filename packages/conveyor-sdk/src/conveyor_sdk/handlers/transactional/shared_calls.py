@@ -1,13 +1,14 @@
-"""The transactions of one call of a transform whose state other processes may use, too.
+"""Runs one call of a transform whose state other processes may share.
 
-As a rule there is one. Beside others in PostgreSQL it is optimistic (`optimistic_states`), and
+A call normally uses one transaction. When the state is contended in PostgreSQL, that transaction is
+optimistic (`optimistic_states.py`), and:
 
-* after a conflict the call is made again, with the turn from its beginning;
-* where a record needs the turn, as to close windows, the transaction ends after it, so that others
-  do not wait for the rest of the call. That follows in a second one.
+- After a conflict, the call is repeated with the stage lock held from the start.
+- If a record needs the lock, for example to close windows, the transaction ends after that record,
+  so that other processes need not wait for the rest. A second transaction handles the rest.
 
-Each gets the whole call: what a former one has committed, it finds noted. None is committed after a
-checkpoint or a restore that has come since the first one began (`Fence`).
+Each transaction gets the whole call and skips the committed records as duplicates. None can commit
+after a checkpoint or restore that happened since the first one began (`Fence`).
 """
 
 from __future__ import annotations
@@ -28,10 +29,10 @@ T = TypeVar("T")
 
 
 class _TransactionTime(CallTime):
-    """The time of a call, which for an optimistic transaction may be over earlier.
+    """A call's deadline, which expires early when an optimistic transaction should end.
 
     Attributes:
-        has_left_some: Records were not begun, though the call has time for them.
+        has_left_some: Whether records were left unstarted although the call had time for them.
     """
 
     def __init__(self, time: CallTime, transaction: PostgresTransaction, *, is_first: bool) -> None:
@@ -62,13 +63,13 @@ async def committed(
     time: CallTime,
     work: Callable[[Transaction, CallTime], Awaitable[T]],
 ) -> list[T]:
-    """Have a call worked on; return what has come of each transaction that is committed.
+    """Run `work` in as many transactions as needed. Return the result of each committed one.
 
-    The last one is about all of its records.
+    The last result covers all records of the call.
 
     Raises:
         Busy: See `Database.transaction` and `Fence`.
-        BaseException: Whatever the work raises.
+        BaseException: Whatever `work` raises.
     """
     watermark = call.watermark.ToMicroseconds() if call.HasField("watermark") else None
     may_dare = watermark != HIGHEST_WATERMARK_US
@@ -85,7 +86,8 @@ async def committed(
                         own = _TransactionTime(time, transaction, is_first=not found)
                 result = await work(transaction, own or time)
         except Conflict:
-            if own is None or time.over:  # then the sidecar makes it again, and counts no attempt
+            # The sidecar retries the call without counting an attempt.
+            if own is None or time.over:
                 raise
             may_dare = False
             continue

@@ -1,8 +1,8 @@
 """Runs a transform's functions with its state, for one record at a time.
 
-These are the function of `at_tick`, the function of `at_end`, the redrive of a window's dead
-letter, and the handler after it has failed while closed windows were involved. Each runs in a
-savepoint, and a window that makes it fail becomes a dead letter (`state.isolation`).
+This covers `at_tick`, `at_end`, the redrive of a window's dead letter, and the handler after a
+failure that involved closed windows. Each runs in a savepoint, and a window that makes it fail is
+dead-lettered (`isolation.py`).
 """
 
 from __future__ import annotations
@@ -40,17 +40,17 @@ class _Discarded(Exception):  # noqa: N818 - internal signal
 
 
 class _NotTaken(Busy):
-    """A function has not asked for the window of a redrive. As `Busy`, it is no window's fault."""
+    """A function did not ask for the redriven window. As `Busy`, it is not blamed on a window."""
 
 
 @dataclass(slots=True)
 class StageKnowledge:
-    """What a process knows of one stage between calls.
+    """What a process caches about one stage between calls.
 
     Attributes:
-        seeks: The `Call.seeks` for which it holds; a restored checkpoint changes it.
-        kinds: Of the state names.
-        transient: Failures of windows.
+        seeks: The `Call.seeks` for which it is valid. Restoring a checkpoint changes that.
+        kinds: The checked state names.
+        transient: The transient failures of windows.
     """
 
     seeks: int
@@ -59,7 +59,7 @@ class StageKnowledge:
 
     @classmethod
     def of(cls, call: record_pb2.Call) -> StageKnowledge:
-        """Return that of a stage before its first call."""
+        """Return the initial knowledge for a call's stage."""
         namespace, _, pipeline = call.pipeline.rpartition("/")
         option = "" if namespace in ("", "default") else f" -n {namespace}"
         stage = call.manifest_stage or call.stage
@@ -67,18 +67,18 @@ class StageKnowledge:
 
 
 class StateCalls:
-    """Those of one transaction; see the module.
+    """Runs a transform's functions within one transaction.
 
     Args:
-        transaction: Of the call.
-        call: That is answered.
-        time: Of the call.
-        knowledge: Of its stage.
-        at_end: The transform's, if it has one.
-        at_tick: The same.
+        transaction: The call's transaction.
+        call: The call's metadata.
+        time: The call's deadline.
+        knowledge: What the process has cached about the stage.
+        at_end: The transform's `at_end` function, if any.
+        at_tick: The transform's `at_tick` function, if any.
 
     Attributes:
-        states: Those whose changes are kept, except at the end of input.
+        states: The states whose changes were kept, except those opened at the end of input.
     """
 
     def __init__(
@@ -100,8 +100,9 @@ class StateCalls:
         self._at_tick = at_tick
 
     def given(self, names: Sequence[str], *, is_end: bool = False) -> Given:
-        """Return the arguments of a function. A state serves one attempt, so it sees no changes
-        that were rolled back.
+        """Return the arguments for one attempt of a function.
+
+        Each attempt gets a new `State`, so it never sees changes that were rolled back.
         """
         made: dict[str, object] = {}
         if "db" in names:
@@ -119,7 +120,7 @@ class StateCalls:
         return made
 
     async def ticked(self, request: TransformRequest) -> Attempt:
-        """Call the function of `at_tick`."""
+        """Call the `at_tick` function."""
         at_tick = self._at_tick
         assert at_tick is not None
 
@@ -129,9 +130,9 @@ class StateCalls:
         return await self.run(request, at_tick.given, tick)
 
     async def ended(self, request: TransformRequest, inherited: bytes) -> Attempt:
-        """Call the function of `at_end`, whose outputs get the fields `inherited`.
+        """Call the `at_end` function, whose outputs get the metadata `inherited`.
 
-        If it emits nothing until the time is short, its changes are kept and the record is retried.
+        If it has emitted nothing by the deadline, its changes are kept and the record is retried.
         """
         at_end = self._at_end
         assert at_end is not None
@@ -142,7 +143,7 @@ class StateCalls:
 
         attempt = await self.run(request, at_end.given, end, is_end=True)
         if attempt.outputs is None and attempt.error is None:
-            busy = Busy("what is left has given out nothing so far, and there is more", after=0)
+            busy = Busy("at_end has emitted nothing yet and has more state to process", after=0)
             return attempt._replace(error=busy)
         return attempt
 
@@ -213,17 +214,17 @@ class StateCalls:
         *,
         is_end: bool = False,
     ) -> Attempt:
-        """Call a function that raises if it fails; its changes are kept only if it succeeds.
+        """Call a function, and keep its changes only if it does not raise.
 
         Args:
-            request: With one record.
-            names: Of the function's parameters; `state` is one of them.
-            function: Gets the arguments.
-            plan: Of the first attempt; by default the function gets all windows.
-            is_end: The input has ended.
+            request: A request with one record.
+            names: The function's parameter names, which include `state`.
+            function: The function, which receives a mapping of the arguments.
+            plan: The plan of the first attempt. By default the function gets all windows.
+            is_end: Whether the input has ended.
 
         Raises:
-            KindChanged: See `name_kinds`.
+            KindChanged: See `name_kinds.py`.
         """
 
         async def attempt(plan: Plan | None, keeps: bool) -> Attempt:
@@ -251,7 +252,7 @@ class StateCalls:
                 self.states.append(state)
             return Attempt(state.emissions, outputs)
 
-        if not self._call.dead_letter_routes:  # an older sidecar: the record fails instead
+        if not self._call.dead_letter_routes:  # With an older sidecar, the record fails instead.
             return await attempt(plan, True)
         retry = partial(self._knowledge.transient.retry, call=self._call)
         return await isolated(attempt, plan or Plan(), self._time, retry)

@@ -1,4 +1,4 @@
-"""Functions of a transform's state that get no record: those of `at_end` and `at_tick`."""
+"""The `at_end` and `at_tick` functions, which get state but no record."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from conveyor_sdk.state import State
 
 
 class StateFunction:
-    """Such a function.
+    """A function registered with `at_end` or `at_tick`.
 
     Args:
-        function: As it was declared.
-        offered: The parameters that it may have, by name.
-        decorator: That it was declared with, for the text of errors.
+        function: The user's function.
+        offered: The parameter names that it may have.
+        decorator: The decorator's name, for error messages.
 
     Attributes:
         given: The parameters that it has.
         code: Identifies it on the call stack.
 
     Raises:
-        ValueError: It asks for something else, or answers in another way; the text says how.
+        ValueError: The function is async or has unsupported parameters.
     """
 
     def __init__(
@@ -41,29 +41,29 @@ class StateFunction:
             raise ValueError(f"{decorator} takes a plain function or generator, not an async one")
         if "state" not in asked or not asked.keys() <= {*offered}:
             raise ValueError(
-                f"{decorator} takes a function of state, and perhaps db; {function.__name__} has"
-                f" ({', '.join(asked)})"
+                f"{decorator} takes a function of state and optionally db, but "
+                f"{function.__name__} has ({', '.join(asked)})"
             )
         self.given = tuple(asked)
         self.code = getattr(inspect.unwrap(function), "__code__", None)
 
     def results(self, given: Mapping[str, object]) -> Iterable[object]:
-        """Call it; return what it gives out."""
+        """Call the function and return its outputs."""
         found = self._function(**given)
         return found if self._is_generator else (found,)
 
     def answer(
         self, request: TransformRequest, given: Mapping[str, object], *, items_only: bool = False
     ) -> Outputs:
-        """Return what it gives out in one call.
+        """Call the function once and collect its outputs.
 
         Args:
-            request: With one record, from which outputs inherit what they do not say.
-            given: The arguments.
+            request: A request with one record, whose metadata the outputs inherit.
+            given: The function's arguments.
             items_only: See `ItemOutputs`.
 
         Raises:
-            Reject: It is too much at a time.
+            Reject: The outputs do not fit in one response.
             BaseException: Whatever the function raises.
         """
         state = given["state"]
@@ -78,8 +78,8 @@ class StateFunction:
 
 
 def too_much() -> Reject:
-    """Return what is raised where one answer cannot hold what is given out."""
+    """Return the error for outputs that do not fit in one response."""
     return Reject(
-        f"what is given out at once has more than {ANSWER_BYTES_MAX} bytes; take fewer windows at a"
-        " time, as with closed(most=100)"
+        f"the outputs of one call exceed {ANSWER_BYTES_MAX} bytes; take fewer windows at a time, "
+        "for example with closed(most=100)"
     )

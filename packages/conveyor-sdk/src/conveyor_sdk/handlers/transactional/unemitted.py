@@ -40,12 +40,12 @@ _DETAIL_MAX = 2_000
 
 
 class Restored(NamedTuple):
-    """What a redrive has moved back.
+    """The entries that a redrive has restored.
 
     Attributes:
-        units: Of the entries; see `Item.unit`. Empty if an earlier redrive has restored them.
-        description: For messages.
-        by_at_end: They failed in the function of `at_end`, called before the end of input.
+        units: Their units; see `Item.unit`. Empty if an earlier redrive has restored them.
+        description: A description for messages.
+        by_at_end: Whether they failed in the `at_end` function, called before the end of input.
     """
 
     units: frozenset[Hashable]
@@ -56,13 +56,13 @@ class Restored(NamedTuple):
 def set_aside(
     state: State, items: Sequence[Item], error: BaseException, record_id: bytes, *, by_at_end: bool
 ) -> Record[object]:
-    """Keep the items of a failed unit, and return the output that becomes their dead letter.
+    """Store the items of a failed unit, and return the output that becomes their dead letter.
 
     Args:
-        state: From which they were taken.
-        items: One, or a group.
+        state: The state from which they were taken.
+        items: One item, or a group.
         error: Why they cannot be emitted.
-        record_id: Of the record that closed them.
+        record_id: The ID of the record that closed them.
         by_at_end: See `Restored`.
     """
     first, description = items[0], valid_text(_described(items))

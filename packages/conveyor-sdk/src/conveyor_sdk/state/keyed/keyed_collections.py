@@ -1,4 +1,4 @@
-"""What lists and maps by key have in common: each key has several entries of the state's table."""
+"""The base class of keyed lists and maps, which store several entries per key."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ C = TypeVar("C", bound=Collection[Any])
 
 
 class KeyedCollections(Mapping[Any, C], ABC):
-    """Each key has a collection, at first an empty one; only keys with items are `in` it."""
+    """Maps every key to a collection that starts empty. Only non-empty keys are `in` it."""
 
     def __init__(
         self, entries: Entries, lifetime: Lifetime, value_type: ValueType = UNTYPED
@@ -27,15 +27,15 @@ class KeyedCollections(Mapping[Any, C], ABC):
 
     @abstractmethod
     def __getitem__(self, key: Hashable) -> C:
-        """Return the collection of a key; what is done to it stays.
+        """Return the collection of a key. Changes to it are stored.
 
         Raises:
-            TypeError: The key has no form in JSON.
-            ValueError: The same.
+            TypeError: The key's type has no JSON form.
+            ValueError: The key's value has no JSON form.
         """
 
     def __delitem__(self, key: Hashable) -> None:
-        """Forget all items of a key; it need not have any."""
+        """Delete all items of a key, if it has any."""
         drop_all(self._entries, key_text(key))
 
     def __contains__(self, key: object) -> bool:
@@ -49,6 +49,6 @@ class KeyedCollections(Mapping[Any, C], ABC):
 
 
 def drop_all(entries: Entries, key: str) -> None:
-    """Remove all entries of a key, given as it is stored."""
+    """Delete all entries of an encoded key."""
     for entry in entries.of_key(key, EARLIEST, FOREVER, EARLIEST):
         entries.drop(entry)

@@ -1,8 +1,8 @@
-"""Lists by key, to which an item is added without reading or writing the others.
+"""Keyed lists, to which an item is appended without reading or writing the others.
 
-Each item is an entry whose `start` is its number, from 1 on. The entry with 0 is the list's head:
-it has the last number, and whether all items last until they are deleted. It ends with the item
-that lasts longest, so no number is given twice.
+Each item is an entry whose `start` is its sequence number, starting at 1. Entry 0 is the list's
+head, which holds the last number and whether all items are free of a TTL. The head expires with the
+longest-lived item, so no number is reused.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from conveyor_sdk.state.value_types import UNTYPED, ValueType
 
 
 class KeyedList(Collection[Any]):
-    """The list of one key, in the order of appending. Items are what JSON has a form for.
+    """The list of one key, in append order. Items must have a JSON form.
 
-    To go through it reads all of it; what was read is a copy.
+    Iterating reads the whole list, and yields copies of the items.
     """
 
     def __init__(
@@ -33,16 +33,16 @@ class KeyedList(Collection[Any]):
         self._key = key
 
     def append(self, item: object) -> None:
-        """Add an item at the end.
+        """Append an item.
 
         Raises:
-            TypeError: It has no form in JSON.
-            ValueError: The same.
+            TypeError: The item's type has no JSON form.
+            ValueError: The item's value has no JSON form.
         """
         self.extend([item])
 
     def extend(self, items: Iterable[object]) -> None:
-        """Do the same with several."""
+        """Append several items."""
         texts = list(map(self._type.text, items))
         if not texts:
             return
@@ -54,7 +54,7 @@ class KeyedList(Collection[Any]):
         self._entries.put(Entry(self._key, 0, max(end, until), head))
 
     def clear(self) -> None:
-        """Forget all items."""
+        """Delete all items."""
         drop_all(self._entries, self._key)
 
     def __iter__(self) -> Iterator[Any]:
@@ -73,7 +73,7 @@ class KeyedList(Collection[Any]):
         return any(one == item for one in self)
 
     def _head(self) -> tuple[int, bool, int]:
-        """Return the last number, whether no item ends, and when the last of them does."""
+        """Return the last number, whether no item has a TTL, and when the last one expires."""
         head = self._entries.at(self._key, 0)
         if head is None:
             return 0, True, EARLIEST
@@ -82,7 +82,7 @@ class KeyedList(Collection[Any]):
 
 
 class KeyedLists(KeyedCollections[KeyedList]):
-    """What `State.lists` returns."""
+    """A mapping from each key to its `KeyedList`, as returned by `State.lists`."""
 
     def __getitem__(self, key: Hashable) -> KeyedList:
         return KeyedList(self._entries, self._lifetime, key_text(key), self._type)

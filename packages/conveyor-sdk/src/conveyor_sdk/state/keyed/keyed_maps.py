@@ -1,8 +1,8 @@
-"""Dictionaries by key, in which a field is read and set without the others.
+"""Keyed maps, in which a field is read and set without touching the others.
 
-Each field is an entry of the key, whose `start` is a hash of the field: so one is found by the
-table's index, and so are all of a key, in whatever order a database puts texts. The entry's value
-is a list of pairs of field and value, which has a second one only where two hashes are equal.
+Each field is an entry of the key, with a hash of the field as its `start`. The table's index can
+thus find one field or all fields of a key, independently of the database's collation. The entry's
+value is a list of (field, value) pairs, which has more than one only after a hash collision.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from conveyor_sdk.state.lifetime import Lifetime
 from conveyor_sdk.state.value_types import UNTYPED, ValueType
 
 HASH_BYTES = 6
-"""So many that every reader of JSON takes the number as it is."""
+"""Small enough that every JSON parser reads the hash exactly."""
 
 
 class KeyedMap(MutableMapping[Any, Any]):
-    """The dictionary of one key. Fields and values are what JSON has a form for.
+    """The dictionary of one key. Fields and values must have a JSON form.
 
-    To go through it, or to count it, reads all of it; a value that was read is a copy.
+    Iterating or calling `len` reads the whole dictionary. Values are returned as copies.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class KeyedMap(MutableMapping[Any, Any]):
         pairs = {} if before.keys() <= {text} else _texts(before, without=text)
         pairs[text] = stored
         end = self._lifetime.end()
-        if known is not None and len(pairs) > 1:  # no field ends early for another one
+        if known is not None and len(pairs) > 1:  # A colliding field must not expire early.
             end = max(end, known.end)
         self._entries.put(Entry(self._key, start, end, _text(pairs)))
 
@@ -76,19 +76,19 @@ class KeyedMap(MutableMapping[Any, Any]):
             self._entries.drop(known)
 
     def clear(self) -> None:
-        """Forget all fields."""
+        """Delete all fields."""
         drop_all(self._entries, self._key)
 
     def items(self) -> ItemsView[Any, Any]:
-        """Return fields with their values; to go through them reads all at once."""
+        """Return a view of the fields and values. Iterating reads them in one query."""
         return AllItems(self)
 
     def values(self) -> ValuesView[Any]:
-        """Return the values, in the same way."""
+        """Return a view of the values. Iterating reads them in one query."""
         return AllValues(self)
 
     def all_items(self) -> Iterator[tuple[Any, Any]]:
-        """Yield fields with their values, in the order of the fields' texts in JSON."""
+        """Yield the fields and values, sorted by the fields' JSON text."""
         found = [pair for entry in self._all() for pair in self._pairs(entry).items()]
         for text, value in sorted(found, key=itemgetter(0)):
             yield key_of(text), self._type.read(value, self._key)
@@ -126,7 +126,7 @@ class KeyedMap(MutableMapping[Any, Any]):
 
 
 class KeyedMaps(KeyedCollections[KeyedMap]):
-    """What `State.maps` returns."""
+    """A mapping from each key to its `KeyedMap`, as returned by `State.maps`."""
 
     def __getitem__(self, key: Hashable) -> KeyedMap:
         return KeyedMap(self._entries, self._lifetime, key_text(key), self._type)

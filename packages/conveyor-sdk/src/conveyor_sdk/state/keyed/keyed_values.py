@@ -1,4 +1,4 @@
-"""A dictionary that a stage keeps: values by key, in the state's table."""
+"""Keyed values: a dictionary stored in the state table."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ from conveyor_sdk.state.value_types import ValueType
 
 
 class KeyedValues(MutableMapping[Any, Any]):
-    """What `State.values` returns: a dictionary whose keys and values are what JSON has a form for.
+    """A persistent dictionary, as returned by `State.values`.
 
-    A value that was read is a copy: to change it, set it again.
+    Keys and values must have a JSON form. Values are returned as copies, so assign a value again
+    after changing it.
     """
 
     def __init__(self, entries: Entries, lifetime: Lifetime, value_type: ValueType) -> None:
@@ -34,14 +35,16 @@ class KeyedValues(MutableMapping[Any, Any]):
         self._entries.drop(self._entry(key))
 
     def add(self, numbers: Mapping[Any, int | float]) -> None:
-        """Add numbers to the values of their keys; a key that is not there had 0.
+        """Add numbers to the values of their keys. A missing key counts as 0.
 
-        So a handler of batches counts at once what is in them: all keys are read together.
+        All keys are read together, which makes this efficient in a batch handler.
 
-            words.add(Counter(" ".join(lines).split()))
+        ```python
+        words.add(Counter(" ".join(lines).split()))
+        ```
 
         Raises:
-            TypeError: A value is no number.
+            TypeError: A value is not a number.
         """
         texts, now, end = list(map(key_text, numbers)), self._now, self._lifetime.end()
         if len(set(texts)) < len(texts):  # such as "tea" and b"tea"
@@ -63,20 +66,20 @@ class KeyedValues(MutableMapping[Any, Any]):
         return map(key_of, self._entries.keys(self._now))
 
     def items(self) -> ItemsView[Any, Any]:
-        """Return keys with their values; to go through them reads all at once."""
+        """Return a view of the keys and values. Iterating reads them in one query."""
         return AllItems(self)
 
     def values(self) -> ValuesView[Any]:
-        """Return the values, in the same way."""
+        """Return a view of the values. Iterating reads them in one query."""
         return AllValues(self)
 
     def clear(self) -> None:
-        """Forget all keys."""
+        """Delete all keys."""
         for key in list(self):
             del self[key]
 
     def all_items(self) -> Iterator[tuple[Any, Any]]:
-        """Yield keys with their values, as they are at the first one."""
+        """Yield the keys and values, from a snapshot taken when iteration starts."""
         for entry in self._entries.lasting(self._now):
             yield key_of(entry.key), value_of(entry.value)
 
@@ -95,7 +98,7 @@ class _ReadAtOnce(Protocol):
 
 
 class AllItems(ItemsView[Any, Any]):
-    """What `items` returns of a dictionary that reads all of them at once."""
+    """An items view that reads all items in one query."""
 
     _mapping: _ReadAtOnce
 
@@ -104,7 +107,7 @@ class AllItems(ItemsView[Any, Any]):
 
 
 class AllValues(ValuesView[Any]):
-    """What its `values` returns."""
+    """A values view that reads all values in one query."""
 
     _mapping: _ReadAtOnce
 

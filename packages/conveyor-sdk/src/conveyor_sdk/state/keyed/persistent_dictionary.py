@@ -1,8 +1,7 @@
-"""A dictionary that a stage keeps, whose values last until they are deleted.
+"""A faster `KeyedValues` for values without a TTL, backed by the process's cache.
 
-It does what `KeyedValues` does, for databases that remember such values (`lasting_values`).
-Handlers change counts with each record, so there are few steps for each, and for many keys at once
-those that Python takes without a loop of its own.
+Handlers update counters with every record, so single-key operations take as few steps as possible,
+and bulk operations avoid Python-level loops. See `backends/persistent_values.py`.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ _COUNTED = frozenset({int, str})
 
 
 class LastingDictionary(KeyedValues):
-    """See `KeyedValues`."""
+    """A `KeyedValues` that works directly on cached persistent values."""
 
     def __init__(
         self,
@@ -39,16 +38,16 @@ class LastingDictionary(KeyedValues):
         value_type: ValueType,
         general: Callable[[], KeyedValues],
     ) -> None:
-        """Prepare.
+        """Wrap the cached values of one state.
 
         Args:
-            transaction: That it is read in.
-            states: By which it is changed.
-            place: Which state.
-            known: What `TransactionStates.values` has returned for it.
-            value_type: Untyped.
-            general: Returns the `KeyedValues` that this one has `become`; it handles keys that
-                the table stores under another text (`stored_keys`).
+            transaction: The transaction to read in.
+            states: Receives the changes.
+            place: The state's stage and name.
+            known: The result of `TransactionStates.values` for this state.
+            value_type: The untyped value encoding.
+            general: Switches to a general `KeyedValues` through `become`, and returns it. That one
+                handles keys that are stored under another text (`stored_keys.py`).
         """
         self._transaction = transaction
         self._states = states
@@ -61,11 +60,11 @@ class LastingDictionary(KeyedValues):
         self._other: KeyedValues | None = None
 
     def become(self, other: KeyedValues) -> None:
-        """Do what another one does from now on, since some of these values are to get an end."""
+        """Delegate to `other` from now on, for example because values now get a TTL."""
         self._other = other
 
     def save(self) -> None:
-        """Hand over what has changed: it is committed with the transaction."""
+        """Pass the buffered changes to the transaction."""
         if not self._is_saved:
             self._states.change_values(self._place, self._changed)
             self._changed, self._is_saved = dict(self._changed), True
@@ -139,15 +138,15 @@ class LastingDictionary(KeyedValues):
             self[key] = self.get(key, 0) + number
 
     def _remembered(self, forms: Iterable[Key]) -> list[Any]:
-        """Return the values of many keys as far as they are remembered."""
+        """Return the cached values of many keys, with `_UNKNOWN` for the others."""
         found = map(self._known.get, forms, repeat(_UNKNOWN))
         return list(map(self._changed.get, forms, found) if self._changed else found)
 
     def _sums(self, forms: Sequence[Key], before: list[Any], numbers: list[float]) -> list[Any]:
-        """Return sums where some of what is `_remembered` is no number.
+        """Return the sums when some cached values are missing or are not integers.
 
         Raises:
-            TypeError: It is none in the table, either.
+            TypeError: A stored value is not a number.
         """
         others = list(compress(count(), map(is_not, map(type, before), repeat(int))))
         self._read([forms[place] for place in others if before[place] is _UNKNOWN])
@@ -156,7 +155,7 @@ class LastingDictionary(KeyedValues):
         return list(map(add, before, numbers))
 
     def _read(self, forms: Sequence[Key]) -> None:
-        """Know values that the table has, or that it has none."""
+        """Read values from the table into the cache, including their absence."""
         texts = {one[0] if type(one) is tuple else key_text(one): one for one in forms}
         found = read_many(self._transaction, self._place, list(texts))
         self._known.update(dict.fromkeys(forms, GONE))
@@ -166,9 +165,9 @@ class LastingDictionary(KeyedValues):
         self._states.count_read(sum(map(len, texts)) + sum([len(entry[3]) for entry in found]))
 
     def _present(self) -> list[tuple[str, Any, Any]]:
-        """Return text, key and value of all entries, in the order of the texts.
+        """Return the key text, key and value of all entries, sorted by key text.
 
-        What the table has otherwise is known, so it need not be written for this.
+        The cache has every change that the table lacks, so nothing needs to be written first.
         """
         latest = {**self._known, **self._changed}
         texts = {form[0] if type(form) is tuple else key_text(form): form for form in latest}
@@ -192,7 +191,7 @@ class LastingDictionary(KeyedValues):
         return (key for _, key, _ in self._present())
 
     def all_items(self) -> Iterator[tuple[Any, Any]]:
-        """Yield keys with their values, as they are at the first one."""
+        """Yield the keys and values, from a snapshot taken when iteration starts."""
         if self._other is not None:
             yield from self._other.all_items()
             return
@@ -204,11 +203,11 @@ class LastingDictionary(KeyedValues):
 
 
 def _form(key: Hashable) -> Key | None:
-    """Return a key as it is remembered; None if the table may store it under another text.
+    """Return a key's cached form, or None if the table may store it under another text.
 
     Raises:
-        TypeError: It has no JSON form.
-        ValueError: The same.
+        TypeError: The key's type has no JSON form.
+        ValueError: The key's value has no JSON form.
     """
     if type(key) is str and len(key) <= SHORT_KEY and key.isprintable():  # no lone surrogate
         return key

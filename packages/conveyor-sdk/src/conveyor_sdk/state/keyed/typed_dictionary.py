@@ -1,4 +1,4 @@
-"""What `State.values` returns with `of=`: a dictionary that converts the values of another."""
+"""The dictionary that `State.values` returns when `of=` is given."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _MISSING: Any = object()
 
 
 class TypedDictionary(KeyedValues):
-    """See `KeyedValues`.
+    """A `KeyedValues` that converts the values of an untyped one.
 
     Args:
         stored: The untyped dictionary with the same name.
