@@ -1,12 +1,11 @@
-"""What happens to a sidecar, as the engine hears of it.
+"""The events that the surrounding process (the shell) reports to the engine.
 
-The shell observes (streams, calls, answers, the clock) and reports each observation as one of
-these; it never decides. The engine is the only place that knows what an event means. Stale
-reports are harmless by construction: whatever can be late carries the number that the engine
-gave it (`call_id`, `letter_id`, `request_id`, the number of a source stream, a link's id), and
-the engine ignores numbers that it no longer waits for.
+The shell reports what it observes on streams, calls and the clock, and makes no decisions; only the
+engine interprets events. Stale events are harmless by construction: anything that can arrive late
+carries an ID that the engine assigned (`call_id`, `letter_id`, `request_id`, a source stream's
+number, a link's ID), and the engine ignores IDs that it no longer waits for.
 
-Events are slotted dataclasses that nobody changes after they were made.
+Events are slotted dataclasses and are never modified after creation.
 """
 
 from __future__ import annotations
@@ -21,9 +20,10 @@ from conveyor_sidecar.core.table import InstanceKey, PartitionKey, Table
 
 
 class FailureKind(Enum):
-    """What a service says about one record that failed; of the last two nobody asks it.
+    """How one record failed. `POISON` and `OVERSIZE` come from the sidecar, not the service.
 
-    `NOT_BEGUN` is no failure: the service ended the call in time, and gives the record back.
+    `NOT_BEGUN` is not a failure: the service returned the record unprocessed to meet the call's
+    deadline.
     """
 
     RETRY = "retry"
@@ -35,16 +35,16 @@ class FailureKind(Enum):
 
 
 class CallFailureKind(Enum):
-    """Why a whole call has no usable answer.
+    """Why a whole call has no usable response.
 
     Attributes:
         UNREACHABLE: The request never reached the service. Does not count as an attempt.
-        BUSY: The service refused for lack of capacity. Does not count as an attempt.
+        BUSY: The service rejected it for lack of capacity. Does not count as an attempt.
         LOST: The service went away while it had the request.
-        DEADLINE: No answer in time.
-        ERROR: The service answered with an error for the whole call.
-        GARBAGE: The answer breaks the contract.
-        TOO_LARGE: The request or its answer is above a limit; fewer records may be below it.
+        DEADLINE: The call timed out.
+        ERROR: The service returned an error for the whole call.
+        GARBAGE: The response violates the contract.
+        TOO_LARGE: The request or the response exceeds a size limit; a smaller call may succeed.
     """
 
     UNREACHABLE = "unreachable"
@@ -61,12 +61,12 @@ class Failure:
     """One record of a call that the service did not accept.
 
     Attributes:
-        index: Its place in the request.
-        kind: What to do with it.
-        reason: Short, for people and for grouping.
-        detail: A stack trace or the like; bounded by the shell.
-        retry_after_ms: The service's wish, 0 for none.
-        shared: It failed together with others, and one of them may have been the cause.
+        index: Its index in the request.
+        kind: How to handle it.
+        reason: A short message, used for display and grouping.
+        detail: A stack trace or similar, truncated by the shell.
+        retry_after_ms: The retry delay that the service requested, or 0.
+        shared: Whether it failed together with other records, any of which may be the cause.
     """
 
     index: int
@@ -79,15 +79,15 @@ class Failure:
 
 @dataclass(slots=True)
 class Oversize:
-    """A record that its source could not send and has named instead.
+    """A tombstone: a record that its source reported but could not send.
 
     Attributes:
-        before: It stood before this place among the batch's records.
-        size: Its length in bytes, where it is above the limit.
-        sha256: Digest of its bytes, where the source computed it.
-        reason: Why it has no serialized form; empty where it is above the limit.
-        detail: By which people find it: its value, cut short.
-        ordinal: Its number in its partition, once the batch is numbered.
+        before: The index of the batch's record that it precedes.
+        size: Its size in bytes, if it exceeds the limit.
+        sha256: The digest of its bytes, if the source computed one.
+        reason: Why it cannot be serialized, or an empty string if it is only too large.
+        detail: Its truncated value, to help an operator find it.
+        ordinal: Its number in its partition, once the batch has been numbered.
     """
 
     before: int
@@ -100,15 +100,16 @@ class Oversize:
 
 @dataclass(slots=True)
 class Outputs:
-    """What a transform made of a call's records, split by the shell into spans and nothing more.
+    """A transform's outputs for one call, split into spans but not decoded.
 
     Attributes:
-        body: Run of `records` fields as they came.
-        lengths: u32 column: bytes of each record in the body, tag and length prefix included.
-        parents: For each output the place of its input in the request.
-        routes: Empty, or one stage id per record ("" = every out-edge whose condition holds).
-        key_hashes: u64 column, where an out-edge is keyed.
-        traceparent: Trace context of the call, carried on by the outputs.
+        body: The run of `records` fields, as received.
+        lengths: A u32 column with each record's size in `body`, including its tag and length
+            prefix.
+        parents: For each output, the index of its input in the request.
+        routes: Either empty, or a stage ID per record, where "" means every matching edge.
+        key_hashes: A u64 column, if an outgoing edge is keyed.
+        traceparent: The call's trace context, which the outputs inherit.
     """
 
     body: bytes
@@ -121,32 +122,30 @@ class Outputs:
 
 @dataclass(slots=True)
 class TableChanged:
-    """The router's table for this sidecar, whole; an older revision than the engine's is
-    ignored.
-    """
+    """A complete routing table. It is ignored unless it is newer than the engine's."""
 
     table: Table
 
 
 @dataclass(slots=True)
 class BoundsChanged:
-    """From now on the sidecar may hold so many bytes of records that have not ended."""
+    """A new limit on the bytes of unacknowledged records that the sidecar retains."""
 
     retained_bytes_max: int
 
 
 @dataclass(slots=True)
 class ServiceUp:
-    """A local service answers.
+    """A local service is available.
 
     Attributes:
-        service_id: As the table names it.
-        process: Which process it lives in, by whatever name; empty: in one of its own.
-        transactional: It remembers what it has done, and wants to know what it may forget.
-        commit_marks: It learns that from commit marks.
-        concurrency_max: Calls it takes at a time.
-        batch_records_max: Records in one call, 0 for no limit of its own.
-        batch_bytes_max: Bytes in one call, 0 for no limit of its own.
+        service_id: Its ID in the routing table.
+        process: Any name that identifies its process; empty if it has a process to itself.
+        transactional: Whether it keeps deduplication records and needs to know when to delete them.
+        commit_marks: Whether it learns that from commit marks.
+        concurrency_max: The maximum number of concurrent calls.
+        batch_records_max: The maximum records per call, or 0 for no limit of its own.
+        batch_bytes_max: The maximum bytes per call, or 0 for no limit of its own.
     """
 
     service_id: str
@@ -160,7 +159,7 @@ class ServiceUp:
 
 @dataclass(slots=True)
 class ServiceDown:
-    """A local service no longer answers. Calls in flight are reported by `CallFailed` beside it."""
+    """A local service is unavailable. `CallFailed` reports its calls in flight separately."""
 
     service_id: str
     reason: str = ""
@@ -168,20 +167,20 @@ class ServiceDown:
 
 @dataclass(slots=True)
 class LinkUp:
-    """A link that the engine asked for is connected."""
+    """A link that the engine requested is connected."""
 
     link: str
 
 
 @dataclass(slots=True)
 class LinkDown:
-    """A link, asked for or accepted, is gone.
+    """An outgoing or accepted link has closed.
 
     Attributes:
-        link: Its id.
-        gone: The peer's process is surely not there (connection refused); its lanes need not be
-            kept for a resume.
-        reason: For logs.
+        link: The link's ID.
+        gone: Whether the peer's process is certainly gone (connection refused), so that its lanes
+            need not be kept for a resume.
+        reason: The cause, for logs.
     """
 
     link: str
@@ -193,7 +192,7 @@ class LinkDown:
 class LaneMessageReceived:
     """A bundle from a peer.
 
-    Links that peers opened get an id from the shell, different from all that the engine gives.
+    The shell assigns IDs to accepted links, distinct from all IDs that the engine assigns.
     """
 
     link: str
@@ -202,7 +201,7 @@ class LaneMessageReceived:
 
 @dataclass(slots=True)
 class SourceOpened:
-    """The stream to a source stands; credit and partitions that were asked for have reached it."""
+    """A source stream is open, and the queued credit and partition requests were sent."""
 
     source: InstanceKey
     stream: int
@@ -210,23 +209,24 @@ class SourceOpened:
 
 @dataclass(slots=True)
 class SourceBatchRead:
-    """Records from a source.
+    """A batch of records from a source.
 
     Attributes:
-        source: The instance that reads.
-        stream: Number of the source stream.
-        partition: Which partition they are of.
-        body: Run of `records` fields as they came.
-        lengths: u32 column: bytes of each record in the body.
-        position: Where reading resumes after the whole batch, tombstones included. With stable
-            offsets: the offset after the last one, 8 bytes big-endian, and optionally its log.
-        offsets: With stable offsets, the u64 column of the records' own; empty otherwise.
-        oversize: Records that the source named instead of sending.
-        oversize_offsets: With stable offsets, the tombstones' own; empty otherwise.
-        key_hashes: u64 column, where an out-edge is keyed.
-        traceparent: Trace context of the batch.
-        push: Number of a pushed batch, else 0. One `PushEnded` or `PushReturned` answers it.
-        event_time_us: Of its last record, in Unix time; None if it says nothing.
+        source: The reading instance.
+        stream: The source stream's number.
+        partition: The records' partition.
+        body: The run of `records` fields, as received.
+        lengths: A u32 column with each record's size in `body`.
+        position: Where reading resumes after the batch, including its tombstones. With stable
+            offsets it is the next offset as 8 big-endian bytes, optionally followed by the log's
+            identity.
+        offsets: With stable offsets, the u64 column of the records' offsets; otherwise empty.
+        oversize: Tombstones for records that the source could not send.
+        oversize_offsets: With stable offsets, the tombstones' offsets; otherwise empty.
+        key_hashes: A u64 column, if an outgoing edge is keyed.
+        traceparent: The batch's trace context.
+        push: The number of a pushed batch, or 0. It results in one `PushEnded` or `PushReturned`.
+        event_time_us: The last record's event time in Unix microseconds, or None if unusable.
     """
 
     source: InstanceKey
@@ -249,7 +249,7 @@ class SourceSkipped:
     """A partition with stable offsets has no further record below `next_offset`.
 
     Attributes:
-        position: Where reading resumes at that offset.
+        position: The position that resumes reading at that offset.
     """
 
     source: InstanceKey
@@ -270,7 +270,7 @@ class SourceFinished:
 
 @dataclass(slots=True)
 class SourceRevoked:
-    """The source has stopped reading a partition, as it was told."""
+    """The source has stopped reading a revoked partition."""
 
     source: InstanceKey
     stream: int
@@ -279,7 +279,7 @@ class SourceRevoked:
 
 @dataclass(slots=True)
 class SourcePartitionFailed:
-    """The source cannot read one partition now. REJECT means that it never will."""
+    """The source cannot read a partition at the moment. `REJECT` means permanently."""
 
     source: InstanceKey
     stream: int
@@ -291,7 +291,7 @@ class SourcePartitionFailed:
 
 @dataclass(slots=True)
 class SourceFailed:
-    """A source stream broke, or broke the contract; its partitions are opened again on another."""
+    """A source stream failed or violated the contract; its partitions will be reopened."""
 
     source: InstanceKey
     stream: int
@@ -301,9 +301,9 @@ class SourceFailed:
 
 @dataclass(slots=True)
 class CallFinished:
-    """A service answered a call. `outputs` is None for sinks; failures may be in any order.
+    """A service responded to a call. `outputs` is None for sinks; failures are unordered.
 
-    A transform may say until when, in event time, it has given out all of its windows.
+    A transform may report in `given_out_us` the event time up to which it has emitted all windows.
     """
 
     call_id: int
@@ -314,7 +314,7 @@ class CallFinished:
 
 @dataclass(slots=True)
 class CallFailed:
-    """A call has no usable answer."""
+    """A call has no usable response."""
 
     call_id: int
     kind: CallFailureKind
@@ -325,14 +325,14 @@ class CallFailed:
 
 @dataclass(slots=True)
 class DeadLetterStored:
-    """A dead letter is on disk, synced."""
+    """A dead letter is durably stored."""
 
     letter_id: int
 
 
 @dataclass(slots=True)
 class DeadLetterFailed:
-    """A dead letter could not be stored; its records stay un-ended and it is tried again."""
+    """A dead letter could not be stored. Its records stay unacknowledged until a retry."""
 
     letter_id: int
     reason: str
@@ -340,14 +340,14 @@ class DeadLetterFailed:
 
 @dataclass(slots=True)
 class FrameSpilled:
-    """A frame is on disk."""
+    """A frame has been written to disk."""
 
     number: int
 
 
 @dataclass(slots=True)
 class SpillFailed:
-    """The disk did not take a frame; nothing of it is there."""
+    """A frame could not be written; no part of it is on disk."""
 
     number: int
     reason: str
@@ -355,7 +355,7 @@ class SpillFailed:
 
 @dataclass(slots=True)
 class SpilledRead:
-    """A frame as it was spilled."""
+    """A spilled frame has been read back."""
 
     number: int
     frame: Frame
@@ -363,13 +363,13 @@ class SpilledRead:
 
 @dataclass(slots=True)
 class Redeliver:
-    """Dead letters come back to a stage; answered by `Redelivered`.
+    """Redriven dead letters arrive at a stage. Results in `Redelivered`.
 
     Attributes:
-        request_id: Number for the answer, the shell's own.
-        pipeline: Name of the pipeline.
+        request_id: The shell's ID for the result.
+        pipeline: The pipeline's name.
         stage: A transform or sink.
-        frame: The records, of one origin, of which everything below `stable_below` has ended.
+        frame: Records of one origin, whose offsets below `stable_below` are all acknowledged.
     """
 
     request_id: int
@@ -381,7 +381,7 @@ class Redeliver:
 
 @dataclass(slots=True)
 class PositionRefusal:
-    """A position that was not taken, because the partition has a newer owner."""
+    """A position that was rejected because the partition has a newer owner."""
 
     partition: PartitionKey
     newer_term: int
@@ -389,7 +389,7 @@ class PositionRefusal:
 
 @dataclass(slots=True)
 class PositionsCommitted:
-    """The routers decided on a commit: everything in it is recorded but what was refused."""
+    """The routers have committed all positions of a request except those in `refused`."""
 
     request_id: int
     refused: tuple[PositionRefusal, ...] = ()
@@ -397,7 +397,7 @@ class PositionsCommitted:
 
 @dataclass(slots=True)
 class PositionsFailed:
-    """No decision is known (no router, no leader, no answer); the commit is repeated."""
+    """A commit's outcome is unknown (no router, leader or response); it will be retried."""
 
     request_id: int
     reason: str
@@ -405,15 +405,17 @@ class PositionsFailed:
 
 @dataclass(slots=True)
 class StopReading:
-    """Read no more from sources, and go on with all that was read: `Drain` comes later."""
+    """Stop reading from sources but keep processing what was read. `Drain` follows later."""
 
 
 @dataclass(slots=True)
 class Drain:
-    """Stop reading, end what is open, commit, then say `Drained`; the shell bounds the wait.
+    """Stop reading, finish the records in flight, commit, and emit `Drained`.
+
+    The shell enforces the timeout.
 
     Attributes:
-        at_once: Begin no call any more and end those that are open: whoever sent the rest keeps it.
+        at_once: Start no more calls and finish only the running ones. Senders retain the rest.
     """
 
     at_once: bool = False
@@ -421,7 +423,7 @@ class Drain:
 
 @dataclass(slots=True)
 class Tick:
-    """Time has passed: the shell sends one when `Engine.next_deadline` is reached."""
+    """A timer event, which the shell sends when `Engine.next_deadline` is reached."""
 
 
 Event = (

@@ -1,14 +1,13 @@
-"""Where a record that comes alone goes, known before the engine has kept its accounts.
+"""The fast path: predicts where a single record goes before the engine's bookkeeping.
 
-A record that finds nobody before it, and nothing wrong, takes the only way there is: on its lane,
-or into a call of the service beside it. `FastPath.look` says what the engine is going to want for
-it, from the state as it is, and changes nothing. That leaves at once (`EngineContext.leave_early`);
-then the event is handled like any other, and what comes out must be the same: the engine compares,
-and fails if it is not. So the ways that records take are decided in one place, and this is only
-quicker for the simplest of them.
+If nothing is queued ahead of a record and nothing has failed, it has only one possible next step:
+its lane, or a call to the local service. `FastPath.look` predicts that effect from the current
+state without changing it, and the effect is performed immediately (`EngineContext.leave_early`).
+The event is then handled as usual, and the engine raises an error unless it produces the same
+effect. Routing decisions thus stay in one place, and this is only a shortcut for the simplest case.
 
-In doubt the answer is None. Every condition here is one under which another part of the engine
-holds a record up, cuts it, joins it with others, sends it elsewhere or drops it.
+When in doubt, the prediction is None. Each condition checked here is one under which another part
+of the engine delays, splits, merges, reroutes or drops a record.
 """
 
 from __future__ import annotations
@@ -28,13 +27,13 @@ from conveyor_sidecar.core.table import InstanceKey
 
 
 class FastPath:
-    """Looks at the parts of one engine.
+    """Predicts effects from the state of one engine's parts.
 
     Args:
-        context: The engine's.
-        links: Where its lanes are.
-        lane_acceptor: Whose lanes end here.
-        readers: The engine's sources.
+        context: The engine's context.
+        links: The links of outgoing lanes.
+        lane_acceptor: The incoming lanes.
+        readers: The engine's source instances.
         runners: Its other instances.
     """
 
@@ -53,7 +52,7 @@ class FastPath:
         self._runners = runners
 
     def look(self, event: Event) -> CallService | SendLaneMessage | None:
-        """Return what becomes of the only record of an event; None: the engine has to find out."""
+        """Predict the effect for an event's only record, or return None if uncertain."""
         part: Reader | Runner | None
         if type(event) is LaneMessageReceived:
             message = event.message
@@ -80,14 +79,14 @@ class FastPath:
             lane.next_sequence,
             lane.term,
         )
-        frame.key_hashes_column = b""  # which is for edges that keep an order
+        frame.key_hashes_column = b""  # Only ordered edges carry this column.
         if lane.local:
             others_first = isinstance(part, Runner) and part.calls.waits
             return None if others_first else self._call(LOCAL, frame)
         return SendLaneMessage(self._links.link_of(lane), LaneMessage(data=[frame]))
 
     def _call(self, link: str, frame: Frame) -> CallService | None:
-        """The call with a frame that comes on a lane."""
+        """Predict the call for a frame that arrives on a lane."""
         if frame.count != 1:
             return None
         runner = self._lane_acceptor.taker(link, frame)
@@ -95,7 +94,7 @@ class FastPath:
 
 
 def says_more(message: LaneMessage) -> bool:
-    """Whether a bundle has anything beside frames that changes what becomes of them."""
+    """Return whether a bundle has control fields that could affect its frames."""
     opens = message.hello or message.hello_ack or message.fenced or message.ends
     answers = message.credits or message.accounts or message.done or message.nacks
     return bool(opens or answers or message.taken or message.stable or message.is_about_marks)

@@ -1,13 +1,13 @@
-"""What sidecars say to each other, as plain objects.
+"""The messages that sidecars exchange, as plain objects.
 
-One `LaneMessage` is a bundle of parts, because on every carrier a message costs much the same
-whatever its size. The shell turns a bundle into the bytes of `conveyor.service.v1.LaneMessage`
-and back; lanes whose consumer lives on the same sidecar exchange the objects themselves. A
-receiver handles the parts in the order of the attributes of `LaneMessage`.
+A `LaneMessage` is a bundle of parts, because on every transport a message costs about the same
+regardless of its size. The shell converts bundles to and from serialized
+`conveyor.service.v1.LaneMessage`s; lanes within one sidecar exchange the objects directly. A
+receiver handles the parts in the order of `LaneMessage`'s attributes.
 
-Lane numbers are chosen by the producer and are never used twice in the life of its process:
-(boot id, lane number) names one incarnation of a lane, and a consumer that knows a lane under
-another incarnation begins anew with it.
+The producer chooses lane numbers and never reuses one within a process. The pair (boot ID, lane
+number) identifies one incarnation of a lane, and a consumer resets its state when it sees a new
+incarnation.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from conveyor_sidecar.core.lanes.record_index import SourceRecord
 
 
 class LaneStatus(Enum):
-    """A consumer's answer to the opening of a lane."""
+    """A consumer's response to the opening of a lane."""
 
     OPEN = "open"
     FENCED = "fenced"
@@ -48,17 +48,18 @@ class LaneOpen:
     """A lane that its producer opens or resumes.
 
     Attributes:
-        lane: The producer's number for it.
-        pipeline: Name of the pipeline.
-        pipeline_version: Its version; the consumer must run the same.
-        edge: Name of the edge.
-        producer: Producing instance and its term.
-        consumer: Consuming instance and the term under which the producer knows it.
-        first_open_sequence: The first sequence that is not done; all before it may be forgotten.
-        next_sequence: The first sequence that was not used yet.
-        account: Of all before `first_open_sequence`.
-        takes_nacks: Records that fail may be given back, so that another instance tries them.
-        takes_ordered_nacks: The same on an ordered edge, in a recall (`edges.recall`).
+        lane: The producer's number for the lane.
+        pipeline: The pipeline's name.
+        pipeline_version: Its version, which the consumer must also run.
+        edge: The edge's name.
+        producer: The producer instance and its term.
+        consumer: The consumer instance and the term that the producer expects.
+        first_open_sequence: The first unacknowledged sequence. The consumer may drop its state for
+            earlier ones.
+        next_sequence: The first unused sequence.
+        account: The account of the frames before `first_open_sequence`.
+        takes_nacks: Whether failed records may be returned, so that another instance retries them.
+        takes_ordered_nacks: The same for an ordered edge, in a recall (`edges.recall`).
     """
 
     lane: int
@@ -76,7 +77,7 @@ class LaneOpen:
 
 @dataclass(slots=True)
 class Hello:
-    """The producer's first word on a link, repeated whenever lanes are added or resumed."""
+    """The producer's first message on a link, repeated when lanes are added or resumed."""
 
     sidecar: str
     boot_id: str
@@ -86,9 +87,9 @@ class Hello:
 
 @dataclass(slots=True)
 class LaneCredit:
-    """Absolute totals since the lane was opened: a lost or repeated grant is harmless.
+    """Cumulative credit since the lane opened, so a lost or repeated grant is harmless.
 
-    A frame may be started while what was sent is below both limits; that one frame may overshoot.
+    A frame may start while the totals sent are below both limits, and may overshoot them.
     """
 
     lane: int
@@ -97,11 +98,11 @@ class LaneCredit:
 
 
 class PartlyDone(NamedTuple):
-    """Records of an open frame that have ended with everything derived from them.
+    """Acknowledges some records of an open frame, and all records derived from them.
 
     Attributes:
-        sequence: Of the frame.
-        places: Of all such records in it, as ranges [first, last].
+        sequence: The frame's sequence.
+        places: The indexes of all its acknowledged records, as inclusive ranges.
     """
 
     sequence: int
@@ -109,7 +110,7 @@ class PartlyDone(NamedTuple):
 
 
 class DeadLetterReport(NamedTuple):
-    """Records of a frame that were not written; see `custody.PendingAck.report`."""
+    """Records of a frame that were not written; see `ack_tracking.PendingAck.report`."""
 
     sequence: int
     dead_letters: Set[SourceRecord]
@@ -118,17 +119,18 @@ class DeadLetterReport(NamedTuple):
 
 @dataclass(slots=True)
 class Done:
-    """Frames that have ended with everything derived from them.
+    """Acknowledges frames, and all records derived from them.
 
     Attributes:
-        lane: The producer's number.
-        low: All up to it.
-        ranges: Those above it, as [first, last].
-        parts: What has ended of others, where that has changed; each takes the place of what was
-            said of its frame before.
-        reports: New since the previous message. Unlike the rest, they are not repeated.
-        reports_total: How many the lane has carried, these included, so that the producer notices
-            a lost one. None: the consumer is of a release that sends no reports.
+        lane: The producer's number for the lane.
+        low: All sequences up to this one are acknowledged.
+        ranges: The acknowledged sequences above `low`, as inclusive ranges.
+        parts: The partial acknowledgements that have changed. Each replaces the previous one for
+            its frame.
+        reports: The reports since the previous message. Unlike the other fields, they are not
+            repeated.
+        reports_total: How many reports the lane has carried, including these, so that the producer
+            notices a lost one. None if the consumer's release sends no reports.
     """
 
     lane: int
@@ -141,17 +143,17 @@ class Done:
 
 @dataclass(slots=True)
 class Nack:
-    """Records that failed at their consumer go back to their producer, for another instance.
+    """Returns failed records to their producer, so that another instance can retry them.
 
-    The consumer keeps them until they are taken, and repeats this on another link.
+    The consumer retains them until the producer confirms, and repeats the nack on a new link.
 
     Attributes:
-        lane: The producer's number.
-        number: The consumer's, never used twice.
-        sequence: Of the frame.
-        places: Of the records in it, ascending.
-        attempt: Which delivery of them comes next.
-        reason: Why they failed; empty: they have not, and are returned to keep an order.
+        lane: The producer's number for the lane.
+        number: The consumer's number for this nack, which is never reused.
+        sequence: The frame's sequence.
+        places: The ascending indexes of the records in the frame.
+        attempt: The number of their next delivery.
+        reason: Why they failed. Empty if they did not fail and are returned to preserve order.
     """
 
     lane: int
@@ -164,7 +166,7 @@ class Nack:
 
 @dataclass(slots=True)
 class NackTaken:
-    """The producer has the records of a nack in its custody: the consumer forgets them.
+    """Confirms that the producer has taken over a nack's records from the consumer.
 
     On an ordered edge, `paused_at` is the first sequence that the producer sends after the recall.
     """
@@ -176,7 +178,7 @@ class NackTaken:
 
 @dataclass(slots=True)
 class LaneAccount:
-    """What a consumer has accepted on a lane; its producer compares before it believes DONE."""
+    """A consumer's account of a lane, which the producer checks before it accepts a DONE."""
 
     lane: int
     account: Account
@@ -184,19 +186,18 @@ class LaneAccount:
 
 @dataclass(slots=True)
 class LaneAccept:
-    """A consumer's answer for one lane.
+    """A consumer's response for one lane.
 
     Attributes:
-        lane: The producer's number.
+        lane: The producer's number for the lane.
         status: Whether the lane is open.
-        next_sequence: The first sequence that the consumer does not hold; the producer sends
-            from here.
-        done: What ended meanwhile.
-        account: Of what the consumer has accepted.
-        credit: What may be sent.
+        next_sequence: The first sequence that the consumer lacks; the producer resumes there.
+        done: The acknowledgements so far.
+        account: The account of the accepted frames.
+        credit: The producer's credit.
         newer_term: With `FENCED`, the term that replaced the producer's.
-        table_revision: With `NOT_MINE`, the table in which the lane does not exist.
-        retry_after_ms: With `BUSY`.
+        table_revision: With `NOT_MINE`, the revision of the table that lacks the lane.
+        retry_after_ms: With `BUSY`, the delay before the producer retries.
     """
 
     lane: int
@@ -212,7 +213,7 @@ class LaneAccept:
 
 @dataclass(slots=True)
 class HelloAck:
-    """The consumer's answer to a hello. Its boot id tells whether it remembers anything."""
+    """The consumer's response to a hello. A new boot ID shows that it has lost its state."""
 
     sidecar: str
     boot_id: str
@@ -221,7 +222,7 @@ class HelloAck:
 
 @dataclass(slots=True)
 class Fenced:
-    """The lane's producer was replaced: it stops, forgets, and waits for its next table."""
+    """The producer was replaced; it must stop, drop its state and await its next table."""
 
     lane: int
     newer_term: int
@@ -229,7 +230,7 @@ class Fenced:
 
 @dataclass(slots=True)
 class StableMark:
-    """Everything of the origin below this offset has ended: what was remembered of it can go."""
+    """All records of the origin below this offset are acknowledged and need no tracking."""
 
     origin: Origin
     below: int
@@ -251,7 +252,7 @@ class MarkBarrier(NamedTuple):
 
 @dataclass(slots=True)
 class LaneWatermark:
-    """How far the lane's producer has come in event time; the latest word counts."""
+    """The producer's watermark. The latest message replaces earlier ones."""
 
     lane: int
     watermark: Watermark
@@ -259,7 +260,7 @@ class LaneWatermark:
 
 @dataclass(slots=True)
 class End:
-    """The producer gives the lane up; nothing more comes on it."""
+    """The producer closes the lane and sends nothing more on it."""
 
     lane: int
     last_sequence: int
@@ -270,8 +271,8 @@ class End:
 class LaneMessage:
     """A bundle of parts, handled in the order of these attributes.
 
-    Each frame in `data` names its lane, sequence and producer term. Sequences start at 1
-    without gaps; the same sequence again is the same frame again.
+    Each frame in `data` names its lane, sequence and producer term. Sequences start at 1 and have
+    no gaps, and a repeated sequence is always the same frame.
     """
 
     hello: Hello | None = None

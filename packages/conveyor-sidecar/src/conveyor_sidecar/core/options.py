@@ -1,4 +1,4 @@
-"""The engine's numbers and its two injected abilities: chance, and nothing else."""
+"""The engine's options, and the interface of its injected random source."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Protocol
 
 
 class RandomSource(Protocol):
-    """A source of chance; `random.Random` is one. A seeded one makes every decision repeatable."""
+    """A source of randomness such as `random.Random`. Seed it to make the engine repeatable."""
 
     def random(self) -> float:
         """Return a number in [0, 1)."""
@@ -16,42 +16,45 @@ class RandomSource(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class EngineOptions:
-    """Bounds and intervals of one sidecar's engine.
+    """The limits and intervals of one sidecar's engine.
 
     Attributes:
-        sidecar_id: Identity of this sidecar, as the table names it.
-        boot_id: Of this process; a new one remembers nothing.
-        cluster_id: Of the routers that this sidecar follows, where they say it.
-        records_max: Un-ended records in the process, with those ended above a low mark
-            (`buffer.max_total_records`).
-        stage_records_max: The same for one stage instance (`buffer.max_per_stage`).
-        retained_bytes_max: Bytes of frames that are kept for others or wait for a service.
-        backpressure_threshold: Share of a bound above which new credit is halved.
-        record_bytes_max: Longer records become dead letters.
-        frame_records: A frame on a lane has no more.
-        frame_bytes: Nor more bytes, unless it is one record.
-        lane_window_bytes_max: Credit of one lane beyond what it has ended.
-        drain_window_ms: A lane's credit covers what it drains in this time.
-        linger_ms: Behind another one a frame or a call that is not full waits so long for more
-            records; see `EngineContext.linger_ms`.
-        busy_records: With so many under way a stage is busy, and not only slow.
-        silence_ms: A lane on which nothing was confirmed for so long is asked where it stands;
-            consumers speak each second. One that waits for DONE or credit is asked after three
+        sidecar_id: This sidecar's ID in the routing table.
+        boot_id: The ID of this process. A new one tells peers that all state was lost.
+        cluster_id: The ID of the routers' cluster, if they report one.
+        records_max: The limit on unacknowledged records in the process, plus acknowledged ones
+            above a low mark (`buffer.max_total_records`).
+        stage_records_max: The same limit for one stage instance (`buffer.max_per_stage`).
+        retained_bytes_max: The limit on bytes that are retained for consumers or queued for a
+            service.
+        backpressure_threshold: The fraction of a limit above which new credit is halved.
+        record_bytes_max: Larger records become dead letters.
+        frame_records: The maximum number of records in a frame on a lane.
+        frame_bytes: The maximum size of such a frame, unless it has only one record.
+        lane_window_bytes_max: The maximum credit window of one lane.
+        drain_window_ms: A lane's credit covers what its consumer processes in this time.
+        linger_ms: How long after the previous one a partial frame or call waits for more records;
+            see `EngineContext.linger_ms`.
+        busy_records: With this many records in flight, a stage counts as busy and not merely slow.
+        silence_ms: A lane without a confirmation for this long is asked for its state; consumers
+            report every second. A lane that waits only for DONE or credit is asked after three
             times as long.
-        resume_ms: A broken link may be resumed for so long; then its frames go elsewhere.
-        reconnect_min_ms: First wait before a broken link is opened again; doubled up to the
+        resume_ms: How long a broken link may be resumed before its frames are rerouted.
+        reconnect_min_ms: The first delay before a broken link is reopened. It doubles up to the
             maximum.
-        reconnect_max_ms: Longest wait for that, and for opening a source again.
-        refused_lane_ms: Wait before a lane is asked for again that its consumer did not know.
-        commit_interval_ms: Positions are committed at most so often.
-        commit_retry_ms: Wait after a commit without a decision.
-        dead_letter_retry_ms: Wait after a dead letter could not be stored.
-        watermark_interval_ms: Watermarks are worked out and passed on at most so often.
-        watermark_handover_ms: A partition that has moved away holds the watermark for so long.
-        given_up_ms: A record is on an edge no longer whose consumer was given up.
-        call_grace_ms: How much later than its timeout a call is given up.
-        first_call_records: Records in the first call to a service; see `call_pace`.
-        fast_path: A record that comes alone leaves before its accounts are kept; see `fast_path`.
+        reconnect_max_ms: The longest such delay, also for reopening a source.
+        refused_lane_ms: The delay before retrying a lane that its consumer did not accept.
+        commit_interval_ms: The minimum interval between position commits.
+        commit_retry_ms: The delay after a commit with an unknown outcome.
+        dead_letter_retry_ms: The delay after a dead letter could not be stored.
+        watermark_interval_ms: The minimum interval between watermark rounds.
+        watermark_handover_ms: How long a partition that has moved away still holds the watermark
+            back.
+        given_up_ms: The maximum time that a record stays on an edge that has given up on its
+            consumer.
+        call_grace_ms: How long after its deadline a call is cancelled.
+        first_call_records: The number of records in the first call to a service; see `call_pace`.
+        fast_path: Whether a single record is forwarded before the bookkeeping; see `fast_path`.
     """
 
     sidecar_id: str

@@ -1,9 +1,9 @@
-"""The identity of a redriven record.
+"""The record IDs of redriven records.
 
 A service must see a redriven record under its original ID, or it could not tell that a replay has
-already processed it. Sidecars must not: they would take it for a duplicate of the delivery that was
-dead-lettered. So the record travels under an origin of its own that wraps the original one, with
-its original offset and path, and the sidecar unwraps it when it calls a service.
+already processed it. Sidecars must not, because they would treat it as a duplicate of the delivery
+that was dead-lettered. The record therefore travels under a separate origin that wraps the original
+one, with its original offset and path, and the sidecar unwraps it when it calls a service.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from conveyor_sidecar.core.acked_marks import paths_of
 from conveyor_sidecar.core.effects import CallService
 
 _WRAPPER = "dead-letters/"
-"""Prefix of the wrapping origin's stage; the ID of a real stage has no slash."""
+"""The prefix of the wrapping origin's stage. A real stage's ID has no slash."""
 
 
 def wrapped(original: Origin, replay_id: int) -> Origin:
@@ -27,7 +27,7 @@ def wrapped(original: Origin, replay_id: int) -> Origin:
 
 
 def unwrapped(origin: Origin) -> Origin:
-    """Return the original origin of a redriven record, and any other origin as it is."""
+    """Return a redriven record's original origin, and any other origin unchanged."""
     if not origin.replay_id or not origin.stage.startswith(_WRAPPER):
         return origin
     term, _, stage = origin.stage.removeprefix(_WRAPPER).partition("/")
@@ -37,9 +37,9 @@ def unwrapped(origin: Origin) -> Origin:
 
 
 def service_frame(call: CallService) -> Frame:
-    """Return the records of a call under the IDs that its service is to see.
+    """Return a call's records under the IDs that its service must see.
 
-    A transactional service without commit marks keeps the wrapping origin, because it ignores all
+    A transactional service without commit marks gets the wrapping origin, because it ignores all
     original IDs below a mark.
     """
     frame = call.frame
@@ -50,7 +50,7 @@ def service_frame(call: CallService) -> Frame:
 
 
 def call_progress(call: CallService) -> CallProgress | None:
-    """Return the `progress` of a call; None if its service does not read it."""
+    """Return a call's `progress` field, or None if its service does not support it."""
     if call.commit_marks is None:
         return None
     frame = call.frame

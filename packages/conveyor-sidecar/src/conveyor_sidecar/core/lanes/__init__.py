@@ -1,1 +1,1 @@
-"""Between two instances: lanes, credit, and who has custody of which records."""
+"""Lanes between instances: links, credit, acknowledgements and deduplication."""

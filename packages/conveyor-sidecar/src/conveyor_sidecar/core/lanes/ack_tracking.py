@@ -1,27 +1,29 @@
-"""Custody: who waits for the end of which records.
+"""Tracks when received records can be acknowledged.
 
-Rule R1 of the data plane: whoever sends records keeps them until they are done, and they are done
-only when every record and everything derived from it has ended. Inside one sidecar this is a count.
+Invariant R1: a sender retains records until they are acknowledged, and a record is acknowledged
+only when it and every record derived from it have been written, filtered, dropped by policy or
+dead-lettered. The code calls such a record *ended*. Within one sidecar this is implemented by
+reference counting.
 
-A `PendingAck` stands for records that somebody outside waits for: a frame received on a lane (its
-producer waits for DONE) or a batch read from a source (its position waits to move). A
-`TrackedFrame` is records on their way through the sidecar: in a queue, in a call, on an outgoing
-lane or on the way to the dead letters. It holds every pending ack that its records come from. When
-the last tracked frame lets go, the pending ack has ended, and that is the only way in which it
-ends.
+A `PendingAck` represents records whose acknowledgement is awaited outside the engine: a frame
+received on a lane, whose producer waits for DONE, or a batch read from a source, whose position
+waits to advance. A `TrackedFrame` holds records as they move through the sidecar: in a queue, in a
+call, on an outgoing lane, or on their way to the dead-letter store. It holds a reference to every
+pending ack that its records derive from. A pending ack ends when the last tracked frame releases
+it, and in no other way.
 
-The count is per frame and not per record: what was merged from several frames keeps all of them
-open until it has ended. That costs a little latency of DONE under failures and saves all accounting
-per record; only of frames that end in parts it is told which records have (`partial_ends`).
+References are counted per frame, not per record, so a frame merged from several keeps all of them
+open until it ends. That delays DONE slightly under failures and avoids all per-record bookkeeping.
+Individual records are reported only for frames that end in parts (`partial_acks`).
 
-An *abandoned* pending ack is one whose end nobody waits for any more: its lane was given up by the
-producer, or its partition has another owner. What is abandoned altogether need not be carried on,
-except into a sink, where another frame may already wait for it.
+A pending ack is *abandoned* when its acknowledgement is no longer awaited, because the producer
+closed its lane or its partition has another owner. Records whose acks are all abandoned need no
+further processing, except at a sink, where a duplicate frame may already be waiting for them.
 
-Before a pending ack ends, it is told which of its source records led to a dead letter, at any stage
-downstream (`PendingAck.report`). Transactional services rely on this: they treat a record without
-a report as fully processed, and ignore a redrive of it. So any code that ends records without
-knowing their outcome must report the outcome as unknown.
+Before a pending ack ends, `PendingAck.report` tells it which of its source records led to a dead
+letter at any downstream stage. Transactional services rely on this: they treat a record without a
+report as fully processed, and ignore a redrive of it. Any code that ends records without knowing
+their outcome must therefore report the outcome as unknown.
 """
 
 from __future__ import annotations
@@ -37,13 +39,13 @@ _NONE: frozenset[SourceRecord] = frozenset()
 
 
 class PendingAck:
-    """Records whose end somebody outside this sidecar waits for.
+    """Records whose acknowledgement is awaited outside this sidecar.
 
-    It begins with one hold, that of its maker, who lets go when every first tracked frame is made.
+    It starts with one hold, which its creator releases after creating the first tracked frames.
 
     Attributes:
         dead_letters: The source records that were dead-lettered, or whose outputs were.
-        outcome_unknown: Other records may not have been written either.
+        outcome_unknown: Whether other records may not have been written either.
     """
 
     __slots__ = ("abandoned", "dead_letters", "ended", "outcome_unknown", "pending", "waiters")
@@ -61,7 +63,7 @@ class PendingAck:
         self.pending += 1
 
     def release(self) -> None:
-        """Let go; the last one ends it and lets go of those that waited for it."""
+        """Release one hold. The last release ends it and releases its waiters."""
         self.pending -= 1
         if self.pending:
             return
@@ -73,7 +75,7 @@ class PendingAck:
             waiter.release()
 
     def report(self, dead_letters: Set[SourceRecord] = _NONE, *, unknown: bool = False) -> None:
-        """Record that some records were not written; the caller still holds the ack."""
+        """Record that some records were not written. The caller must still hold the ack."""
         self.outcome_unknown |= unknown
         if isinstance(self.dead_letters, set):
             self.dead_letters.update(dead_letters)
@@ -81,46 +83,47 @@ class PendingAck:
             self.dead_letters = set(dead_letters)
 
     def share_outcome(self, first: PendingAck) -> None:
-        """Take the outcome of an earlier delivery of the same records."""
+        """Adopt the outcome of an earlier delivery of the same records."""
         if first.dead_letters or first.outcome_unknown:
             self.report(first.dead_letters, unknown=first.outcome_unknown)
 
     def wait_for(self, other: PendingAck) -> None:
-        """Do not end before `other`: it carries the same records, and it came first."""
+        """Stay open until `other` ends, which carries the same records and came first."""
         self.hold()
         other.waiters.append(self)
 
     @property
     def unwanted(self) -> bool:
-        """Nobody waits for its end."""
+        """Whether its acknowledgement is no longer awaited."""
         return self.abandoned
 
     @property
     def over(self) -> bool:
-        """All records that somebody waits for together have ended."""
+        """Whether all the records that are acknowledged together with it have ended."""
         return self.ended
 
     def part_ended(self, index: RecordIndex, open_places: Collection[int]) -> None:
-        """Some of its records have ended, others have not; see `partial_ends`."""
+        """Note that some of its records have ended; see `partial_acks`."""
 
     def on_end(self) -> None:
-        """Tell whoever waits; called once."""
+        """Deliver the acknowledgement. Called exactly once."""
         raise NotImplementedError
 
 
 class TrackedFrame:
-    """Records on their way, with one hold on each pending ack that they come from.
+    """Records in progress, with one hold on each pending ack that they derive from.
 
     Attributes:
         frame: The records.
-        acks: Whose end depends on them.
-        attempt: Which delivery to the stage comes next, or is under way: from 1.
-        refusals: Deliveries in a row that did not count (busy, unreachable); they lengthen the
-            back-off.
-        since_ms: Since when they are on their out-edge.
-        suspicion: What speaks against them, if their service died with them.
-        ended: Their consumer has ended them; they are kept for the sake of those before them.
-        tried: Instances of the consuming stage at which they have failed, by number.
+        acks: The pending acks that cannot end before these records.
+        attempt: The number of the current or next delivery to the stage, from 1.
+        refusals: Consecutive deliveries that did not count as attempts (busy or unreachable). They
+            lengthen the backoff.
+        since_ms: When the records were put on their outgoing edge.
+        suspicion: The evidence against the records, if their service crashed while it had them.
+        ended: Whether the consumer has acknowledged them. They are still retained until earlier
+            frames are acknowledged.
+        tried: The numbers of the consumer instances at which they have failed.
     """
 
     __slots__ = (
@@ -148,14 +151,14 @@ class TrackedFrame:
 
     @property
     def abandoned(self) -> bool:
-        """Nobody waits for any of it."""
-        for ack in self.acks:  # noqa: SIM110 - every record comes by here, and `all` needs frames
+        """Whether none of its acknowledgements is awaited any more."""
+        for ack in self.acks:  # noqa: SIM110 - a hot path, and a generator is slower
             if not ack.unwanted:
                 return False
         return True
 
     def fork(self, frame: Frame, attempt: int = 1, refusals: int = 0) -> TrackedFrame:
-        """Return a further tracked frame, for records that come from this one."""
+        """Return a new tracked frame for records derived from this one."""
         for ack in self.acks:
             ack.pending += 1
         made = TrackedFrame(frame, self.acks, attempt, refusals)
@@ -168,13 +171,13 @@ class TrackedFrame:
             ack.report(dead_letters, unknown=unknown)
 
     def release(self) -> None:
-        """Its records have ended, or other tracked frames carry them."""
+        """Release its acks, because its records have ended or moved to other frames."""
         for ack in self.acks:
             ack.release()
 
 
 def merge_tracked(tracked_frames: Sequence[TrackedFrame]) -> TrackedFrame:
-    """Return one in the place of all `tracked_frames`, which must not be used any more."""
+    """Merge tracked frames into one. The originals must not be used afterwards."""
     if len(tracked_frames) == 1:
         return tracked_frames[0]
     acks = [ack for tracked in tracked_frames for ack in tracked.acks]
@@ -186,7 +189,7 @@ def merge_tracked(tracked_frames: Sequence[TrackedFrame]) -> TrackedFrame:
 
 
 def _held_once(acks: Sequence[PendingAck], once: Iterable[PendingAck]) -> list[PendingAck]:
-    """Let go of what parts of one frame hold more than once, or it doubles whenever they meet."""
+    """Reduce duplicate holds to one, or they would double on each split and merge."""
     kept = list(once)
     for ack in acks:
         ack.pending -= 1
@@ -198,7 +201,7 @@ def _held_once(acks: Sequence[PendingAck], once: Iterable[PendingAck]) -> list[P
 def split_tracked(
     tracked: TrackedFrame, frames: Iterable[Frame], attempt: int, refusals: int
 ) -> list[TrackedFrame]:
-    """Return one for each frame in the place of `tracked`, which must not be used any more."""
+    """Replace `tracked` with one tracked frame per frame. Do not use it afterwards."""
     parts = [tracked.fork(frame, attempt, refusals) for frame in frames]
     if tracked.suspicion is not None:
         for part in parts:
@@ -208,14 +211,14 @@ def split_tracked(
 
 
 def cut_tracked(tracked: TrackedFrame, records: int) -> list[TrackedFrame]:
-    """Return the first `records` of a tracked frame and its rest, in the place of `tracked`."""
+    """Replace `tracked` with its first `records` records and the remainder."""
     frame = tracked.frame
     frames = [frame.select(range(records)), frame.select(range(records, frame.count))]
     return split_tracked(tracked, frames, tracked.attempt, tracked.refusals)
 
 
 def cut_to_fit(tracked: TrackedFrame, records_max: int, bytes_max: int) -> list[TrackedFrame]:
-    """Return what is within both limits, or one record, and the rest if there is any."""
+    """Split off the prefix that fits both limits, at least one record, from any rest."""
     frame = tracked.frame
     records, size = min(frame.count, records_max), len(frame.body)
     if size > bytes_max:
@@ -227,7 +230,7 @@ def cut_to_fit(tracked: TrackedFrame, records_max: int, bytes_max: int) -> list[
 def set_apart(
     tracked: TrackedFrame, runs: Sequence[tuple[Suspicion | None, int]]
 ) -> list[TrackedFrame]:
-    """Return `tracked` in parts, in order, each with what speaks against so many records."""
+    """Split `tracked` into consecutive parts, given as (suspicion, record count)."""
     if not runs:
         return [tracked]
     parts: list[TrackedFrame] = []

@@ -1,16 +1,17 @@
-"""Credit: permission to send, apart from being done.
+"""Credit-based flow control, which is independent of acknowledgements.
 
-A receiver says in absolute totals how many records and bytes it will have taken; a sender may
-start a frame while it is below both, and that one frame may overshoot, so that a large record
-cannot wait for ever. Absolute totals make lost and repeated grants harmless.
+A receiver grants cumulative totals of records and bytes. A sender may start a frame while it is
+below both limits, and that frame may overshoot them, so a large record cannot be blocked forever.
+Cumulative totals make lost and repeated grants harmless.
 
-How much: what the receiver drains in `drain_window_ms`, but not less than its service needs within
-reach (`incoming_lanes.IncomingLanesOwner`) or a floor, and not more than `lane_window_bytes_max`.
-Frames have no more than half of it, so that they grow with the rate of the receiver. That is halved
-when the process's budget is above its threshold, and nothing when it is exhausted. The floor is one
-frame for a sender that has nothing open at all: with it every stage can always move, so that a
-process full of records that wait for their next stage empties itself (buffer debloating as in
-Flink, credit as in its network stack and in HTTP/2).
+The window is what the receiver drains in `drain_window_ms`. It is at least a fixed floor, or the
+smaller amount that the service needs queued (`incoming_lanes.IncomingLanesOwner`), and at most
+`lane_window_bytes_max`. A frame takes at most half the window, so frames grow with the receiver's
+throughput. The window is halved when the process's budget is above its threshold, and no credit is
+granted when the budget is exhausted. A sender with nothing in flight always gets credit for one
+frame. Every stage can therefore make progress, and a process that is full of records waiting for
+their next stage can drain. The design follows Flink's buffer debloating, and the credit of its
+network stack and of HTTP/2.
 """
 
 from __future__ import annotations
@@ -21,21 +22,21 @@ from conveyor_sidecar.core.options import EngineOptions
 _SAMPLE_MS = 50
 _WEIGHT = 0.3
 _WORTH = 1 / 16
-"""A grant is a message: of a window so much at least, as long as anything is open."""
+"""A grant costs a message, so while records are open it must add this fraction of the window."""
 _WORTH_BEYOND = 1 / 8
-"""The same of a window that is larger than the receiver needs."""
+"""The same fraction for a window that is larger than the receiver's minimum."""
 _FLOOR_RECORDS = 2_000
 _FLOOR_BYTES = 512 * 1024
-"""What a sender may have under way, however slow the receiver has been until now.
+"""The floor of the window, however slow the receiver has been.
 
-With less than a full call or frame there would be waits for records that cannot come.
+With less than a full call or frame, the receiver would wait for records that cannot be sent.
 """
 _HEAD_BYTES_MAX = 5
-"""What a record takes in a body beside itself, which its sender does not count."""
+"""The maximum size of a record's tag and length prefix, which a source does not count."""
 
 
 class DrainRate:
-    """How fast a receiver works: an exponentially weighted mean of what it finished."""
+    """A receiver's throughput, as an exponentially weighted moving average."""
 
     __slots__ = ("_bytes", "_records", "_since", "bytes_per_ms", "records_per_ms")
 
@@ -47,7 +48,7 @@ class DrainRate:
         self._since = now_ms
 
     def add(self, records: int, size: int, now_ms: int) -> None:
-        """Count what was finished."""
+        """Count finished records."""
         self._records += records
         self._bytes += size
         elapsed = now_ms - self._since
@@ -59,13 +60,13 @@ class DrainRate:
 
 
 class Credit:
-    """What one sender may send us, as absolute totals.
+    """The credit granted to one sender, as cumulative totals.
 
     Args:
-        options: Window sizes.
-        budget: The process's; promises are counted there.
-        now_ms: The present.
-        records_max: What the receiver may hold at all; None: as much as a stage may.
+        options: The window sizes.
+        budget: The process's budget, which counts unused credit.
+        now_ms: The current time.
+        records_max: The most records that the receiver may hold, or None for the stage limit.
     """
 
     __slots__ = (
@@ -92,31 +93,31 @@ class Credit:
         self.records_limit = 0
         self.bytes_limit = 0
         self.short = False
-        """At the last `renew` others left less room than there would have been use for."""
+        """Whether the last `renew` granted less than was useful, because others held the room."""
 
     @property
     def promised_records(self) -> int:
-        """Records that may still come."""
+        """The unused credit in records."""
         return max(0, self.records_limit - self.received_records)
 
     @property
     def promised_bytes(self) -> int:
-        """Bytes that may still come."""
+        """The unused credit in bytes."""
         return max(0, self.bytes_limit - self.received_bytes)
 
     @property
     def exhausted(self) -> bool:
-        """Nothing may come: one unit alone lets nothing start."""
+        """Whether no frame can start, which takes credit in both units."""
         return not (self.promised_records and self.promised_bytes)
 
     @property
     def used_up(self) -> bool:
-        """The sender has reached a limit, by its own count: it may not begin another frame."""
+        """Whether the sender, by its own count, has reached a limit and may not start a frame."""
         counted_bytes = self.received_bytes - _HEAD_BYTES_MAX * self.received_records
         return self.received_records >= self.records_limit or counted_bytes >= self.bytes_limit
 
     def receive(self, records: int, size: int) -> None:
-        """Count what came: what was a promise is held from now on."""
+        """Count a received frame against the credit and the budget's promises."""
         budget = self._budget
         promised = self.records_limit - self.received_records
         if promised > 0:
@@ -128,7 +129,7 @@ class Credit:
         self.received_bytes += size
 
     def close(self) -> None:
-        """Nothing more will come."""
+        """Return the unused credit to the budget."""
         self._unpromise()
         self.records_limit = min(self.records_limit, self.received_records)
         self.bytes_limit = min(self.bytes_limit, self.received_bytes)
@@ -143,15 +144,15 @@ class Credit:
         reach: int | None = None,
         speaks: bool = False,
     ) -> bool:
-        """Raise the limits if that is due; return whether they rose.
+        """Raise the limits if a grant is due, and return whether they rose.
 
         Args:
-            waiting_records: Received and not yet worked off.
+            waiting_records: Records received but not yet processed.
             waiting_bytes: The same in bytes.
-            room: Records that the stage may still take.
-            idle: Nothing of this sender is open.
-            reach: Records that the receiver's service needs here; None: as much as the floor.
-            speaks: Something is said to this sender anyway, so a grant costs no message.
+            room: How many more records the stage may hold.
+            idle: Whether this sender has no unacknowledged frames here.
+            reach: How many records the service needs queued, or None to use the floor.
+            speaks: Whether a message goes to this sender anyway, so that a grant is free.
         """
         self.short = False
         options = self._options
@@ -177,7 +178,7 @@ class Credit:
         more_bytes = min(wanted_bytes, budget.free_bytes)
         self.short = budget.tight or more_records < wanted_records or more_bytes < wanted_bytes
         if idle and not (remaining_records and remaining_bytes):
-            # The floor: one frame of whatever size can start.
+            # An idle sender can always start one frame of any size.
             more_records = max(more_records, 1 - remaining_records)
             more_bytes = max(more_bytes, 1 - remaining_bytes)
         before = min(remaining_records / records, remaining_bytes / size)
@@ -185,9 +186,9 @@ class Credit:
             (remaining_records + more_records) / records, (remaining_bytes + more_bytes) / size
         )
         if not idle and after - before < (_WORTH if records == needed else _WORTH_BEYOND):
-            return False  # what is open will end, and make more room
+            return False  # The open records will end and free more room.
         if remaining_records + more_records <= 0 or remaining_bytes + more_bytes <= 0:
-            return False  # one unit alone lets nothing start
+            return False  # Credit in only one unit is useless.
         return self._raise(more_records, more_bytes)
 
     def _raise(self, more_records: int, more_bytes: int) -> bool:

@@ -1,20 +1,21 @@
-"""What a sink has seen: exact positions above a stable mark (R4 and R5).
+"""A sink's deduplication state: exact record IDs above a stable mark (R4 and R5).
 
-Records reach a sink more than once whenever something upstream broke: a frame is framed again for
-another lane, a transform is asked again. A sink therefore remembers the identity (origin, offset,
-path) of every record that it took, and which frame brought it first. A record that is seen again
-has either ended, then it counts as ended at once, or it is still open, then the frame that brings
-it again ends no earlier than the first one; writing it again, or calling it ended too early, would
-both be wrong. "Highest seen" would not do: a late record from a dead lane looks old.
+Records reach a sink more than once after upstream failures, when they are reframed for another lane
+or a transform is called again. A sink therefore tracks the ID (origin, offset, path) of every
+record that it accepted, and the frame that first carried it. If the original of a duplicate has
+ended, the duplicate is acknowledged immediately. If the original is still open, the duplicate's
+frame is not acknowledged before the original's. Writing it again and acknowledging it early would
+both be wrong. Tracking only the highest offset would not work, because a late record from a dead
+lane would look like a duplicate.
 
-The memory is bounded by the source: everything below the origin's stable mark has ended, counts as
-seen and is forgotten. Of a partition with an older and a newer owner only the newer one's records
-count; the older one's are *superseded*: its commits are refused, and the newer owner reads again
-all that was not committed, under identities of its own. Origins with stable offsets have no term;
-their records keep their identity across owners.
+The source bounds this state: all records below an origin's stable mark are acknowledged, count as
+seen, and are no longer tracked. When a partition changes owner, only the new owner's records count.
+The old owner's are *superseded*: its commits are rejected, and the new owner rereads everything
+uncommitted under new IDs. Origins with stable offsets have no term, so their records keep their IDs
+across owners.
 
-Neighbours mostly come together, so they are remembered together, as runs of offsets: a frame costs
-about as much as a record.
+Consecutive records usually arrive together and are stored as runs of offsets, so a frame costs
+about as much as one record.
 """
 
 from __future__ import annotations
@@ -30,20 +31,20 @@ from conveyor_sidecar.core.lanes.ack_tracking import PendingAck
 from conveyor_sidecar.core.lanes.record_index import index_of
 
 REPLAYS_MAX = 256
-"""Replays of which anything is remembered; one more, and the oldest is forgotten."""
+"""The number of replays that are tracked; beyond it the oldest is dropped."""
 
 _LaneSlot = tuple[str, str, int]
 
 
 @dataclass(slots=True)
 class Sighting:
-    """What a frame brought.
+    """The result of checking a frame for duplicates.
 
     Attributes:
-        fresh: Places of the records that were never seen; None for all of them.
-        waits_on: Open frames that brought some of the others first.
-        duplicates: Records that were seen before.
-        superseded: Records of an older owner.
+        fresh: The indexes of the new records, or None if all are new.
+        waits_on: The open frames that first carried some of the duplicates.
+        duplicates: The number of records seen before.
+        superseded: The number of records from a previous owner.
     """
 
     fresh: list[int] | None = None
@@ -53,7 +54,7 @@ class Sighting:
 
 
 class _Runs:
-    """Offsets of one path: runs of neighbours, in order, each with the frame that brought it."""
+    """The offsets of one path as sorted runs, each with the frame that carried it."""
 
     __slots__ = ("acks", "ends", "starts")
 
@@ -63,14 +64,14 @@ class _Runs:
         self.acks: list[PendingAck] = []
 
     def find(self, offset: int) -> PendingAck | None:
-        """Return the frame that brought an offset; None if it was never seen."""
+        """Return the frame that carried an offset, or None if it was never seen."""
         place = bisect_right(self.starts, offset) - 1
         return self.acks[place] if place >= 0 and offset < self.ends[place] else None
 
     def add(self, starts: list[int], ends: list[int], ack: PendingAck) -> int:
-        """Add runs, in order, and return how many they are; 0: they enclose others.
+        """Add sorted runs and return their number.
 
-        Nothing is added then.
+        If their span overlaps a known run, nothing is added and 0 is returned.
         """
         place = bisect_right(self.starts, ends[-1] - 1)
         if place and self.ends[place - 1] > starts[0]:
@@ -81,7 +82,7 @@ class _Runs:
         return len(starts)
 
     def remove(self, offset: int) -> None:
-        """Forget one offset."""
+        """Remove one offset."""
         place = bisect_right(self.starts, offset) - 1
         if place < 0 or offset >= self.ends[place]:
             return
@@ -92,7 +93,7 @@ class _Runs:
         self.acks[place : place + 1] = [ack] * len(rest)
 
     def forget(self, below: int) -> None:
-        """Forget the offsets below a mark."""
+        """Remove the offsets below a mark."""
         gone = bisect_right(self.ends, below)
         del self.starts[:gone], self.ends[:gone], self.acks[:gone]
         if self.starts:
@@ -100,7 +101,7 @@ class _Runs:
 
 
 class _OriginMemory:
-    """Offsets above the mark, by path."""
+    """The offsets seen above an origin's stable mark, by path."""
 
     __slots__ = ("added", "kept", "paths", "stable")
 
@@ -108,15 +109,15 @@ class _OriginMemory:
         self.stable = 0
         self.paths: defaultdict[int, _Runs] = defaultdict(_Runs)
         self.kept = 0
-        """Runs that the last walk has left."""
+        """The number of runs left by the last pruning."""
         self.added = 0
-        """Runs since then."""
+        """The number of runs added since then."""
 
     def __len__(self) -> int:
         return sum([sum(runs.ends) - sum(runs.starts) for runs in self.paths.values()])
 
     def prune(self) -> None:
-        """Forget what is below the mark, when enough has come together to be worth the walk."""
+        """Drop the runs below the mark, once enough were added to justify a full pass."""
         if self.added <= self.kept:
             return
         for path, runs in list(self.paths.items()):
@@ -127,7 +128,7 @@ class _OriginMemory:
 
 
 class SeenRecords:
-    """The memory of one sink instance."""
+    """The deduplication state of one sink instance."""
 
     def __init__(self) -> None:
         self._origins: dict[Origin, _OriginMemory] = {}
@@ -137,14 +138,14 @@ class SeenRecords:
         return sum([len(memory) for memory in self._origins.values()])
 
     def raise_stable(self, origin: Origin, below: int) -> None:
-        """Everything of `origin` below `below` has ended."""
+        """Note that all records of `origin` below `below` are acknowledged."""
         memory = self._memory(origin)
         if memory is not None and below > memory.stable:
             memory.stable = below
             memory.prune()
 
     def see(self, frame: Frame, ack: PendingAck) -> Sighting:
-        """Remember the records of a frame that `ack` stands for; say what is new in it."""
+        """Record a frame's record IDs under `ack`, and report which of them are new."""
         index, place = index_of(frame), 0
         for origin, count, starts, ends in index.stretches():
             memory = self._memory(origin)
@@ -157,7 +158,7 @@ class SeenRecords:
         return Sighting() if place == frame.count else self._see_each(frame, ack, place)
 
     def lacks(self, frame: Frame) -> bool:
-        """Whether the only record of a frame is newer than all others of its origin and path."""
+        """Return whether a frame's only record is newer than all of its origin and path."""
         memory = self._origins.get(frame.origins[0]) if len(frame.origins) == 1 else None
         if memory is None or frame.count != 1:
             return False
@@ -166,7 +167,7 @@ class SeenRecords:
         return offset >= memory.stable and (not runs or not runs.ends or offset >= runs.ends[-1])
 
     def forget(self, frame: Frame) -> None:
-        """These records were given back: if they come again, they are new."""
+        """Untrack records returned to their producer, so that a redelivery counts as new."""
         columns = zip(frame.origin_indexes, frame.offsets, frame.paths, strict=True)
         for index, offset, path in columns:
             memory = self._origins.get(frame.origins[index])
@@ -174,7 +175,7 @@ class SeenRecords:
                 memory.paths[path].remove(offset)
 
     def _see_each(self, frame: Frame, ack: PendingAck, begin: int) -> Sighting:
-        """See the records from a place on; those before it were new."""
+        """Check the records from index `begin` on individually; earlier ones are new."""
         memories = [self._memory(origin) for origin in frame.origins]
         sighting = Sighting()
         fresh = list(range(begin))
@@ -209,7 +210,7 @@ class SeenRecords:
         return sighting
 
     def _memory(self, origin: Origin) -> _OriginMemory | None:
-        """The memory of an origin; None if its partition has a newer owner."""
+        """Return an origin's state, or None if its partition has a newer owner."""
         memory = self._origins.get(origin)
         if memory is not None:
             return memory

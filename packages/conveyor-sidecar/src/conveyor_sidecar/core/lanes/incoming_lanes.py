@@ -1,12 +1,13 @@
-"""The receiving end of an instance: its lanes, their credit, and what is said back on them.
+"""The receiving side of an instance: its lanes, their credit, and acknowledgements.
 
-Frames come in on lanes and become receipts. When a receipt has ended its lane owes its producer a
-DONE; when credit is used up the lane owes a grant. Both are gathered: an idle lane answers at
-once, a busy one when enough has come together or `_SAY_MS` have passed, since a message costs the
-same whatever its size. Where timers come late these are more (`EngineContext.linger_ms`).
+Each incoming frame becomes a receipt. When a receipt ends, its lane owes the producer a DONE, and
+when credit runs low it owes a grant. A message costs about the same regardless of its size, so both
+are batched: an idle lane responds immediately, and a busy one once enough has accumulated or
+`_SAY_MS` has passed. That delay is longer when the process is CPU-bound
+(`EngineContext.linger_ms`).
 
-Only lanes on which something happened are looked at, whatever number there is: room that one leaves
-is offered to those that were refused some, in turn.
+Only lanes that have changed are visited, however many there are. Room that one lane frees is
+offered in rotation to the lanes that were denied credit.
 """
 
 from __future__ import annotations
@@ -28,39 +29,39 @@ from conveyor_sidecar.core.timers import Timer
 _SAY_MS = 5
 _SAY_FRAMES = 64
 _ACCOUNT_MS = 1_000
-"""After it a producer hears what was accepted, even if nothing of it has ended."""
+"""The time after which a producer gets the account of accepted frames, even without a DONE."""
 
 
 @dataclass(frozen=True, slots=True)
 class _LaneSlot:
-    """A lane apart from its incarnation and its terms."""
+    """Identifies a lane independently of its incarnation and terms."""
 
     edge: str
     producer: int
 
 
 class IncomingLanesOwner(Part, Protocol):
-    """The instance that the lanes lead to."""
+    """The instance that consumes the lanes."""
 
     stage: Stage
     leaves: bool
 
     @property
     def nacks(self) -> Nacks:
-        """What it has given back."""
+        """The records that it has returned to their producers."""
         ...
 
     @property
     def within_reach(self) -> int:
-        """How many records it needs here, so that its service never waits for any.
+        """How many records it needs queued so that its service is never idle.
 
-        What is beyond that is better off with its producer, who may have another instance for it.
+        Further records are better left with the producer, which may send them to another instance.
         """
         ...
 
     @property
     def rests(self) -> bool:
-        """Nothing is under way: what has ended is said at once."""
+        """Whether nothing is in progress, so that acknowledgements are sent immediately."""
         ...
 
 
@@ -68,8 +69,8 @@ class IncomingLanes:
     """All incoming lanes of one instance.
 
     Args:
-        context: The engine's.
-        owner: The instance; settled when something comes in or has ended.
+        context: The engine's context.
+        owner: The instance, which is settled when a frame arrives or ends.
     """
 
     def __init__(self, context: EngineContext, owner: IncomingLanesOwner) -> None:
@@ -78,14 +79,14 @@ class IncomingLanes:
         self._records_max = context.records_max(owner.stage)
         self._lanes: dict[_LaneSlot, LaneConsumer] = {}
         self._terms: dict[_LaneSlot, int] = {}
-        """The newest producer that has had a lane there: the table may not know of it yet."""
+        """The newest producer term seen for each slot, which the table may not have yet."""
         self._changed: dict[LaneConsumer, None] = {}
         self._short: dict[LaneConsumer, None] = {}
-        """Those that others leave too little room, the longest waiting first."""
+        """The lanes that were denied credit for lack of room, longest waiting first."""
         self._owing: dict[str, dict[LaneConsumer, int]] = {}
-        """By link, the lanes that owe a word which can wait, and since when; the oldest first."""
+        """By link, the lanes with a deferred acknowledgement and since when, oldest first."""
         self._promised = 0
-        """Records that may still come, on all lanes."""
+        """The unused credit of all lanes, in records."""
         self._say: Timer | None = None
         self._tell: Timer | None = None
         self._uncounted: list[tuple[LaneConsumer, Frame]] = []
@@ -93,7 +94,7 @@ class IncomingLanes:
 
     @property
     def open_records(self) -> OpenRecords:
-        """What came and has not ended."""
+        """The records that were received and are not yet acknowledged."""
         lanes = self._lanes.values()
         return OpenRecords(
             self.records,
@@ -103,23 +104,23 @@ class IncomingLanes:
 
     @property
     def owes_word(self) -> bool:
-        """Something has ended, and its producer was not told yet."""
+        """Whether any acknowledgement is still to be sent to a connected producer."""
         return any(lane.unsaid and lane.link is not None for lane in self._lanes.values())
 
     @property
     def lanes(self) -> list[LaneConsumer]:
-        """The present lanes."""
+        """The current lanes."""
         return list(self._lanes.values())
 
     def has(self, opening: LaneOpen, boot_id: str) -> bool:
-        """Whether a producer resumes a lane that is here."""
+        """Return whether a producer is resuming a lane that exists here."""
         lane = self._lanes.get(_LaneSlot(opening.edge, opening.producer.index))
         return lane is not None and (lane.boot_id, lane.number) == (boot_id, opening.lane)
 
     def open(
         self, opening: LaneOpen, name: LaneName, boot_id: str, link: str
     ) -> tuple[LaneConsumer | None, LaneAccept]:
-        """Open or resume a lane that belongs here; return it with the answer for its producer."""
+        """Open or resume a lane of this instance, and return it with the response."""
         place = _LaneSlot(name.edge, name.producer.number)
         newest = self._terms[place] = max(opening.producer.term, self._terms.get(place, 0))
         if opening.producer.term < newest:
@@ -159,9 +160,10 @@ class IncomingLanes:
         return lane, answer
 
     def update(self, pipeline: Pipeline) -> None:
-        """Give up the lanes of producers that the table has replaced.
+        """Close the lanes of producers that the table has replaced.
 
-        One that it does not know may be newer than the table; its lane goes if it is silent.
+        A producer that is missing from the table may be newer than the table, so its lane is closed
+        only if it has no link.
         """
         terms = {(i.stage, i.index): i.term for i in pipeline.instances}
         for place, lane in list(self._lanes.items()):
@@ -174,14 +176,14 @@ class IncomingLanes:
         self._changed.update(dict.fromkeys(self._lanes.values()))
 
     def answer_again(self, lane: LaneConsumer) -> None:
-        """What was said on a lane may not have been heard: say it all on the link it has now."""
+        """Resend a lane's credit and acknowledgements on its current link, in case of loss."""
         assert lane.link is not None
         lane.repeat = True
         self._context.bundle(lane.link).credits.append(lane.limits())
         self._touch(lane)
 
     def accept(self, lane: LaneConsumer, frame: Frame) -> Receipt | None:
-        """Take a frame into custody; None for a repeated one."""
+        """Accept a frame and return its receipt, or None for a duplicate."""
         promised = lane.credit.promised_records
         receipt = lane.accept(frame)
         self._promised += lane.credit.promised_records - promised
@@ -195,9 +197,10 @@ class IncomingLanes:
         return receipt
 
     def worked_off(self, receipt: Receipt, records: int) -> int:
-        """So many records of a frame no longer wait for the service: the lane's window moves.
+        """Note that records of a frame no longer wait for the service, which frees credit.
 
-        Return how many of them still waited.
+        Returns:
+            How many of them were still counted as waiting.
         """
         lane = receipt.lane
         records = min(records, receipt.waiting_records)
@@ -225,15 +228,15 @@ class IncomingLanes:
         self._touch(lane)
 
     def end(self, lane: LaneConsumer) -> None:
-        """The producer gave the lane up."""
+        """Close a lane that its producer has ended."""
         for place, present in self._lanes.items():
             if present is lane:
                 self._give_up(place)
-                self._context.touch(self._owner)  # others may have its room
+                self._context.touch(self._owner)  # Other lanes can now use its room.
                 return
 
     def settle(self) -> None:
-        """Renew credit and say what is owed, or see to it that it is said in time."""
+        """Renew credit, and send or schedule the pending acknowledgements."""
         if self._uncounted:
             self._count()
         changed, self._changed = self._changed, {}
@@ -250,7 +253,7 @@ class IncomingLanes:
         self._say_owed()
 
     def close(self) -> None:
-        """The instance is gone: forget all lanes; nothing more is said on them."""
+        """Close all lanes without sending anything, because the instance is gone."""
         for place in list(self._lanes):
             self._give_up(place)
         for timer in (self._say, self._tell):
@@ -258,7 +261,7 @@ class IncomingLanes:
                 timer.cancel()
 
     def _count(self) -> None:
-        """Enter what this turn has brought into the accounts, which no record waits for."""
+        """Add this turn's frames to the accounts; deferred so that no record waits for it."""
         for lane, frame in self._uncounted:
             lane.account = lane.account.after(frame)
         self._uncounted.clear()
@@ -271,7 +274,7 @@ class IncomingLanes:
         self._context.touch(self._owner)
 
     def _share_room(self) -> None:
-        """Offer the room there is to the lanes that were refused some, until one is refused."""
+        """Offer free room to the lanes that were denied credit, until one is denied again."""
         for _ in range(len(self._short)):
             if self._room <= 0:
                 return
@@ -285,14 +288,15 @@ class IncomingLanes:
 
     @property
     def _room(self) -> int:
-        """Records that may still be promised to all lanes together."""
+        """How many more records can be granted to all lanes together."""
         return self._records_max - self.records - self._promised
 
     def _renew(self, lane: LaneConsumer, speaks: bool = False) -> bool:
         context, credit = self._context, lane.credit
         self._short.pop(lane, None)
         if self._owner.leaves or (context.draining and lane.link != LOCAL):
-            return False  # what this sidecar has read itself still has to end, here or elsewhere
+            # While draining, only local lanes get credit, so that records read here can finish.
+            return False
         waiting = lane.waiting_records, lane.waiting_bytes
         reach, room, promised = self._owner.within_reach, self._room, credit.promised_records
         idle = not lane.open
@@ -320,7 +324,7 @@ class IncomingLanes:
         )
 
     def _answer(self, lane: LaneConsumer, link: str, renewed: bool) -> None:
-        """Say what a lane owes, and what the others on its link do, as a message leaves anyway."""
+        """Send a lane's pending messages, along with those of other lanes on its link."""
         if renewed:
             self._context.bundle(link).credits.append(lane.limits())
         for one in {lane: 0, **self._owing.pop(link, {})}:
@@ -329,7 +333,7 @@ class IncomingLanes:
                 self._context.bundle(link).done.append(one.say_done(everything=one.repeat))
 
     def _say_owed(self) -> None:
-        """Say what has waited for long enough, and see to the rest in time."""
+        """Send the acknowledgements that have waited long enough, and schedule the rest."""
         while self._owing:
             link, lanes = next(iter(self._owing.items()))
             lane, since_ms = next(iter(lanes.items()))

@@ -1,15 +1,17 @@
-"""The two halves of a lane: what its producer keeps and what its consumer knows.
+"""The two halves of a lane: the producer's retained frames and the consumer's state.
 
-A lane carries frames from one instance to one instance under gap-free sequences. Its producer
-keeps every frame until DONE; its consumer accepts exactly the next sequence, ignores an earlier
-one (it is either open, then its end will be told, or ended, then DONE is said again: R4), and
-never sees a later one, because links deliver in order. After a broken link a HELLO names the first
-sequence that the producer still keeps, and its answer the first that the consumer does not hold.
+A lane carries frames from one instance to another under gap-free sequence numbers. The producer
+retains every frame until DONE. The consumer accepts only the next sequence. It ignores an earlier
+one (R4): if that frame is still open it will be acknowledged later, and if it has ended the DONE is
+repeated. It never sees a later one, because links deliver in order. After a broken link, the HELLO
+names the first sequence that the producer still retains, and the response names the first that the
+consumer lacks.
 
-An incarnation of a lane is named by its producer's boot id and a number that the producer never
-uses twice. A consumer that hears of a newer incarnation begins anew. A consumer that has lost its
-memory, which its boot id or an answer that contradicts the producer's memory shows, gets a newer
-incarnation: what was kept is framed again, under new sequences, with the same lineage.
+An incarnation of a lane is identified by the producer's boot ID and a number that the producer
+never reuses. A consumer resets its state when it sees a newer incarnation. If a consumer has lost
+its state, as shown by a new boot ID or a response that contradicts the producer's state, the
+producer opens a new incarnation. The retained records are then reframed under new sequences, with
+the same record IDs.
 """
 
 from __future__ import annotations
@@ -38,19 +40,19 @@ from conveyor_sidecar.core.messages import (
 from conveyor_sidecar.core.table import Instance, InstanceKey
 
 MARKS_MS = 100
-"""Frames bring stable marks so often at most: until then a sink remembers a little more."""
+"""The minimum interval between stable marks. A delay only makes a sink track more IDs."""
 
 
 @dataclass(frozen=True, slots=True)
 class LaneName:
-    """What a lane connects, apart from its incarnation.
+    """The endpoints of a lane, independent of its incarnation.
 
     Attributes:
-        pipeline: Name of the pipeline.
-        version: Its version.
-        edge: Name of the edge.
-        producer: Producing instance.
-        consumer: Consuming instance.
+        pipeline: The pipeline's name.
+        version: The pipeline's version.
+        edge: The edge's name.
+        producer: The producer instance.
+        consumer: The consumer instance.
     """
 
     pipeline: str
@@ -61,27 +63,28 @@ class LaneName:
 
 
 class LaneProducer:
-    """The sending half.
+    """The sending half of a lane.
 
     Attributes:
-        number: Of this incarnation.
-        name: What it connects.
-        term: Of the producing instance.
-        target: The consuming instance, as the table has it.
-        local: It is on this very sidecar.
-        ready: The consumer has accepted the lane on the link that stands.
-        expired: The link has been down for longer than a resume may take.
-        heard_ms: When its consumer last said what is done, or where the lane stands.
-        retained: Frames that are not done, by sequence, ascending.
-        stale: Stable marks that the consumer does not know yet.
-        marked_ms: When it was told the others.
-        consumer_is_old: Its sidecar is of a release that knows no commit marks.
-        barriers: Those that have not come back.
-        book: The account of what was sent.
-        ended: Records of retained frames that have ended, as places by sequence.
-        taken_back: Those that were given back and have gone elsewhere, likewise.
-        takes_nacks: Records may be given back on it.
-        takes_ordered_nacks: The same on an ordered edge.
+        number: The number of this incarnation.
+        name: The lane's endpoints.
+        term: The producer instance's term.
+        target: The consumer instance in the routing table.
+        local: Whether the consumer is on this sidecar.
+        ready: Whether the consumer has accepted the lane on the current link.
+        expired: Whether the link has been down longer than the resume timeout.
+        heard_ms: When the consumer last sent a DONE or the lane's state.
+        retained: The unacknowledged frames, by ascending sequence.
+        stale: The stable marks that have not been sent to the consumer yet.
+        marked_ms: When stable marks were last sent.
+        consumer_is_old: Whether the consumer's release does not support commit marks.
+        barriers: The barriers that have not come back.
+        book: The account of the frames sent.
+        ended: The indexes of acknowledged records in retained frames, by sequence.
+        taken_back: The indexes of records that the consumer returned and that were rerouted, by
+            sequence.
+        takes_nacks: Whether the consumer may return failed records.
+        takes_ordered_nacks: The same for an ordered edge.
     """
 
     __slots__ = (
@@ -148,7 +151,7 @@ class LaneProducer:
 
     @property
     def may_send(self) -> bool:
-        """Accepted, and below both limits."""
+        """Whether the lane is accepted and below both credit limits."""
         return (
             self.ready
             and self.sent_records < self.records_limit
@@ -156,21 +159,21 @@ class LaneProducer:
         )
 
     def frame_records(self, records_max: int) -> int:
-        """How many records the next frame may have.
+        """Return the maximum number of records in the next frame.
 
-        A consumer that wants little at a time gets no more than half of it in one frame: what it
-        does not need yet may go to another instance.
+        A frame takes at most half of the consumer's window, so that records which a slow consumer
+        does not need yet can go to another instance.
         """
         window = self.records_limit - (self.sent_records - self.outstanding_records)
         return max(1, min(records_max, window // 2))
 
     @property
     def first_open(self) -> int:
-        """The first sequence that is not done."""
+        """The first unacknowledged sequence."""
         return next(iter(self.retained), self.next_sequence)
 
     def opening(self) -> LaneOpen:
-        """What a HELLO says of this lane."""
+        """Return this lane's entry for a HELLO."""
         name = self.name
         return LaneOpen(
             self.number,
@@ -187,7 +190,7 @@ class LaneProducer:
         )
 
     def keep(self, tracked: TrackedFrame, now_ms: int = 0) -> TrackedFrame:
-        """Give a frame the next sequence and keep it; return it as it goes on the lane."""
+        """Assign the next sequence to a frame, retain it, and return it ready to send."""
         frame = tracked.frame.on_lane(self.number, self.next_sequence, self.term)
         tracked.frame = frame
         self.book.enter(frame, now_ms)
@@ -201,19 +204,20 @@ class LaneProducer:
         return tracked
 
     def grant(self, credit: LaneCredit) -> None:
-        """Take a grant; an older one changes nothing."""
+        """Apply a grant. An outdated grant has no effect."""
         self.records_limit = max(self.records_limit, credit.records_limit)
         self.bytes_limit = max(self.bytes_limit, credit.bytes_limit)
 
     def take_done(self, done: Done, in_order: bool = False) -> list[TrackedFrame]:
-        """Return the tracked frames that are done and were not before.
+        """Remove and return the newly acknowledged frames.
 
-        Nothing can be done that was not sent: a consumer that says so is not believed at all.
+        A DONE that covers a sequence which was never sent is ignored entirely.
 
         Args:
-            done: The consumer's word.
-            in_order: Keep what ended before its predecessors. What is sent again after a failure is
-                then the end of what was sent, and the newest record of a key has the last word.
+            done: The consumer's acknowledgement.
+            in_order: Retain acknowledged frames until their predecessors are acknowledged. A
+                redelivery is then a suffix of what was sent, so the newest record of a key is
+                applied last.
         """
         retained = self.retained
         if max([done.low, *[last for _, last in done.ranges]]) >= self.next_sequence:
@@ -247,7 +251,7 @@ class LaneProducer:
         return tracked_frames
 
     def _take_reports(self, done: Done) -> None:
-        """Pass reports upstream. A missing one may have been about any retained frame."""
+        """Pass reports upstream. A lost report makes every retained frame's outcome unknown."""
         if done.reports_total != self._reports_total + len(done.reports):
             for tracked in self.retained.values():
                 tracked.report(unknown=True)
@@ -259,12 +263,12 @@ class LaneProducer:
 
     @property
     def given_back(self) -> int:
-        """Records of retained frames that have gone elsewhere."""
+        """The number of records in retained frames that were returned and rerouted."""
         return sum([len(places) for places in self.taken_back.values()]) if self.taken_back else 0
 
     @property
     def elsewhere(self) -> dict[int, Ranges]:
-        """Records of retained frames that need not be sent again, as places by sequence."""
+        """The indexes of records in retained frames that need no resend, by sequence."""
         if not self.taken_back:
             return self.ended
         found = dict(self.ended)
@@ -274,7 +278,7 @@ class LaneProducer:
         return found
 
     def take_nack(self, nack: Nack) -> TrackedFrame | None:
-        """Return a tracked frame for the records that a nack names; None if it was heard before."""
+        """Return a tracked frame for a nack's records, or None for a duplicate nack."""
         tracked = self.retained.get(nack.sequence)
         if tracked is None or nack.places[-1] >= tracked.frame.count:
             return None
@@ -288,7 +292,7 @@ class LaneProducer:
         return returned
 
     def take_older(self, since_ms: int) -> list[TrackedFrame]:
-        """Give up the first tracked frames that are on the edge since `since_ms` or before."""
+        """Remove the leading frames that were put on the edge at or before `since_ms`."""
         tracked_frames: list[TrackedFrame] = []
         while self.retained:
             sequence, tracked = next(iter(self.retained.items()))
@@ -300,7 +304,7 @@ class LaneProducer:
         return tracked_frames
 
     def take_retained(self) -> list[TrackedFrame]:
-        """Give up all that is kept, in order: it goes elsewhere, but for `elsewhere`."""
+        """Remove all retained frames, in order, to reroute all records not in `elsewhere`."""
         tracked_frames = list(self.retained.values())
         self.retained.clear()
         self.ended, self.taken_back = {}, {}
@@ -319,7 +323,7 @@ class LaneProducer:
         return tracked
 
     def to_resend(self, next_wanted: int) -> list[TrackedFrame] | None:
-        """Return what the consumer does not hold; None if it wants what is no longer kept."""
+        """Return the frames that the consumer lacks, or None if some are not retained."""
         missing = [
             tracked for sequence, tracked in self.retained.items() if sequence >= next_wanted
         ]
@@ -329,27 +333,27 @@ class LaneProducer:
 
 
 class LaneOwner(Protocol):
-    """Who hears that a frame of a lane has ended."""
+    """Is notified when frames of a lane end."""
 
     def frame_ended(self, lane: LaneConsumer, receipt: Receipt) -> None:
-        """`receipt` has ended."""
+        """Note that `receipt` has ended."""
         ...
 
     def part_ended(self, lane: LaneConsumer) -> None:
-        """Records of an open frame have ended."""
+        """Note that some records of an open frame have ended."""
         ...
 
 
 class Receipt(PendingAck):
-    """A frame that came on a lane and is in this sidecar's custody until it has ended.
+    """A frame received on a lane, which stays open until all its records have ended.
 
     Attributes:
-        lane: Where it came from.
-        sequence: Its number there.
-        records: How many records it has.
-        size: Bytes of its body.
-        since_ms: When it came.
-        waiting_records: How many of them the service has not dealt with yet.
+        lane: The lane that it arrived on.
+        sequence: Its sequence on that lane.
+        records: The number of its records.
+        size: The size of its body.
+        since_ms: When it arrived.
+        waiting_records: How many of its records the service has not processed yet.
         waiting_bytes: The same in bytes.
     """
 
@@ -382,7 +386,7 @@ class Receipt(PendingAck):
     def report(
         self, dead_letters: Set[SourceRecord] = frozenset(), *, unknown: bool = False
     ) -> None:
-        """Tell the producer what concerns this frame; a merged frame reports to all its parts."""
+        """Report only this frame's records, since a merged frame reports to all its parts."""
         if dead_letters:
             if self._source_records is None:
                 self._source_records = self._index.source_records()
@@ -392,7 +396,7 @@ class Receipt(PendingAck):
             self.lane.reports.append(DeadLetterReport(self.sequence, dead_letters, unknown))
 
     def part_ended(self, index: RecordIndex, open_places: Collection[int]) -> None:
-        """See `custody.PendingAck`."""
+        """See `ack_tracking.PendingAck`."""
         if self._ended is None:
             self._ended = AckedRecords()
         self._ended.add(index, open_places)
@@ -400,48 +404,48 @@ class Receipt(PendingAck):
 
     @property
     def ended_places(self) -> Ranges:
-        """Where the records stand that have ended before the frame."""
+        """The indexes of the records that have ended while the frame is still open."""
         return [] if self._ended is None else self._ended.ranges_in(self._index)
 
     @property
     def can_go_back(self) -> bool:
-        """Whether its producer takes records of it that fail."""
+        """Whether its failed records can be returned to the producer."""
         lane = self.lane
         return lane.takes_nacks and lane.link is not None and not self.waiters
 
     def match(self, frame: Frame) -> tuple[list[int], list[int]]:
-        """Return where records of this frame stand in `frame`, and where in this one."""
+        """Return the indexes of the shared records, first in `frame` and then in this one."""
         own, others = AckedRecords(), AckedRecords()
         own.add(self._index, ())
         others.add(index_of(frame), ())
         return own.places_in(index_of(frame)), others.places_in(self._index)
 
     def on_end(self) -> None:
-        """Its producer may forget it."""
+        """Mark the frame for acknowledgement to its producer."""
         self.lane.finish(self)
 
 
 class LaneConsumer:
-    """The receiving half of one incarnation.
+    """The receiving half of one incarnation of a lane.
 
     Attributes:
-        boot_id: Of the producer's process.
-        number: Of the incarnation.
-        name: What the lane connects.
-        producer_term: Of the producing instance.
-        link: Where the producer is heard at present, or None.
-        takes_nacks: Its producer takes records back that fail.
-        takes_ordered_nacks: The same on an ordered edge.
-        closed: Given up by its producer, or replaced: what still comes on it is not heard.
-        newer_term: If it was replaced, the term of the present producer.
-        account: Of what was accepted.
-        told: The last sequence of the account that the producer was told.
-        credit: What it may send.
-        open: Frames that have not ended, by sequence.
-        unsaid: Frames, or parts of them, that ended since DONE was last said.
-        unsaid_since_ms: When the first of them did.
-        repeat: What was said may not have been heard: it is all said again.
-        reports: Dead-letter reports for the next DONE.
+        boot_id: The boot ID of the producer's process.
+        number: The number of the incarnation.
+        name: The lane's endpoints.
+        producer_term: The producer instance's term.
+        link: The producer's current link, or None.
+        takes_nacks: Whether the producer takes failed records back.
+        takes_ordered_nacks: The same for an ordered edge.
+        closed: Whether the producer ended the lane or it was replaced. Later frames are ignored.
+        newer_term: The current producer's term, if the lane was replaced.
+        account: The account of the accepted frames.
+        told: The sequence of the last account sent to the producer.
+        credit: The producer's credit.
+        open: The frames that have not ended, by sequence.
+        unsaid: How many frames or parts of frames have ended since the last DONE.
+        unsaid_since_ms: When the first of those ended.
+        repeat: Whether an earlier DONE may have been lost, so that everything must be resent.
+        reports: The dead-letter reports for the next DONE.
     """
 
     __slots__ = (
@@ -508,7 +512,7 @@ class LaneConsumer:
         self._reports_total = 0
 
     def resume(self, first_open: int, before: Account = NOTHING) -> list[Receipt]:
-        """Take the producer's word for what it still keeps; return what it gave up."""
+        """Adopt the producer's first retained sequence, and return the open frames below it."""
         given_up = [self.open[sequence] for sequence in self.open if sequence < first_open]
         if self._ended_low < first_open - 1:
             self._ended_low = first_open - 1
@@ -519,9 +523,9 @@ class LaneConsumer:
         return given_up
 
     def accept(self, frame: Frame) -> Receipt | None:
-        """Take the next frame into custody; None for a repeated one.
+        """Accept the next frame and return its receipt, or None for a duplicate.
 
-        The caller has made sure that its sequence is not above `next_sequence`.
+        The caller must ensure that its sequence is not above `next_sequence`.
         """
         sequence = frame.sequence
         if sequence < self.next_sequence:
@@ -535,7 +539,7 @@ class LaneConsumer:
         return receipt
 
     def finish(self, receipt: Receipt) -> None:
-        """A frame has ended."""
+        """Note that a frame has ended."""
         del self.open[receipt.sequence]
         if receipt.sequence > self._ended_low:
             self._ended_above.add(receipt.sequence)
@@ -544,16 +548,17 @@ class LaneConsumer:
         self.owner.frame_ended(self, receipt)
 
     def part_ended(self, receipt: Receipt) -> None:
-        """Records of a frame have ended that stays open."""
+        """Note that some records of an open frame have ended."""
         self._partly.add(receipt.sequence)
         self.unsaid += 1
         self.owner.part_ended(self)
 
     def say_done(self, everything: bool = False) -> Done:
-        """What has ended, all of it: cumulative, so that repeating it is harmless.
+        """Build a DONE for all ended frames. It is cumulative, so repeating it is harmless.
 
         Args:
-            everything: Of open frames, too, say more than what is new since the last time.
+            everything: Include the ended records of all open frames, not only of those that have
+                changed.
         """
         done = Done(self.number, self._ended_low, ranges_of(sorted(self._ended_above)))
         if self.reports:
@@ -573,7 +578,7 @@ class LaneConsumer:
         return done
 
     def limits(self) -> LaneCredit:
-        """What the producer may send, in totals."""
+        """Return the producer's cumulative credit."""
         return LaneCredit(self.number, self.credit.records_limit, self.credit.bytes_limit)
 
     def _close_gap(self) -> None:

@@ -1,11 +1,12 @@
-"""What producers say: which of their lanes belong here, and who gets their frames.
+"""Accepts or rejects incoming lanes, and dispatches their messages to instances.
 
-A lane belongs here if this sidecar runs the consuming instance under the very term that the
-producer means, and the same version of the pipeline. If not, one of the two has an older table and
-the producer asks again. A lane that is here already goes on in any version: whoever had to begin
-anew with one has given the lane up. A producer whose own term is older than the one known here has
-been replaced: it is fenced, whatever it still has to send. A sidecar of another cluster may have a
-pipeline of the same name, and an old address that is ours by now: nothing of its belongs here.
+A lane is accepted if this sidecar runs the consumer instance under exactly the term that the
+producer expects, and the same version of the pipeline. Otherwise one side has an older table, and
+the producer retries. An existing lane is resumed under any version, because a side that had to
+restart for a new version has already closed it. A producer whose term is older than the one known
+here has been replaced and is fenced, whatever it still has to send. Lanes from another cluster are
+always rejected: its sidecars may have a pipeline of the same name and an outdated address that now
+belongs to this sidecar.
 """
 
 from __future__ import annotations
@@ -38,8 +39,8 @@ class LaneAcceptor:
     """All links on which this sidecar is the consumer.
 
     Args:
-        context: The engine's.
-        runners: The engine's instances.
+        context: The engine's context.
+        runners: The engine's transform and sink instances.
     """
 
     def __init__(self, context: EngineContext, runners: Mapping[InstanceKey, Runner]) -> None:
@@ -49,7 +50,7 @@ class LaneAcceptor:
         self._links: dict[str, dict[int, tuple[LaneConsumer, Runner]]] = {}
 
     def on_hello(self, link: str, hello: Hello) -> None:
-        """Answer for every lane that a producer opens or resumes."""
+        """Respond to each lane that a producer opens or resumes."""
         lanes = self._links.setdefault(link, {})
         answers: list[LaneAccept] = []
         stranger = self._is_stranger(hello)
@@ -70,7 +71,7 @@ class LaneAcceptor:
         bundle.hello_ack.lanes += answers
 
     def on_data(self, link: str, frame: Frame) -> None:
-        """Take a frame, or its repetition; refuse what cannot be."""
+        """Dispatch a frame, fencing an outdated producer and closing the link on a gap."""
         lane, runner = self._links.get(link, {}).get(frame.lane, (None, None))
         if lane is None or runner is None:
             return
@@ -82,7 +83,7 @@ class LaneAcceptor:
             return
         if frame.sequence > lane.next_sequence:
             self._context.note(
-                "a frame is missing on a lane; its link is closed so that it resumes",
+                "a frame is missing on a lane; reconnecting to resume it",
                 pipeline=lane.name.pipeline,
                 edge=lane.name.edge,
                 wanted=lane.next_sequence,
@@ -93,7 +94,7 @@ class LaneAcceptor:
         runner.receive(lane, frame)
 
     def taker(self, link: str, frame: Frame) -> Runner | None:
-        """Who gets a frame, if it is the next one of its lane, and nothing is wrong with that."""
+        """Return the instance for a frame that is the next on a valid lane, or else None."""
         lane, runner = self._links.get(link, {}).get(frame.lane, (None, None))
         if (
             lane is None
@@ -107,14 +108,14 @@ class LaneAcceptor:
         return runner
 
     def on_stable(self, link: str, mark: StableMark) -> None:
-        """Everything of an origin below a mark has ended."""
+        """Pass a stable mark to the instances that have a lane on this link."""
         runners = {runner.key: runner for _, runner in self._links.get(link, {}).values()}
         for key, runner in runners.items():
             if key.pipeline == mark.origin.pipeline and self._runners.get(key) is runner:
                 runner.raise_stable(mark.origin, mark.below)
 
     def on_commit_mark(self, link: str, said: LaneCommitMark) -> None:
-        """A source partition is committed further."""
+        """Pass a commit mark to the lane's instance."""
         _, runner = self._links.get(link, {}).get(said.lane, (None, None))
         if runner is not None and self._runners.get(runner.key) is runner:
             runner.take_commit_mark(said.mark)
@@ -134,38 +135,39 @@ class LaneAcceptor:
         barrier.release()
 
     def lane(self, link: str, number: int) -> LaneConsumer | None:
-        """A lane that is heard on a link, if its producer is still the present one."""
+        """Return a lane on a link, if its producer has not been replaced."""
         lane, runner = self._links.get(link, {}).get(number, (None, None))
         if lane is None or runner is None or self._runners.get(runner.key) is not runner:
             return None
         return None if lane.closed else lane
 
     def on_taken(self, link: str, taken: NackTaken) -> None:
-        """A producer has taken records back."""
+        """Handle a producer's confirmation of a nack."""
         lane, runner = self._links.get(link, {}).get(taken.lane, (None, None))
         if lane is not None and runner is not None:
             runner.nacks.taken(lane, taken)
 
     def on_end(self, link: str, end: End) -> None:
-        """A producer gives a lane up."""
+        """Close a lane that its producer has ended."""
         lane, runner = self._links.get(link, {}).pop(end.lane, (None, None))
         if lane is not None and runner is not None:
             runner.incoming_lanes.end(lane)
 
     def on_down(self, link: str) -> None:
-        """A link broke; its lanes are kept until their producer comes back or is replaced.
+        """Handle a broken link. Its lanes stay until their producer returns or is replaced.
 
-        Links overtake each other: the hello of a broken link may be handled after that of its
-        successor. So frames are taken from every link that has the lane, their sequences keep
-        the order, and when a link breaks the lane is answered on another one that has it.
+        Links are not ordered relative to each other, so the hello of a broken link may be handled
+        after that of its successor. Frames are therefore accepted from every link that has the
+        lane, and their sequences preserve the order. When a link breaks, the lane's responses move
+        to another link that has it.
 
-        A producer that the table does not name is not waited for, see `IncomingLanes.update`.
+        A producer that is missing from the table is not waited for; see `IncomingLanes.update`.
         """
         for number, (lane, runner) in self._links.pop(link, {}).items():
             self._unheard(link, number, lane, runner)
 
     def _unheard(self, link: str, number: int, lane: LaneConsumer, runner: Runner) -> None:
-        """A lane is no longer on a link."""
+        """Detach a lane from a link, switching to another link if there is one."""
         if lane.link != link:
             return
         others = (
@@ -179,7 +181,7 @@ class LaneAcceptor:
             if pipeline is not None:
                 runner.incoming_lanes.update(pipeline)
         else:
-            # A late hello had won over the producer's present link: say everything again.
+            # A late hello had displaced the producer's current link, so resend everything.
             runner.incoming_lanes.answer_again(lane)
 
     def _close(self, link: str) -> None:
@@ -193,7 +195,7 @@ class LaneAcceptor:
         if hello.cluster_id in ("", own) or not own:
             return False
         self._context.note(
-            "a sidecar of another cluster wants lanes here; it gets none",
+            "rejected lanes from a sidecar of another cluster",
             sidecar=hello.sidecar,
             cluster=hello.cluster_id,
         )

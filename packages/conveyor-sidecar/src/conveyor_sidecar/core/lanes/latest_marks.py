@@ -9,7 +9,7 @@ from conveyor_sdk.carrier.progress import CommitMark
 
 
 class LatestMarks:
-    """Keeps one mark for each partition: that of its newest term, with the highest offset."""
+    """Keeps one mark per partition: the one with the newest term and highest offset."""
 
     def __init__(self) -> None:
         self._marks: dict[tuple[str, str], CommitMark] = {}
@@ -32,7 +32,7 @@ class LatestMarks:
         return mark if mark is not None and mark.origin == origin else None
 
     def of_partition(self, origin: Origin) -> CommitMark | None:
-        """Return the mark of an origin's partition, which may be of another term."""
+        """Return the mark of an origin's partition, which may have another term."""
         return self._marks.get((origin.stage, origin.partition))
 
 

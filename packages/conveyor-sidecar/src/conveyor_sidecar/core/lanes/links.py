@@ -1,10 +1,10 @@
-"""Links: one stream to each sidecar that consumes what we produce, and those that others opened.
+"""Outgoing links: one stream to each sidecar that consumes this sidecar's records.
 
-The side that opens a link is the producer of all lanes on it. A link to a peer exists while there
-are lanes to it; when it breaks it is opened again after a back-off, and a HELLO for all its lanes
-takes up where they were. What a peer says on a link that was replaced meanwhile is not heard.
+The side that opens a link is the producer of all its lanes. A link to a peer exists while there are
+lanes to that peer. A broken link is reopened after a backoff, and a HELLO resumes all its lanes.
+Messages from a link that has since been replaced are ignored.
 
-Lanes to this very sidecar use the same words without a link: `LOCAL` always stands.
+Lanes within this sidecar use the same messages over `LOCAL`, which is always up.
 """
 
 from __future__ import annotations
@@ -30,14 +30,17 @@ from conveyor_sidecar.core.table import RetryPolicy
 from conveyor_sidecar.core.timers import Timer
 
 IDLE_CLOSE_MS = 10_000
-"""A link without lanes is closed after it."""
+"""A link without lanes is closed after this time."""
 _TIMEOUT_FACTOR = 3
-"""So many times `silence_ms` a consumer may be silent. One that has frames to confirm is away then;
-one that owes only DONE or credit is asked where it stands."""
+"""How long a consumer may be silent, as a multiple of `silence_ms`.
+
+After that, a consumer with frames to confirm counts as unavailable, and one that only owes DONE or
+credit is asked for the lane's state.
+"""
 
 
 class _PeerLink:
-    """The stream to one peer, as far as it stands."""
+    """The state of the link to one peer."""
 
     __slots__ = (
         "endpoint",
@@ -77,7 +80,7 @@ class Links:
         )
 
     def attach(self, lane: LaneProducer, sender: EdgeSender, later: bool = False) -> None:
-        """Open the lane as soon as its link stands; `later`: after the wait of refused lanes."""
+        """Open a lane once its link is up; with `later`, only after `refused_lane_ms`."""
         peer = self._peer(lane.target.sidecar_id, lane.target.endpoint)
         peer.lanes[lane.number] = (lane, sender)
         if peer.idle_timer is not None:
@@ -90,14 +93,14 @@ class Links:
             self._ask_later(peer, 0)
         elif peer.up:
             self._hello(peer, [lane.opening()])
-        elif peer.link is None:  # the table speaks of it again: do not sit the back-off out
+        elif peer.link is None:  # The table names the peer again, so skip the backoff.
             if peer.retry_timer is not None:
                 peer.retry_timer.cancel()
                 peer.retry_timer = None
             self._connect(peer)
 
     def detach(self, lane: LaneProducer, reason: str) -> None:
-        """Give the lane up; its consumer is told, if it is there."""
+        """Close a lane, and notify its consumer if it is connected."""
         peer = self._peers.get(lane.target.sidecar_id)
         if peer is None or peer.lanes.pop(lane.number, None) is None:
             return
@@ -109,13 +112,13 @@ class Links:
             peer.idle_timer = self._context.timers.at(due, lambda: self._close_idle(peer))
 
     def link_of(self, lane: LaneProducer) -> str:
-        """The link that an accepted lane is on."""
+        """Return the link that carries an accepted lane."""
         link = self._peers[lane.target.sidecar_id].link
         assert link is not None
         return link
 
     def statistics(self) -> list[LaneStatistics]:
-        """Every lane that this sidecar produces on."""
+        """Return the state of every outgoing lane."""
         lanes = [entry for peer in self._peers.values() for entry in peer.lanes.values()]
         return [
             LaneStatistics(
@@ -134,9 +137,9 @@ class Links:
         ]
 
     def _unanswered(self, lane: LaneProducer) -> bool:
-        """Whether a consumer was asked where the lane stands, and has not said so for long.
+        """Return whether a consumer has ignored a request for the lane's state too long.
 
-        Its link may break only much later: nothing tells of packets that are lost on their way.
+        Its link may break only much later, because lost packets produce no error.
         """
         since_ms = lane.book.since_ms
         if since_ms is None or lane.book.asked is None:
@@ -144,7 +147,7 @@ class Links:
         return since_ms + _TIMEOUT_FACTOR * self._context.options.silence_ms <= self._context.now_ms
 
     def accounts(self) -> dict[tuple[str, str], EdgeAccount]:
-        """The account of every edge: what ended lanes left, and the present ones."""
+        """Return each edge's account, summed over its closed and open lanes."""
         found: dict[tuple[str, str], EdgeAccount] = {}
         for edge, account in self._context.edges.items():
             found.setdefault(edge, EdgeAccount()).add(account)
@@ -155,7 +158,7 @@ class Links:
         return found
 
     def rehello(self) -> None:
-        """Ask again for lanes that were not accepted: the table has changed."""
+        """Retry the lanes that were not accepted, because the table has changed."""
         for peer in self._peers.values():
             if peer.up:
                 self._hello(
@@ -163,7 +166,7 @@ class Links:
                 )
 
     def on_up(self, link: str) -> None:
-        """A link stands: open or resume all lanes on it."""
+        """Open or resume all lanes on a link that has connected."""
         peer = self._by_link.get(link)
         if peer is None:
             return
@@ -171,7 +174,7 @@ class Links:
         self._hello(peer, [lane.opening() for lane, _ in peer.lanes.values()])
 
     def on_down(self, link: str, gone: bool) -> None:
-        """A link broke, or could not be opened."""
+        """Handle a link that broke or could not be opened."""
         peer = self._by_link.get(link)
         if peer is None:
             return
@@ -190,7 +193,7 @@ class Links:
         )
 
     def on_ack(self, link: str, ack: HelloAck) -> None:
-        """A peer answers for lanes."""
+        """Handle a peer's response to a hello."""
         peer = self._by_link.get(link)
         if peer is None:
             return
@@ -208,7 +211,7 @@ class Links:
             self._ask_later(peer, max([accept.retry_after_ms for accept in ack.lanes]))
 
     def on_answers(self, link: str, message: LaneMessage) -> None:
-        """A peer will take more, says what it has accepted, and what has ended there."""
+        """Handle a peer's credit, accounts, acknowledgements, nacks and barriers."""
         for credit in message.credits:
             if (entry := self._entry(link, credit.lane)) is not None:
                 entry[0].grant(credit)
@@ -231,7 +234,7 @@ class Links:
                 entry[0].barriers.passed(passed.number)
 
     def on_fenced(self, link: str, number: int, newer_term: int) -> None:
-        """A peer knows a newer owner of the producing instance."""
+        """Fence a producer instance because a peer knows of a newer owner."""
         entry = self._entry(link, number)
         if entry is not None:
             self._context.fenced.append((entry[0].name.producer, newer_term))
@@ -243,7 +246,7 @@ class Links:
     def _answered(
         self, lane: LaneProducer, sender: EdgeSender, accept: LaneAccept, boot_id: str
     ) -> bool:
-        """Take one lane's answer; return False if the lane is to be asked for again."""
+        """Handle one lane's response. Return False if the lane must be requested again."""
         if accept.status is LaneStatus.FENCED:
             self._context.fenced.append((lane.name.producer, accept.newer_term))
             return True
@@ -251,7 +254,7 @@ class Links:
             lane.ready, lane.book.asked = False, None
             return False
         if lane.consumer_boot not in ("", boot_id):
-            sender.replace(lane, "the consumer's process is another one")
+            sender.replace(lane, "the consumer has restarted")
             return True
         lane.consumer_boot, lane.heard_ms = boot_id, self._context.now_ms
         problem = "" if accept.account is None else lane.book.compare(accept.account)
@@ -267,10 +270,10 @@ class Links:
         return True
 
     def _agrees(self, lane: LaneProducer, sender: EdgeSender, problem: str) -> bool:
-        """Give a lane up on which the ledger has found a problem: what is kept goes again."""
+        """Return whether the accounts agree. If not, replace the lane to resend its frames."""
         if problem:
             self._context.note(
-                "the accounts of a lane disagree; what was sent on it is sent again",
+                "the accounts of a lane disagree; resending its records",
                 pipeline=lane.name.pipeline,
                 edge=lane.name.edge,
                 consumer=lane.target.sidecar_id,
@@ -294,9 +297,9 @@ class Links:
         return peer
 
     def _move(self, peer: _PeerLink) -> None:
-        """The peer listens elsewhere now."""
+        """Reconnect to a peer whose address has changed."""
         if peer.link is not None:
-            self._context.emit(CloseLink(peer.link, "the peer has another address"))
+            self._context.emit(CloseLink(peer.link, "the peer's address has changed"))
             self._unlink(peer, peer.link)
         peer.failures = 0
         if peer.retry_timer is not None:
@@ -306,7 +309,7 @@ class Links:
             self._connect(peer)
 
     def _unlink(self, peer: _PeerLink, link: str) -> None:
-        """The peer has no link at present; its lanes wait for the next one."""
+        """Mark a peer as disconnected; its lanes wait for the next link."""
         self._context.drop_bundle(link)
         self._by_link.pop(link, None)
         peer.link = None
@@ -330,10 +333,11 @@ class Links:
             self._forget(peer)
 
     def _ask_silent(self) -> None:
-        """Ask where lanes stand that have waited long for a word; they go on meanwhile.
+        """Ask for the state of lanes whose consumer has long been silent; they keep sending.
 
-        The next look is when the first of the others may have been unconfirmed for as long. Those
-        that wait for DONE or credit have no look of their own: before a stuck sink they are many.
+        The next check is due when the first of the other lanes could have been unconfirmed as long.
+        Lanes that wait only for DONE or credit do not schedule a check, because a stuck sink has
+        many of them.
         """
         self._doubt = None
         now_ms = self._context.now_ms
@@ -351,16 +355,17 @@ class Links:
                     lane.book.asked = lane.book.last
                     silent.append(lane.opening())
                 else:
-                    lane.book.settle()  # given up by its edge, and never received
+                    lane.book.settle()  # Removed by the edge's policy and never received.
             self._hello(peer, silent)
         if remote:
             self._doubt = self._context.timers.at(next_ms, self._ask_silent)
 
     def _question_due_ms(self, lane: LaneProducer) -> int | None:
-        """When a consumer is to be asked where its lane stands; None: nothing is waited for.
+        """Return when to ask a consumer for its lane's state, or None if nothing is awaited.
 
-        What it has confirmed may take long to end, and until then there may be no credit. But it
-        says each of the two once only, and never learns that its last word was lost.
+        Confirmed frames may take long to end, and there may be no credit until then. But the
+        consumer sends each DONE and grant only once, and cannot tell that its last message was
+        lost.
         """
         if not lane.ready or lane.book.asked is not None:
             return None

@@ -1,9 +1,9 @@
-"""Tells a reader when the services downstream have stored the commit marks sent so far.
+"""Tells a reader when downstream services have stored the commit marks sent so far.
 
-A pipeline is taken down as soon as its last partition is committed as finished. The last marks
-would race with that, and each lost one leaves the deduplication records of its in-flight records
-behind for good. So in an exactly-once pipeline a barrier follows the marks along every lane, and
-the reader commits the end only when the barrier has come back, or after a timeout.
+A pipeline is shut down as soon as its last partition is committed as finished. The last marks would
+race with that, and each lost mark would leave deduplication records behind permanently. In an
+exactly-once pipeline a barrier therefore follows the marks along every lane, and the reader commits
+the end only when the barrier has come back, or after a timeout.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from collections.abc import Callable
 from conveyor_sidecar.core.lanes.ack_tracking import PendingAck
 
 TIMEOUT_MS = 60_000
-"""Enough for the marks of thousands of partitions. A barrier that is lost is not repeated."""
+"""Long enough for the marks of thousands of partitions. A lost barrier is not resent."""
 OPEN_MAX = 64
-"""Barriers that one lane waits for."""
+"""The maximum number of barriers that one lane waits for."""
 
 
 class Barrier(PendingAck):
-    """Calls back when everything that holds it has let go."""
+    """Invokes a callback when its last hold is released."""
 
     __slots__ = ("_passed",)
 
@@ -48,6 +48,6 @@ class OpenBarriers:
             self.passed(next(iter(self._open)))
 
     def passed(self, number: int) -> None:
-        """Let go of a barrier."""
+        """Release a barrier."""
         if (barrier := self._open.pop(number, None)) is not None:
             barrier.release()

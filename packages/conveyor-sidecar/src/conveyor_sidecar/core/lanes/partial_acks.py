@@ -1,14 +1,13 @@
-"""Records that end before others of their frame.
+"""Partial acknowledgements, for records that end before the rest of their frame.
 
-Custody is counted by frame (`custody`), and DONE is said of frames. Where a frame is split over
-several calls, or where some of its records fail and come again, the others have ended long before
-the frame is done. If it went elsewhere as a whole then, because its consumer stops or is replaced,
-they would be handled twice.
+Acknowledgements are tracked per frame (`ack_tracking`). If a frame is split over several calls, or
+some of its records are retried, the others end long before the frame does. If the whole frame were
+then rerouted because its consumer stops or is replaced, those records would be processed twice.
 
-So a consumer also tells which records of an open frame have ended, by their places in it, and the
-producer leaves them out when it sends the rest elsewhere. A sink's records end with their call;
-those of a transform when all that the call made of them has ended, which a `Portion` waits for.
-Where frames and calls end whole there is nothing of this.
+A consumer therefore also reports the indexes of the ended records in an open frame, and the
+producer omits them when it reroutes the rest. A sink's records end with their call. A transform's
+records end when all the outputs of their call have ended, which a `Portion` waits for. None of this
+applies when frames and calls end as a whole.
 """
 
 from __future__ import annotations
@@ -28,13 +27,13 @@ from conveyor_sidecar.core.lanes.record_index import (
 )
 
 Ranges = list[tuple[int, int]]
-"""Numbers in order, as the first and the last of each run."""
+"""Ascending numbers as inclusive (first, last) ranges."""
 
 
 class AckedRecords:
-    """Records of one frame that have ended before it, by identity.
+    """The IDs of the records of one frame that have ended before the frame.
 
-    Neighbours mostly end together, so they are kept together as long as that is all there is.
+    Consecutive records usually end together, so they are stored as runs while that is possible.
     """
 
     def __init__(self) -> None:
@@ -42,7 +41,7 @@ class AckedRecords:
         self._runs: list[NeighbourRun] = []
 
     def add(self, index: RecordIndex, open_places: Collection[int]) -> None:
-        """The records of `index` have ended, but for those at `open_places`."""
+        """Add the records of `index`, except those at `open_places`."""
         if not (open_places or self._known) and (runs := index.runs()):
             self._runs += runs
             return
@@ -53,7 +52,7 @@ class AckedRecords:
                 known[origin].add((offset, path))
 
     def ranges_in(self, index: RecordIndex) -> Ranges:
-        """Where they stand in a frame, as ranges."""
+        """Return their indexes in a frame, as ranges."""
         parts = [] if self._known else index.runs()
         if not parts:
             return ranges_of(self.places_in(index))
@@ -73,7 +72,7 @@ class AckedRecords:
         return ranges
 
     def places_in(self, index: RecordIndex) -> list[int]:
-        """Where they stand in a frame."""
+        """Return their indexes in a frame."""
         self._open_runs()
         nothing: set[tuple[int, int]] = set()
         known = [self._known.get(origin, nothing) for origin in index.origins]
@@ -81,7 +80,7 @@ class AckedRecords:
         return [place for place, (origin, *record) in rows if tuple(record) in known[origin]]
 
     def _runs_near(self, part: NeighbourRun) -> list[NeighbourRun]:
-        """The joined runs that begin within another one, and the last one before it."""
+        """Return the joined runs that start within `part`, and the last one before it."""
         kind = part.origin, part.path
         first = bisect_left(self._runs, (*kind, part.start))
         end = bisect_left(self._runs, (*kind, part.end), first)
@@ -90,7 +89,7 @@ class AckedRecords:
         return self._runs[first:end]
 
     def _join_runs(self) -> None:
-        """Have the runs in order, and one where two touch: single records come to few of them."""
+        """Sort the runs and merge adjacent ones, so that single records form few runs."""
         joined: list[NeighbourRun] = []
         for run in sorted(self._runs):
             last = joined[-1] if joined else None
@@ -101,19 +100,19 @@ class AckedRecords:
         self._runs = joined
 
     def _open_runs(self) -> None:
-        """Know the records of runs one by one."""
+        """Expand the runs into individual record IDs."""
         for run in self._runs:
             self._known[run.origin].update([(offset, run.path) for offset in run.offsets])
         self._runs.clear()
 
 
 class Portion(PendingAck):
-    """Records of a call that end apart from others of their frames.
+    """The records of a call, which end separately from the rest of their frames.
 
     Args:
-        tracked: What the call had.
-        frame: Its records, or some of them.
-        open_places: Those of `frame` that do not end with the others.
+        tracked: The call's tracked frame.
+        frame: Some or all of its records.
+        open_places: The indexes in `frame` that do not end with the others.
     """
 
     __slots__ = ("_index", "_open_places", "_whole")
@@ -130,12 +129,12 @@ class Portion(PendingAck):
 
     @property
     def unwanted(self) -> bool:
-        """Nobody waits for the frames."""
+        """Whether none of the frames is awaited any more."""
         return all(ack.unwanted for ack in self._whole)
 
     @property
     def over(self) -> bool:
-        """The frames have ended, too."""
+        """Whether the whole frames have ended too."""
         return all(ack.over for ack in self._whole)
 
     def report(
@@ -146,7 +145,7 @@ class Portion(PendingAck):
             ack.report(dead_letters, unknown=unknown)
 
     def on_end(self) -> None:
-        """Tell those who wait for frames that stay open."""
+        """Report the ended records to the frames that stay open, and release all frames."""
         for ack in self._whole:
             if ack.pending > 1:
                 ack.part_ended(self._index, self._open_places)
@@ -154,7 +153,7 @@ class Portion(PendingAck):
 
 
 def apart(tracked: TrackedFrame, frame: Frame, open_places: Collection[int] = ()) -> TrackedFrame:
-    """Track `frame`, records of `tracked`, so that their end is told apart from the others'."""
+    """Track `frame`, a part of `tracked`, so that it is acknowledged separately."""
     made = TrackedFrame(frame, (Portion(tracked, frame, open_places),), tracked.attempt)
     made.since_ms = tracked.since_ms
     return made
@@ -174,17 +173,17 @@ def ranges_of(numbers: Iterable[int]) -> Ranges:
 def still_open(
     tracked_frames: Iterable[TrackedFrame], ended: Mapping[int, Ranges]
 ) -> Iterator[tuple[TrackedFrame, Sequence[int]]]:
-    """Say which records of the frames of a lane have to go elsewhere.
+    """Determine which records of a lane's frames must be rerouted.
 
-    Where an order is kept, a record that has ended goes again if one before it in its turn does:
-    the newest keeps the last word.
+    On an ordered edge, an acknowledged record is resent if an earlier record of its turn is, so
+    that the newest record is applied last.
 
     Args:
         tracked_frames: The frames, in order.
-        ended: By sequence, the places of records that have ended.
+        ended: The indexes of acknowledged records, by sequence.
 
-    Returns:
-        Each tracked frame with the places of its records that are sent again.
+    Yields:
+        Each tracked frame with the indexes of the records to resend.
     """
     before: set[int] = set()
     for tracked in tracked_frames:

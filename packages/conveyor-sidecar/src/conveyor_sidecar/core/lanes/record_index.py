@@ -1,4 +1,4 @@
-"""Which records a frame has, kept without the records."""
+"""The record IDs of a frame, kept without its body."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from conveyor_sdk.carrier.frame import Frame, read_u32, read_u64
 from conveyor_sdk.carrier.lineage import Origin
 
 _WORTH_RECORDS = 4
-"""A run or a stretch costs about as much as so many records one by one."""
+"""A run or a stretch costs about as much as this many individual records."""
 
 SourceRecord = tuple[Origin, int]
-"""A record as its source emitted it: origin and offset. It also stands for all its outputs."""
+"""A source record, as (origin, offset). It also identifies all records derived from it."""
 
 
 class NeighbourRun(NamedTuple):
-    """Records of one origin and path whose offsets follow each other.
+    """Records of one origin and path with consecutive offsets.
 
     Attributes:
-        origin: Of all of them.
-        path: Likewise.
+        origin: Their origin.
+        path: Their path.
         start: The first offset.
-        end: One after the last.
+        end: The offset after the last.
     """
 
     origin: Origin
@@ -34,18 +34,19 @@ class NeighbourRun(NamedTuple):
 
     @property
     def offsets(self) -> range:
-        """One for each record."""
+        """The records' offsets."""
         return range(self.start, self.end)
 
 
 class Stretch(NamedTuple):
-    """Records of one origin that stand side by side in a frame, as frames were merged into it.
+    """Adjacent records of one origin in a frame, as left by merging frames.
 
     Attributes:
-        origin: Of all of them.
-        records: How many they are.
-        starts: Their offsets as `neighbour_runs` has them; none if they do not ascend.
-        ends: Likewise.
+        origin: Their origin.
+        records: Their number.
+        starts: The starts of their offset runs (see `neighbour_runs`); empty unless the offsets
+            ascend.
+        ends: The ends of those runs.
     """
 
     origin: Origin
@@ -55,7 +56,7 @@ class Stretch(NamedTuple):
 
 
 class RecordIndex(NamedTuple):
-    """Which records a frame has, without the records: its columns, see `Frame`."""
+    """The ID columns of a frame, without its body; see `Frame`."""
 
     records: int
     origins: tuple[Origin, ...]
@@ -65,11 +66,11 @@ class RecordIndex(NamedTuple):
 
     @property
     def path(self) -> int:
-        """Of the first record."""
+        """The first record's path."""
         return int.from_bytes(self.paths[:8], "little")
 
     def stretches(self) -> list[Stretch]:
-        """Return the records as few stretches of one path; nothing if they are mixed more."""
+        """Return the records as a few stretches of one path, or nothing if too fragmented."""
         if not self.records or not is_uniform(self.paths):
             return []
         offsets = self.offsets or bytes(8 * self.records)
@@ -87,7 +88,7 @@ class RecordIndex(NamedTuple):
         return found
 
     def runs(self) -> list[NeighbourRun]:
-        """Return the records as few runs, in their order; nothing if they are mixed more."""
+        """Return the records as a few runs in frame order, or nothing if too fragmented."""
         stretches, path = self.stretches(), self.path
         counts = [len(one.starts) for one in stretches]
         if not all(counts) or sum(counts) > 1 + self.records // _WORTH_RECORDS:
@@ -103,7 +104,7 @@ class RecordIndex(NamedTuple):
         return {(self.origins[origin], offset) for origin, offset, _ in self.rows()}
 
     def rows(self) -> Iterator[tuple[int, int, int]]:
-        """For each record the place of its origin, its offset and its path."""
+        """Yield each record's origin index, offset and path."""
         count = self.records
         return zip(
             read_u32(self.origin_indexes or bytes(4 * count)),
@@ -114,7 +115,7 @@ class RecordIndex(NamedTuple):
 
 
 def index_of(frame: Frame) -> RecordIndex:
-    """The index of a frame; the body is not kept with it."""
+    """Return a frame's index, which holds no reference to the body."""
     return RecordIndex(
         frame.count,
         frame.origins,

@@ -1,4 +1,4 @@
-"""How far everything has ended, for a service that remembers what it has done."""
+"""The stable marks that tell a transactional service what is fully acknowledged."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ _LaneSlot = tuple[str, str, int]
 
 
 class StableMarks:
-    """For the newest owner of each partition, the offset below which everything has ended."""
+    """For each partition's newest owner, the offset below which all is acknowledged."""
 
     def __init__(self) -> None:
         self._marks: dict[_LaneSlot, tuple[Origin, int]] = {}
         self._replays: list[_LaneSlot] = []
 
     def rise(self, origin: Origin, below: int) -> None:
-        """Everything of `origin` below `below` has ended."""
+        """Note that all records of `origin` below `below` are acknowledged."""
         place = (origin.stage, origin.partition, origin.replay_id)
         known, mark = self._marks.get(place, (origin, 0))
         if origin.term < known.term or (origin == known and below <= mark):
@@ -30,7 +30,7 @@ class StableMarks:
         self._marks[place] = origin, below
 
     def below(self, origins: Sequence[Origin]) -> list[int]:
-        """Return the mark of each origin; 0: nothing is known."""
+        """Return each origin's mark, or 0 if it has none."""
         return [self._below(origin) for origin in origins]
 
     def _below(self, origin: Origin) -> int:

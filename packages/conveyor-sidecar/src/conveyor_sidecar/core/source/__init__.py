@@ -1,1 +1,1 @@
-"""A source instance: what it reads, what of it has ended, and which positions are committed."""
+"""A source instance: reading, tracking acknowledgements, and committing positions."""

@@ -1,12 +1,11 @@
-"""A source's batch, checked and numbered before anything of it is used.
+"""Validates and numbers a source's batch before any of it is used.
 
-A source may be written by anybody. A batch that breaks the contract is refused as a whole, with
-words that say what is wrong; what was read before it stays.
+Sources are untrusted. A batch that violates the contract is rejected as a whole, with a message
+that explains why; earlier batches are unaffected.
 
-Its records are numbered in the order in which they stood in the source: by ordinals that follow
-those given before, or by the source's own offsets where it promises that they are stable. Records
-that the source only named, because they cannot be sent, have their place and their number
-like all others; they become dead letters.
+Records are numbered in source order, with consecutive ordinals or, if the source declares stable
+offsets, with its own offsets. A tombstone for a record that could not be sent gets a number like
+any other record, and becomes a dead letter.
 """
 
 from __future__ import annotations
@@ -22,21 +21,21 @@ from conveyor_sdk.carrier.lineage import Origin
 from conveyor_sidecar.core.events import Failure, FailureKind, Oversize, SourceBatchRead
 
 POSITION_BYTES_MAX = 1024
-"""Longest position that a source may give."""
+"""The maximum size of a source's position."""
 
 
-class BatchRejected(ValueError):  # noqa: N818 - it says what happened to the batch
-    """The batch breaks the contract; the text says how."""
+class BatchRejected(ValueError):  # noqa: N818
+    """The batch violates the contract; the message says how."""
 
 
 @dataclass(slots=True)
 class Batch:
-    """A batch that can be taken into custody.
+    """A validated and numbered batch.
 
     Attributes:
-        frame: Its records; path 0.
-        named: The records that were only named, each with the reason of its dead letter.
-        end: First number after the batch.
+        frame: Its records, with path 0.
+        named: Its tombstones, each with the failure for its dead letter.
+        end: The first number after the batch.
     """
 
     frame: Frame
@@ -45,16 +44,16 @@ class Batch:
 
 
 def number_batch(event: SourceBatchRead, origin: Origin, first: int, stable: bool) -> Batch:
-    """Check a batch and number its records.
+    """Validate a batch and number its records.
 
     Args:
-        event: What came.
-        origin: Of the partition.
-        first: The first number that is free.
-        stable: The source numbers its records itself.
+        event: The batch as received.
+        origin: The partition's origin.
+        first: The first unused number.
+        stable: Whether the source supplies its own offsets.
 
     Raises:
-        BatchRejected: Nothing of it may be used.
+        BatchRejected: The batch is invalid, and no part of it may be used.
     """
     _check_form(event)
     offsets, named, end = (_own if stable else _ordinals)(event, first)
@@ -77,7 +76,7 @@ def number_batch(event: SourceBatchRead, origin: Origin, first: int, stable: boo
 
 
 def number_record(event: SourceBatchRead, origin: Origin, first: int, stable: bool) -> Frame | None:
-    """Return the frame that `number_batch` makes of one record; None if it may refuse it."""
+    """Predict `number_batch`'s frame for a single record; None if it might be rejected."""
     offsets = event.offsets if stable else first.to_bytes(8, "little")
     if (
         len(event.lengths) != 4
@@ -106,7 +105,7 @@ def number_record(event: SourceBatchRead, origin: Origin, first: int, stable: bo
 def _failure_of(unsent: Oversize, origin: Origin) -> Failure:
     reason = unsent.reason or (
         f"record {unsent.ordinal} of partition {origin.partition!r} has {unsent.size} bytes, "
-        "which is above the limit; its source named it instead of sending it"
+        "which is above the limit, so its source could not send it"
     )
     return Failure(0, FailureKind.REJECT, reason, unsent.detail)
 
@@ -119,11 +118,11 @@ def _check_form(event: SourceBatchRead) -> None:
         return
     places = [0, *[named.before for named in event.oversize], len(event.lengths) // 4]
     if places != sorted(places):
-        raise BatchRejected("a named record stands outside of its batch, or before another one")
+        raise BatchRejected("a tombstone's index is outside its batch or out of order")
 
 
 def _ordinals(event: SourceBatchRead, first: int) -> tuple[Sequence[int], Sequence[int], int]:
-    """Number a batch: its records, its named records, and the next one."""
+    """Return the ordinals of a batch's records, those of its tombstones, and the next."""
     count = len(event.lengths) // 4
     if not event.oversize:
         return range(first, first + count), (), first + count
@@ -143,14 +142,14 @@ def _ordinals(event: SourceBatchRead, first: int) -> tuple[Sequence[int], Sequen
 
 
 def _own(event: SourceBatchRead, first: int) -> tuple[Sequence[int], Sequence[int], int]:
-    """Take the source's own offsets, if they keep its promise; and the first one after them."""
+    """Validate the source's offsets, and return them in the form of `_ordinals`."""
     count = len(event.lengths) // 4
     offsets = read_u64(event.offsets) if len(event.offsets) == 8 * count else ()
     if len(offsets) != count or len(event.oversize_offsets) != len(event.oversize):
         raise BatchRejected(
-            f"{count} records came with {len(event.offsets) // 8} offsets, and "
-            f"{len(event.oversize)} named ones with {len(event.oversize_offsets)}; "
-            "it declares stable offsets, one for each"
+            f"the batch has {count} records with {len(event.offsets) // 8} offsets, and "
+            f"{len(event.oversize)} tombstones with {len(event.oversize_offsets)}; a source that "
+            "declares stable offsets must send one for each"
         )
     if count and not event.oversize and is_ascending(event.offsets, first):
         return offsets, (), offsets[-1] + 1
@@ -162,8 +161,8 @@ def _own(event: SourceBatchRead, first: int) -> tuple[Sequence[int], Sequence[in
     for offset in together:
         if offset <= last:
             raise BatchRejected(
-                f"offset {offset} came after {last}; it declares stable offsets, "
-                "which only grow in a partition, on every replay"
+                f"offset {offset} came after {last}; the source declares stable offsets, which "
+                "must increase within a partition on every replay"
             )
         last = offset
     return offsets, event.oversize_offsets, last + 1

@@ -9,7 +9,7 @@ from conveyor_sdk.carrier.progress import CommitMark
 from conveyor_sidecar.core.lanes.ack_tracking import PendingAck
 
 RANGES_MAX = 1_024
-"""Complete ranges in one mark. For older offsets a service keeps its exact records instead."""
+"""The maximum complete ranges per mark. For older offsets a service keeps exact record IDs."""
 
 
 class MarkBuilder:
@@ -17,7 +17,7 @@ class MarkBuilder:
 
     Args:
         origin: The partition.
-        first_offset: Where this reader begins.
+        first_offset: The offset at which this reader starts.
         replays_from: See `CommitMark`; None with stable offsets.
 
     Attributes:
@@ -34,7 +34,7 @@ class MarkBuilder:
         self._complete: deque[tuple[int, int]] = deque(maxlen=RANGES_MAX)
 
     def acknowledged(self, start: int, end: int, batch: PendingAck) -> None:
-        """Take the outcome of the next batch in offset order."""
+        """Record the outcome of the next batch in offset order."""
         if batch.outcome_unknown:
             return
         if batch.dead_letters:

@@ -1,7 +1,7 @@
-"""Committing positions: one request at a time for all partitions, at most every so often.
+"""Commits positions, with one rate-limited request at a time for all partitions.
 
-A commit that was not decided is sent again with what has ended meanwhile. Positions only grow, so
-it does not matter whether the lost one was taken.
+A commit with an unknown outcome is retried with the latest positions. Positions only increase, so
+it does not matter whether the earlier request was applied.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from conveyor_sidecar.core.table import InstanceKey
 from conveyor_sidecar.core.timers import Timer
 
 POSITIONS_MAX = 1024
-"""Positions in one request."""
+"""The maximum number of positions in one request."""
 
 
 class Commits:
-    """What is to be committed and what was asked for.
+    """The positions that are waiting to be committed, and the request in flight.
 
     Args:
-        context: The engine's.
-        on_committed: Called for every position that was taken.
-        on_refused: Called for every position that was refused, with the newer term.
-        send_barrier: Sends a barrier after the commit marks of an instance.
+        context: The engine's context.
+        on_committed: Called for each committed position.
+        on_refused: Called for each rejected position, with the newer term.
+        send_barrier: Sends a barrier after an instance's commit marks.
     """
 
     def __init__(
@@ -52,18 +52,19 @@ class Commits:
 
     @property
     def empty(self) -> bool:
-        """Nothing is to be committed and nothing is under way."""
+        """Whether no commit is pending or in flight."""
         waits = self._asked or self._barriers or self._need_barrier
         return not waits and not any(partition.due for partition in self._due)
 
     def add(self, partition: Partition) -> None:
-        """The partition's low mark has moved, or its end has come."""
+        """Schedule a commit, because a partition's low mark advanced or it has finished."""
         if partition.pushed:
-            partition.committed(partition.commit())  # its records are in the custody of clients
+            partition.committed(partition.commit())  # Push clients retain their own records.
             return
         self._due[partition] = None
         self._check_barrier(partition)
-        if (partition.draining or partition.read_out) and partition.empty:  # somebody waits for it
+        # A handover or completion waits for this commit, so skip the interval.
+        if (partition.draining or partition.read_out) and partition.empty:
             self._next_ms = 0
             if self._timer is not None:
                 self._timer.cancel()
@@ -71,7 +72,7 @@ class Commits:
         self._context.touch(self)
 
     def settle(self) -> None:
-        """Ask for a commit, now or when it is time."""
+        """Send a commit now, or schedule it."""
         while self._need_barrier:
             self._await_marks(*self._need_barrier.popitem())
         if self._asked or not self._due or self._timer is not None:
@@ -93,7 +94,7 @@ class Commits:
         self._context.emit(CommitPositions(self._request, tuple(self._asked.values())))
 
     def on_committed(self, event: PositionsCommitted) -> None:
-        """The routers have decided."""
+        """Handle the routers' decision."""
         if event.request_id != self._request:
             return
         refused = {refusal.partition: refusal.newer_term for refusal in event.refused}
@@ -112,7 +113,7 @@ class Commits:
         self._context.touch(self)
 
     def on_failed(self, request_id: int) -> None:
-        """No decision is known."""
+        """Schedule a retry of a commit with an unknown outcome."""
         if request_id != self._request:
             return
         self._due.update(dict.fromkeys(self._asked))
@@ -127,7 +128,7 @@ class Commits:
             self._need_barrier.setdefault(partition.instance, []).append(partition)
 
     def _await_marks(self, instance: InstanceKey, partitions: list[Partition]) -> None:
-        """Commit the end of partitions once their last marks are stored; see `mark_barrier`."""
+        """Commit that partitions are finished once their last marks are stored (`mark_barrier`)."""
 
         def passed() -> None:
             timeout.cancel()
