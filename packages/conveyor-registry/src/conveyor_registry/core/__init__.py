@@ -1,1 +1,1 @@
-"""The rules of the registry: pure functions over the agreed records."""
+"""The registry's decision logic, as pure functions of the replicated records."""

@@ -1,14 +1,17 @@
-"""Who gets which partition: the one function behind the planner and the consumer groups.
+"""The partition assignor that the planner and the consumer groups share.
 
-The promise, in this order: every partition that somebody may have gets exactly one owner; the
-numbers of partitions per owner differ by at most one (as far as eligibility allows); and no
-partition moves that need not. Without a past the result is contiguous ranges, as Kafka's range
-assignor gives; with one it is sticky, as its cooperative-sticky assignor. The same input gives the
-same answer everywhere.
+It guarantees, in order of priority:
 
-Partitions that some members may not have (a source that serves only its own files) are settled by
-moving load along a path of single exchanges from the fullest to the emptiest owner, which ends when
-no such path shortens the difference.
+1. Every partition with an eligible member gets exactly one owner.
+2. The owners' partition counts differ by at most one, as far as eligibility allows.
+3. No partition moves unnecessarily.
+
+A first assignment consists of contiguous ranges, like Kafka's range assignor. Later ones are
+sticky, like its cooperative-sticky assignor. The result is deterministic.
+
+If only some members are eligible for a partition, as with a source that serves only its local
+files, load is balanced along augmenting paths: chains of single moves from a fuller owner to an
+emptier one, until no such chain reduces the imbalance.
 """
 
 from __future__ import annotations
@@ -20,19 +23,19 @@ from typing import Protocol, TypeVar, cast
 
 
 class Orderable(Protocol):
-    """What can be sorted."""
+    """A value that can be sorted."""
 
     def __lt__(self, other: object, /) -> bool:
-        """Whether it comes first."""
+        """Return whether this value sorts first."""
         ...
 
 
 P = TypeVar("P", str, int)
 M = TypeVar("M", str, int)
 _Share = dict[frozenset[M], list[P]]
-"""What a member owns, by who may own it."""
+"""A member's partitions, grouped by their set of eligible members."""
 _Move = tuple[frozenset[M], M, M]
-"""A partition that these may own goes from one to another."""
+"""A move of one partition: its eligible members, its old owner and its new owner."""
 
 
 def assign(
@@ -41,16 +44,16 @@ def assign(
     current: Mapping[P, M],
     eligible: Mapping[P, frozenset[M]] | None = None,
 ) -> dict[P, M]:
-    """Give each partition an owner.
+    """Assign partitions to members evenly, moving as few as possible.
 
     Args:
-        partitions: In their order (numbers, or names by number); ranges follow it.
-        members: Any order; equal loads are settled by it after sorting.
-        current: Who owns what now; owners and partitions that are gone are ignored.
-        eligible: Who may own a partition; absent: everybody.
+        partitions: The partitions in order. Contiguous ranges follow this order.
+        members: The members, in any order. Ties are broken in sorted order.
+        current: The current owner of each partition. Unknown owners and partitions are ignored.
+        eligible: The members that may own each partition. With None, all members are eligible.
 
     Returns:
-        The owner of each partition; those that nobody may have are left out.
+        The owner of each partition. Partitions without an eligible member are omitted.
     """
     crew = sorted(set(members))
     if not crew:
@@ -69,21 +72,21 @@ def assign(
             homeless.append(partition)
     load = {member: len(parts) for member, parts in owned.items()}
     _settle(homeless, allowed, owned, _quotas(crew, load, len(homeless) + sum(load.values())))
-    # Who has too many gives some away by exchanges: they find what can move.
+    # Overloaded members shed partitions along augmenting paths.
     owned = _level(owned, allowed)
     order = {partition: place for place, partition in enumerate(partitions)}
     return {p: member for member in crew for p in sorted(owned[member], key=order.__getitem__)}
 
 
 def even_shares(owners: Iterable[M | None], members: Iterable[M]) -> list[M]:
-    """Give each partition an owner where everybody may have every one.
+    """Assign partitions when every member is eligible for every partition.
 
-    Partitions are known by their place alone, so that a source with ten thousand of them takes one
-    list, and nothing is looked up by name.
+    Partitions are identified by index, so a source with ten thousand of them needs one list and no
+    lookups by name.
 
     Args:
-        owners: Who owns each partition now; None, or who is no member any more: nobody.
-        members: At least one, each once, in any order.
+        owners: The current owner of each partition. None or a former member means unowned.
+        members: At least one member, without duplicates, in any order.
 
     Returns:
         The owner of each partition, in the same order.
@@ -97,12 +100,12 @@ def even_shares(owners: Iterable[M | None], members: Iterable[M]) -> list[M]:
         return cast(list[M], shares)
     free = []
     for place, owner in enumerate(shares):
-        left = room.get(owner)  # type: ignore[arg-type]  # None is in no crew
+        left = room.get(owner)  # type: ignore[arg-type]  # None is never a member
         if left:
             room[cast(M, owner)] = left - 1
         else:
             free.append(place)
-    # The first who has room takes what comes first, so that neighbours stay together.
+    # Fill the members in order, so that adjacent partitions stay together.
     takers = chain.from_iterable(repeat(member, room[member]) for member in crew)
     for place, member in zip(free, takers, strict=True):
         shares[place] = member
@@ -112,7 +115,7 @@ def even_shares(owners: Iterable[M | None], members: Iterable[M]) -> list[M]:
 def _allowed(
     partitions: Iterable[P], crew: frozenset[M], eligible: Mapping[P, frozenset[M]]
 ) -> Mapping[P, frozenset[M]]:
-    # Many partitions have the same few sets of members.
+    # Most partitions share a few sets of eligible members, so intersect each set only once.
     nobody: frozenset[M] = frozenset()
     given = {partition: eligible.get(partition, nobody) for partition in partitions}
     here = {who: who & crew for who in set(given.values())}
@@ -120,7 +123,7 @@ def _allowed(
 
 
 def _quotas(crew: Sequence[M], load: Mapping[M, int], wanted: int) -> dict[M, int]:
-    """Even shares; the larger ones go to who has the most already, so that least moves."""
+    """Return even shares. The remainder goes to the fullest members, to minimise moves."""
     share, larger = divmod(wanted, len(crew))
     by_load = sorted(crew, key=lambda member: -load[member])
     return {member: share + (place < larger) for place, member in enumerate(by_load)}
@@ -132,8 +135,8 @@ def _settle(
     owned: Mapping[M, list[P]],
     quota: Mapping[M, int],
 ) -> None:
-    """Give each partition to the first who has room, so that neighbours stay together."""
-    # Whoever is full stays so: of each set of members, those with room are looked at from there on.
+    """Give each partition to the first member with room, keeping neighbours together."""
+    # A full member stays full, so each eligible set keeps a queue of its members with room.
     roomy: dict[frozenset[M], deque[M]] = {}
     for partition in homeless:
         who = allowed[partition]
@@ -147,7 +150,7 @@ def _settle(
 
 
 def _level(owned: Mapping[M, list[P]], allowed: Mapping[P, frozenset[M]]) -> dict[M, list[P]]:
-    """Move single partitions along paths from full to empty owners while that evens things out."""
+    """Move partitions along augmenting paths while that reduces the imbalance."""
     shares: dict[M, _Share[M, P]] = {member: {} for member in owned}
     for member, parts in owned.items():
         for partition in parts:
@@ -167,12 +170,14 @@ def _level(owned: Mapping[M, list[P]], allowed: Mapping[P, frozenset[M]]) -> dic
 
 
 def _path(shares: Mapping[M, _Share[M, P]], load: Mapping[M, int]) -> list[_Move[M]]:
-    """The shortest chain of moves from the fullest that can give to somebody with at least two
-    fewer; its last move first.
+    """Return the shortest chain of moves that reduces the imbalance, last move first.
+
+    It leads from the fullest possible member to one that has at least two partitions fewer.
     """
     least = min(load.values())
     came: dict[M, _Move[M] | None] = {}
-    # Whom a fuller one reached has too much for those that follow, too: nobody is visited twice.
+    # A member that could not relieve a fuller one cannot relieve later ones, so each is visited
+    # once.
     for full in sorted(load, key=lambda member: (-load[member], member)):
         if load[full] < least + 2:
             break

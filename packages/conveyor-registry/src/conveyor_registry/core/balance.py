@@ -1,9 +1,9 @@
-"""Picking one of several: round robin, and smooth weighted round robin.
+"""Round robin and smooth weighted round robin selection.
 
-Round robin goes on after the one that was picked last, in the order of ids, so services may come
-and go between two picks without anybody being skipped for long. The weighted form is nginx's smooth
-algorithm: each pick adds everybody's weight to its credit, takes the largest credit and charges it
-the sum, which spreads the picks of a heavy one instead of bunching them.
+Round robin continues after the last selected ID in sorted order, so no service is skipped for long
+when services come and go between selections. The weighted form is nginx's smooth algorithm. Each
+selection adds every weight to its credit, picks the largest credit, and subtracts the total weight
+from it, which spreads out the selections of a heavy service.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Mapping, MutableMapping, Sequence
 
 
 def after(ids: Sequence[str], last: str | None) -> str:
-    """The id that follows `last` in sorted order, around the end; `ids` is not empty."""
+    """Return the ID after `last` in sorted order, wrapping around. `ids` is not empty."""
     ordered = sorted(ids)
     if last is None:
         return ordered[0]
@@ -20,7 +20,7 @@ def after(ids: Sequence[str], last: str | None) -> str:
 
 
 def heaviest(weights: Mapping[str, int], credit: MutableMapping[str, int]) -> str | None:
-    """The next pick by weight; changes `credit`. None: nobody has any weight."""
+    """Return the next weighted selection and update `credit`, or None if all weights are 0."""
     total = sum(weights.values())
     if total <= 0:
         return None

@@ -1,9 +1,9 @@
-"""Whether the records of a pipeline may take other ways from now on.
+"""Decide whether a change to a pipeline alters the routes of its records.
 
-A record is recognised by the way that it came. Where stages or edges change, those that were under
-way come again as others, and a sink that has written them writes them once more. A pipeline that
-promises `exactly-once` therefore changes them only while nothing is under way. A stage
-with `renamedFrom` keeps its identity in record IDs, so a rename alone is possible at any time.
+A record ID is derived from the route that the record took. If stages or edges change, in-flight
+records are redelivered with different IDs, and a sink that has already written them writes them
+again. An `exactly-once` pipeline may therefore change its routes only while it is drained. A stage
+with `renamedFrom` keeps its identity in record IDs, so a pure rename is allowed at any time.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ def reason_against(
     document: Pipeline,
     renames: Mapping[str, str] | None = None,
 ) -> str:
-    """Return why a document cannot replace the recorded one now; empty: it can.
+    """Return why a document cannot replace the current one now, or `""` if it can.
 
-    `renames` has the previous ID of each renamed stage, by its new ID.
+    `renames` maps the new ID of each renamed stage to its previous ID.
     """
     before = parsed_pipeline(record.manifest)
     if Delivery.EXACTLY_ONCE not in (before.delivery, document.delivery):
@@ -41,17 +41,17 @@ def reason_against(
     if is_same or is_drained(state, record, before):
         return ""
     return (
-        "with exactly-once, stages and edges change only while no record is under way: apply it "
-        "with enabled: false and the stages as they were, wait until it is Stopped, then apply this"
-        ". A stage that only gets a new id needs no pause if it has renamedFrom"
+        "with exactly-once, stages and edges can change only while no record is in flight: apply "
+        "the current stages with enabled: false, wait until the pipeline is Stopped, then apply "
+        "this change. A stage that only gets a new id needs no pause if it has renamedFrom"
     )
 
 
 def keeps_ways(before: Pipeline, after: Pipeline) -> bool:
-    """Whether what is under way in one version goes on in the next one, as sidecars decide it.
+    """Return whether sidecars carry in-flight records over to the new version.
 
-    It does if records take the same ways. How often they are tried, how long a call may take, what
-    a service is configured with and which records an edge takes may all have changed.
+    They do if the routes are unchanged. Retries, timeouts, service configuration and edge
+    conditions may all differ.
     """
 
     def kept(pipeline: Pipeline) -> object:
@@ -77,7 +77,7 @@ def _ways(pipeline: Pipeline, renames: Mapping[str, str]) -> tuple[object, objec
 
 
 def is_drained(state: RouterState, record: PipelineRecord, pipeline: Pipeline) -> bool:
-    """Whether all that was read has ended."""
+    """Return whether every record that was read has been acknowledged."""
     if record.phase is PipelinePhase.STOPPED:
         return NOT_DRAINED not in record.reason
     if record.phase is PipelinePhase.COMPLETED:

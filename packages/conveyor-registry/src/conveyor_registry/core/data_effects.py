@@ -1,4 +1,4 @@
-"""What an operation does to the data of a stage, and what the routers know about that data."""
+"""The effects of an operation on a stage's data, as far as the routers can tell."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ class DataEffect:
     """One consequence of an apply, a seek, a reset or a delete.
 
     Attributes:
-        stage: The stage whose data is affected; empty: the whole pipeline.
-        kind: What happens.
-        message: The same for the user.
-        remedy: How to avoid it. An effect that has a remedy needs the user's confirmation.
+        stage: The stage whose data is affected, or an empty string for the whole pipeline.
+        kind: The kind of effect.
+        message: A description for the user.
+        remedy: How to avoid the effect. An effect that has a remedy needs the user's confirmation.
         other: The previous ID of a renamed stage, or the pipeline that is duplicated.
     """
 
@@ -48,23 +48,23 @@ class DataEffect:
 
 
 def keeps_state(matcher: Matcher, record: PipelineRecord, stage: Stage) -> bool | None:
-    """Whether a stage keeps state; None: unknown, because its service is not registered."""
+    """Return whether a stage keeps state, or None if its service is not registered."""
     if stage.kind is not ServiceKind.TRANSFORM:
         return False
     return bool(database_used(record, stage.id)) or is_transactional(matcher, record, stage)
 
 
 def is_transactional(matcher: Matcher, record: PipelineRecord, stage: Stage) -> bool | None:
-    """Whether a stage's service has a database; None: it is not registered."""
+    """Return whether a stage's service has a database, or None if it is not registered."""
     candidates = matcher.candidates(record.pipeline_id.partition("/")[0], stage)
     return any(one.service.transactional for one in candidates) if candidates else None
 
 
 def left_behind(state: RouterState, record: PipelineRecord) -> Iterator[DataEffect]:
-    """Return what stays in the databases of a pipeline's stages when it is deleted."""
+    """Yield the data that remains in the stages' databases when a pipeline is deleted."""
     try:
         stages = parsed_pipeline(record.manifest).stages if has_run(state, record) else ()
-    except DocumentRefused:  # written by a later release; it can still be deleted
+    except DocumentRefused:  # A document from a later release can still be deleted.
         return
     matcher = Matcher(state)
     for stage in stages:

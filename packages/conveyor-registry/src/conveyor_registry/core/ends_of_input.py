@@ -1,18 +1,18 @@
-"""The end of input: what stages still have to give out when all their sources have ended.
+"""The end of input: flush stateful stages after all their sources have finished.
 
-A transform with windows learns how far its pipeline is with each record, so nothing closes the last
-ones. Such a service says that it wants to hear of the end (`bounded`, of a transform). Each of its
-instances then has a partition of its own, as if it were a source: with an owner, a term and a
-position. It is recorded when the stage gets the instance, so that a pipeline whose services have
-all died still knows that something is to come. It is given to the instance when every source that
-leads to the stage is finished, and every such stage before it; the sidecar asks the service, and
-commits the end when all that came of it has ended.
+A windowed transform learns the watermark from incoming records, so nothing would close its last
+windows. Such a service declares `bounded` to be notified of the end of input. Each of its instances
+then gets an *end partition*, which has an owner, a term and a position like a source partition. It
+is recorded as soon as the instance is assigned, so the pipeline knows that output is pending even
+if all its services crash. It is granted to the instance once all upstream sources and end
+partitions have finished. The sidecar then calls the service, and commits the end when all resulting
+records are acknowledged.
 
-One whose instance is there no more goes to another one, because answers that were on their way are
-known by its name. An instance that leaves ends what it has begun of it first. Where a source is
-read on after all, the end is still to come: one that was over is another one then, and one that was
-begun goes on where it was, or what the service has answered would be lost. Where records are read
-once more, that comes of them again, and each end is another one.
+If an instance disappears, its end partition moves to another one, because responses in flight are
+identified by the partition's name. A departing instance first completes what it has started. If a
+source turns out to have more input, the end is pending again: a finished end partition is reset,
+and a started one resumes where it was, or the service's responses would be lost. If records are
+reread after a seek, their output is produced again, and every end partition is reset.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ from conveyor_registry.model.service_kind import ServiceKind
 
 
 class EndsOfInput:
-    """What is recorded of the ends of one pipeline's stages, read once for one plan.
+    """The end partitions of one pipeline, read once per plan.
 
     Args:
-        state: The agreed state.
-        pipeline_id: Of the pipeline.
-        pipeline: Its document.
-        placement: Who runs each stage.
-        completed: The source stages that are finished.
-        leaving: By stage: instances that still end what they have begun.
+        state: The replicated state.
+        pipeline_id: The pipeline's ID.
+        pipeline: The pipeline's document.
+        placement: The instances of each stage.
+        completed: The source stages that have finished.
+        leaving: The instances that are still draining, by stage.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class EndsOfInput:
         self._sources = {one.id for one in pipeline.stages if one.kind is ServiceKind.SOURCE}
         self._askable: dict[str, Chosen] = {}
         self._rows: dict[str, dict[str, PartitionOwner]] = {}
-        """By stage and name, of those that have ends."""
+        """The end partitions, by stage and name."""
         self._finished: set[tuple[str, str]] = set()
         for stage in pipeline.stages:
             if stage.kind is ServiceKind.TRANSFORM:
@@ -74,7 +74,7 @@ class EndsOfInput:
         recorded = self._state.partitions_of(self._pipeline_id, stage)
         rows = {row.partition: row for row in recorded if row.partition.isdecimal()}
         if not askable and (chosen or not rows):
-            return  # its service has nothing to say, or not any more
+            return  # The service does not need the end of input, or no longer does.
         self._askable[stage], self._rows[stage] = askable, rows
         for name in rows:
             position = self._state.positions.get((self._pipeline_id, stage, name))
@@ -83,11 +83,11 @@ class EndsOfInput:
 
     @property
     def are_over(self) -> bool:
-        """Whether no stage has anything to give out any more."""
+        """Whether every stage has finished emitting its final output."""
         return all(map(self._is_over, self._rows))
 
     def commands(self) -> Iterator[SingleCommand]:
-        """What records ends that are to come, and gives out those whose time has come."""
+        """Yield the commands that record pending ends and grant those that are due."""
         for stage, rows in self._rows.items():
             names = sorted(self._names(stage))
             if self._is_due(stage):
@@ -111,7 +111,7 @@ class EndsOfInput:
         return all((stage, name) in self._finished for name in self._names(stage))
 
     def _is_due(self, stage: str) -> bool:
-        """Whether nothing more comes to a stage."""
+        """Return whether everything upstream of a stage has finished."""
         return all(
             one in self._completed if one in self._sources else self._is_over(one)
             for one in self._graph.ancestors([stage]) - {stage}
@@ -119,7 +119,7 @@ class EndsOfInput:
         )
 
     def _given(self, stage: str, name: str) -> PartitionSlot | None:
-        """Return who shall have an end; None: it is with them, or there is nobody."""
+        """Return an end partition's new owner, or None if it is unchanged or there is none."""
         askable, row = self._askable[stage], self._rows[stage].get(name)
         if not askable:
             return None
@@ -140,10 +140,10 @@ class EndsOfInput:
 def ends_taken_back(
     state: RouterState, pipeline_id: str, pipeline: Pipeline, source: str
 ) -> Iterator[SingleCommand]:
-    """Return what has to be recorded in one step with a source's being read once more.
+    """Yield the commands that must be committed together with a source's seek.
 
-    The ends behind it that were given out are nobody's, and come again as others. Until then those
-    stages are told that nothing more comes, and take it for late.
+    The downstream end partitions that were granted become unowned and are reset. Otherwise those
+    stages would believe that their input has ended, and treat the reread records as late.
     """
     for stage in sorted(Graph.of(pipeline).descendants([source]) - {source}):
         begun = [

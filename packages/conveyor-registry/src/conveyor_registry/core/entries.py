@@ -1,9 +1,8 @@
-"""Decisions as entries of the log: one for each pipeline, as long as it fits.
+"""Pack a pipeline's commands into log entries, using one entry if they fit.
 
-A log entry has a bound in bytes and in commands, a command one in what it lists. What exceeds them
-(a source with ten thousand partitions, a stage on thousands of sidecars) becomes several commands
-and entries, in order: each is atomic, and after each the pipeline is in a state from which it can
-be planned on.
+A log entry is limited in bytes and in commands, and a command in the length of its lists. A larger
+plan, such as a source with ten thousand partitions, is split into several commands and entries in
+order. Each entry is atomic and leaves the pipeline in a state from which planning can continue.
 """
 
 from __future__ import annotations
@@ -18,24 +17,24 @@ from conveyor_raft.router.commands import SingleCommand
 from conveyor_raft.router.parts import BATCH_MAX
 
 ENTRY_BYTES_MAX = 128 * 1024
-"""About a thousand partitions: whoever applies an entry does nothing else meanwhile."""
+"""About a thousand partitions. Applying an entry blocks all other work on the node."""
 _ITEM_BYTES = 96
-"""Keys and punctuation of one thing in a list, in the log's JSON."""
+"""The estimated JSON overhead of one list item."""
 _COMMAND_BYTES = 512
-"""The same of a command, with its ids."""
+"""The estimated JSON overhead of one command, including its IDs."""
 
 T = TypeVar("T")
 Listed = TypeVar("Listed", PartitionSlot, StageSlot, str)
 
 
 def lists(items: Sequence[Listed]) -> list[tuple[Listed, ...]]:
-    """Cut what a command shall list into as many pieces as commands are needed; none if empty."""
+    """Split a list into chunks that each fit in one command. An empty list gives none."""
     sizes = [_ITEM_BYTES + len(text.encode()) for text in _texts(items)]
     return [tuple(piece) for piece in _cut(items, sizes)]
 
 
 def entries(commands: Sequence[SingleCommand]) -> list[RouterCommand]:
-    """Return the commands as few entries: usually one, alone or as a batch; none without any."""
+    """Pack commands into as few entries as possible, usually one command or batch."""
     return [
         piece[0] if len(piece) == 1 else RouterCommand.Batch(commands=tuple(piece))
         for piece in _cut(commands, map(_command_bytes, commands))
@@ -43,7 +42,7 @@ def entries(commands: Sequence[SingleCommand]) -> list[RouterCommand]:
 
 
 def _cut(items: Sequence[T], sizes: Iterable[int]) -> Iterator[Sequence[T]]:
-    """Cut things of these sizes in bytes into as few pieces as the bounds allow."""
+    """Split items with the given byte sizes into as few chunks as the limits allow."""
     ends = list(accumulate(sizes, initial=0))
     start = 0
     while start < len(items):
@@ -60,7 +59,7 @@ def _command_bytes(command: SingleCommand) -> int:
 
 
 def _texts(items: Sequence[PartitionSlot | PartitionSeek | StageSlot | str]) -> list[str]:
-    """What is long or short in each thing of a list; all of them are of one kind."""
+    """Return the variable-length text of each item. All items have the same type."""
     if items and isinstance(items[0], PartitionSlot | PartitionSeek):
         return [item.partition for item in cast(Sequence[PartitionSlot | PartitionSeek], items)]
     return [

@@ -1,7 +1,7 @@
-"""Changes of a consumer group, each as one atomic command with the new assignment in it.
+"""Build consumer group changes as atomic commands that include the new assignment.
 
-The generation that the assignment is for is the one that the change will make; if somebody else
-changes the group first, the whole command is refused and computed again.
+The assignment names the generation that the change will create. If the group changes first, the
+whole command is rejected and must be computed again.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def joining(
     topics: Sequence[str],
     partition_names: Sequence[str],
 ) -> RouterCommand | None:
-    """The command by which a member joins; None: it is in already, with the same wishes."""
+    """Return the command that adds a member, or None if it has already joined like this."""
     old = group or GroupRecord(group_id=group_id, generation=0)
     fresh = [name for name in dict.fromkeys(partition_names) if name not in old.partition_names]
     member = old.member(member_id)
@@ -46,7 +46,7 @@ def joining(
 
 
 def leaving(group: GroupRecord, member_ids: Sequence[str]) -> RouterCommand:
-    """The command by which members leave; all of them must be in the group."""
+    """Return the command that removes members, all of which must be in the group."""
     leaves: list[SingleCommand] = [
         RouterCommand.LeaveGroup(group_id=group.group_id, member_id=one) for one in member_ids
     ]
@@ -57,10 +57,10 @@ def leaving(group: GroupRecord, member_ids: Sequence[str]) -> RouterCommand:
 def partition_names_of(
     declared: Iterable[str], topics: Sequence[str], settled: Collection[str] = ()
 ) -> list[str]:
-    """The partitions of topics: those of the declared ones that are theirs, else one per topic.
+    """Return the declared partitions of each topic, or one partition if it has none.
 
-    A declared partition belongs to a topic whose name it bears, alone or before a slash. Settled
-    topics are read by somebody already, so the group has the partitions that it shall have.
+    A partition belongs to a topic if it is named `TOPIC` or `TOPIC/…`. A `settled` topic already
+    has subscribers, so its partitions are known and no default partition is added.
     """
     known = list(dict.fromkeys(declared))
     found: list[str] = []

@@ -1,17 +1,17 @@
-"""Source partitions and stage instances that change hands.
+"""Graceful handover of source partitions and stage instances.
 
-The promise: a partition leaves an owner that lives in three steps. It is revoked: the owner reads
-on no more, and ends what it has read. It is released: all of that has ended and its position is
-committed. It is granted to somebody else, under the next term. So nobody reads a record again that
-is still under way elsewhere, and only this partition stops meanwhile.
+A partition leaves a live owner in three steps. It is *revoked*: the owner stops reading and drains
+what it has read. It is *released*: all those records are acknowledged and the position is
+committed. It is *granted* to a new owner under the next term. No record is therefore reread while
+it is still in flight elsewhere, and only this partition pauses.
 
-An instance of another stage leaves a sidecar that drains in the same way, and so does one that its
-stage has too many since the document wants fewer. What takes its place begins at once, under an
-index of its own; the old one begins nothing more and ends what it has begun. When that is over it
-is taken away, and its producers send elsewhere what still waited there.
+An instance of another stage is removed in the same way when its sidecar drains or the stage's
+parallelism is reduced. Its replacement starts immediately under a new index, while the old instance
+accepts no new work and drains. It is then removed, and its upstream stages reroute whatever was
+still queued for it.
 
-The wait has a bound: what was not released in time moves all the same, and the next term refuses
-what the last owner of a partition still commits. Whoever has died is not waited for.
+The wait is bounded. A partition that is not released in time moves anyway, and the new term rejects
+late commits of the old owner. A failed owner is not waited for.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ from conveyor_registry.model import Pipeline
 from conveyor_registry.model.service_kind import ServiceKind
 
 StageIndex = tuple[str, int]
-"""An instance within its pipeline: stage and index."""
+"""Identifies an instance within its pipeline by stage and index."""
 
 
 class Registered(Protocol):
-    """Who is there."""
+    """The registered services and sidecars."""
 
     @property
     def services(self) -> Mapping[str, ServiceRecord]:
@@ -51,15 +51,15 @@ class Registered(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class HandOver:
-    """Tells which partitions have to be waited for.
+    """Determines which partitions and instances must be waited for.
 
     Attributes:
-        registered: The agreed state.
-        released: Revoked partitions of which their owners have nothing left, as (pipeline, stage,
-            partition).
-        overdue_ms: What was revoked then, or before, is not waited for any longer.
-        worked_off: Instances that leave and have ended what they had begun, or had the time to, as
-            (pipeline, stage, index).
+        registered: The replicated state.
+        released: The revoked partitions that their owners have drained, as `(pipeline, stage,
+            partition)`.
+        overdue_ms: A partition revoked at or before this time is no longer waited for.
+        worked_off: The departing instances that have drained or timed out, as `(pipeline, stage,
+            index)`.
     """
 
     registered: Registered
@@ -68,7 +68,7 @@ class HandOver:
     worked_off: Collection[tuple[str, str, int]] = frozenset()
 
     def holds(self, row: PartitionOwner) -> bool:
-        """Whether the owner of a partition has to give it back before somebody else may have it."""
+        """Return whether the owner must release a partition before it can be reassigned."""
         if not row.owned or not self._lives(row):
             return False
         if row.revoked_ms is None:
@@ -77,9 +77,9 @@ class HandOver:
         return not released and row.revoked_ms > self.overdue_ms
 
     def works_off(self, row: InstanceAssignment, surplus: Collection[StageIndex]) -> bool:
-        """Whether an instance that leaves still has to end what it has begun.
+        """Return whether a departing instance is still draining.
 
-        It leaves with its sidecar, or because its stage has a `surplus`.
+        An instance departs if its sidecar is draining or it is in `surplus`.
         """
         if not self._lives(row):
             return False
@@ -89,7 +89,7 @@ class HandOver:
         return (row.pipeline_id, row.stage, row.index) not in self.worked_off
 
     def _lives(self, row: PartitionOwner | InstanceAssignment) -> bool:
-        """Whether the process that has the records is there, and the service beside it."""
+        """Return whether the same sidecar process is healthy and its service is registered."""
         sidecar = self.registered.sidecars.get(row.sidecar_id)
         return (
             sidecar is not None
@@ -104,10 +104,10 @@ def surplus_of(
     rows: Iterable[InstanceAssignment],
     sidecars: Mapping[str, SidecarRecord],
 ) -> frozenset[StageIndex]:
-    """The instances that stages have beyond their parallelism: those with the highest indexes.
+    """Return the instances that exceed their stage's parallelism, highest indexes first.
 
-    Instances on sidecars that drain leave anyway and do not count. Sources have no surplus: they
-    give their partitions back one by one.
+    Instances on draining sidecars are leaving anyway and are not counted. Sources have no surplus,
+    because they release their partitions individually.
     """
     wanted = {
         stage.id: stage.parallelism

@@ -1,22 +1,22 @@
-"""Leases: from who was last heard of when, to what the leader should record.
+"""Lease rules: turn the time since the last heartbeat into decisions.
 
-The rules, which hold for services, sidecars and members of groups alike (a member only leaves):
+For services and sidecars (a group member is simply evicted after one lease):
 
-* silent for one lease: unhealthy;
-* silent for two leases more: removed;
-* heard of again after its lease expired: healthy (see `reported_health`).
+- After one lease period without a heartbeat, it is unhealthy.
+- After two more periods, it is removed.
+- A heartbeat after the lease has expired makes it healthy again (see `reported_health`).
 
-A new leader has heard of nobody, so it begins as if everybody had just spoken: a full lease for
-all. Who was recorded as unhealthy has used its one lease, and has the two others left.
+A new leader has seen no heartbeats, so it grants every lease in full. A record that is already
+unhealthy has used its first period and has two left.
 
-The guard: if within one lease more than 30 per cent of the sidecars, and at least five, fall
-silent, then it is more likely that the routers are the ones who cannot hear (Eureka's self
-preservation, Envoy's panic threshold). Nothing is recorded about them until a quorum has confirmed
-that this leader still leads and a further lease has passed, or an operator lets go.
+The mass expiry guard: if more than 30% of the sidecars, and at least five, fall silent within one
+lease period, the routers are more likely to be the ones cut off (compare Eureka's self-preservation
+and Envoy's panic threshold). No expiry is recorded for them until a quorum has confirmed the leader
+and another lease period has passed, or an operator releases the guard.
 
-Heartbeats are spread over their interval, so the leases of sidecars that fall silent in one moment
-end one after the other. When the first ends, the others are overdue, and count already: heartbeats
-come at least twice in a lease, so who is silent for half of one has missed the last.
+Heartbeats are spread over their interval, so the leases of sidecars that fail together expire one
+after another. When the first expires, the others are overdue and already count towards the guard.
+There are at least two heartbeats per lease, so half a lease of silence means that one was missed.
 """
 
 from __future__ import annotations
@@ -28,31 +28,31 @@ LEASES_UNTIL_REMOVED = 3
 GUARD_SHARE = 0.3
 GUARD_COUNT_MIN = 5
 OVERDUE_SHARE = 0.5
-"""Of a lease."""
+"""The fraction of a lease after which a heartbeat is overdue."""
 SILENCE_PREFIX = "not heard of for "
 """Identifies an expired lease in stored health reasons, so it must not change."""
 
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """One lease at one moment."""
+    """The state of one lease at a point in time."""
 
     id: str
     lease_ms: int
     silent_ms: int
     spoke: bool
-    """Whether it was heard of since this leader leads."""
+    """Whether the current leader has received a heartbeat."""
     unhealthy: bool
-    """Whether it is recorded as unhealthy."""
+    """Whether the replicated record is unhealthy."""
 
 
 @dataclass(frozen=True, slots=True)
 class LeaseDecision:
-    """What should be recorded about one lease."""
+    """The change to record for one lease."""
 
     id: str
     step: str
-    """``unhealthy``, ``healthy`` or ``removed``."""
+    """`unhealthy`, `healthy` or `removed`."""
     reason: str
 
 
@@ -62,7 +62,7 @@ REMOVED = "removed"
 
 
 def judge(lease: Lease) -> LeaseDecision | None:
-    """What one lease's silence means; None: nothing new."""
+    """Return the change that a lease's state calls for, or None."""
     if lease.silent_ms >= LEASES_UNTIL_REMOVED * lease.lease_ms:
         return LeaseDecision(lease.id, REMOVED, silence(lease))
     if lease.silent_ms >= lease.lease_ms:
@@ -73,7 +73,7 @@ def judge(lease: Lease) -> LeaseDecision | None:
 
 
 def silence(lease: Lease) -> str:
-    """The reason in words."""
+    """Return the reason that is recorded for an expired lease."""
     return (
         f"{SILENCE_PREFIX}{lease.silent_ms / 1_000:.1f} s,"
         f" its lease is {lease.lease_ms / 1_000:.1f} s"
@@ -81,15 +81,15 @@ def silence(lease: Lease) -> str:
 
 
 def suspects(leases: Collection[Lease]) -> list[Lease]:
-    """Whose lease has ended within the last lease."""
+    """Return the leases that expired within the last lease period."""
     return [one for one in leases if one.lease_ms <= one.silent_ms < 2 * one.lease_ms]
 
 
 def overdue(leases: Collection[Lease]) -> list[Lease]:
-    """Whose lease has not ended, and who should have been heard of since."""
+    """Return the unexpired leases that have missed a heartbeat."""
     return [one for one in leases if OVERDUE_SHARE * one.lease_ms < one.silent_ms < one.lease_ms]
 
 
 def is_mass_expiry(silent: int, total: int) -> bool:
-    """Whether so many fell silent together that the routers should doubt themselves."""
+    """Return whether so many sidecars fell silent that the routers may be at fault."""
     return silent >= GUARD_COUNT_MIN and silent > GUARD_SHARE * total

@@ -1,7 +1,7 @@
-"""How many stage instances each sidecar has while plans are made: recorded ones, and what the plans
-of this round change.
+"""Track the number of stage instances per sidecar during a planning round.
 
-Pipelines are planned in the order of their ids, and each sees what the ones before it will do.
+The count is the replicated number plus the changes planned so far. Pipelines are planned in ID
+order, and each sees the effect of the earlier ones.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ from typing import Protocol
 
 
 class Recorded(Protocol):
-    """What is recorded of sidecars."""
+    """The replicated assignments of sidecars."""
 
     def count_on(self, sidecar_id: str) -> int:
-        """How many stage instances a sidecar runs."""
+        """Return the number of stage instances that a sidecar runs."""
         ...
 
 
 class Load:
-    """Instances per sidecar, for one round of plans."""
+    """The number of instances per sidecar during one planning round."""
 
     def __init__(self, recorded: Recorded) -> None:
         self._recorded = recorded
@@ -28,28 +28,28 @@ class Load:
         self._present: Counter[str] = Counter()
 
     def get(self, sidecar_id: str, default: int = 0, /) -> int:
-        """Return how many instances a sidecar will have by now."""
+        """Return a sidecar's instance count, including the changes planned so far."""
         planned = self._earlier[sidecar_id] + self._present[sidecar_id]
         return self._recorded.count_on(sidecar_id) + planned
 
     def leave(self, sidecar_ids: Iterable[str]) -> None:
-        """The pipeline that is planned has these instances no more."""
+        """Subtract instances that the current pipeline removes."""
         for sidecar_id in sidecar_ids:
             self._present[sidecar_id] -= 1
 
     def come(self, sidecar_ids: Iterable[str]) -> None:
-        """The pipeline that is planned gets these instances."""
+        """Add instances that the current pipeline gains."""
         for sidecar_id in sidecar_ids:
             self._present[sidecar_id] += 1
 
     def end(self) -> Mapping[str, int]:
-        """Go on to the next pipeline; return what this one changes, by sidecar."""
+        """Finish the current pipeline, and return its net change per sidecar."""
         shift = {sidecar_id: count for sidecar_id, count in self._present.items() if count}
         self._present.clear()
         self.add(shift)
         return shift
 
     def add(self, shift: Mapping[str, int]) -> None:
-        """Count what a pipeline changes that was planned in an earlier round."""
+        """Add the net change of a pipeline that was planned in an earlier round."""
         for sidecar_id, count in shift.items():
             self._earlier[sidecar_id] += count

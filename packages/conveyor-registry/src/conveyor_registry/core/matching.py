@@ -1,12 +1,12 @@
-"""Which registered services can run a stage.
+"""Match stages to the registered services that can run them.
 
-A stage names a service. Without a document (or with one that does not say how to match), that is
-the name which the service gives in Describe, in the pipeline's namespace. A document may recognise
-a foreign process by port, by a gRPC service that reflection lists, or by labels; and it may name a
-static endpoint, which any living sidecar of the namespace can call.
+By default, a stage matches the services in the pipeline's namespace that report its service name in
+`Describe`. A service document can instead identify a third-party process by port, by a gRPC service
+that reflection lists, or by labels. It can also name a static endpoint, which any live sidecar of
+the namespace can call.
 
-What a described service says of itself outweighs the document's ``declares``; an undescribed one is
-what the document declares it to be.
+A service's own description takes precedence over the document's `declares`, which applies only to
+services that do not describe themselves.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ from conveyor_registry.model import (
 )
 
 PARSED_MAX = 16_384
-"""Documents that are kept parsed."""
+"""The size of the caches of parsed documents."""
 COMPARED_MAX = 64
-"""Names of a kind in a namespace among which one like another is taken for a mistake."""
+"""Similar names are suggested only if a namespace has at most this many of the kind."""
 
 
 class Facts(Protocol):
-    """What matching reads of the agreed state."""
+    """The parts of the replicated state that matching reads."""
 
     @property
     def services(self) -> Mapping[str, ServiceRecord]:
@@ -64,13 +64,13 @@ class Facts(Protocol):
 
 @lru_cache(maxsize=PARSED_MAX)
 def parsed_pipeline(manifest: bytes) -> Pipeline:
-    """The pipeline in canonical bytes; raises `DocumentRefused`."""
+    """Parse a pipeline from canonical bytes, with caching. Raises `DocumentRefused`."""
     return Pipeline.parse(manifest)
 
 
 @lru_cache(maxsize=PARSED_MAX)
 def parsed_document(document: bytes) -> ServiceDocument:
-    """The service document in canonical bytes; raises `DocumentRefused`."""
+    """Parse a service document from canonical bytes, with caching. Raises `DocumentRefused`."""
     return ServiceDocument.parse(document)
 
 
@@ -80,7 +80,7 @@ def applied_document(
     kind: ServiceKind,
     name: str,
 ) -> ServiceDocument | None:
-    """The document that a stage refers to; None also for one that this release cannot read."""
+    """Return a stage's service document, or None if it is absent or unreadable."""
     record = manifests.get((kind, namespace, name))
     if record is None:
         return None
@@ -100,39 +100,40 @@ RANKS = {
     ServiceHealth.DEGRADED: 2,
     ServiceHealth.UNHEALTHY: 3,
 }
-"""Of services, by their health."""
+"""The placement preference of each health status. Lower is better."""
 
 ServiceKey = tuple[str, str]
-"""A sidecar and a service beside it; the service is empty for a static endpoint."""
+"""A sidecar ID and service ID. The service ID is empty for a static endpoint."""
 
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A service beside a sidecar that could run an instance of the stage."""
+    """A service, with its sidecar, that could run an instance of a stage."""
 
     sidecar_id: str
     service_id: str
-    """Empty: the document's static endpoint."""
+    """Empty for the static endpoint of a service document."""
     endpoint: str
     service: ServiceRecord
-    """With what the document declares where the service says nothing."""
+    """The service record, with the document's `declares` if it does not describe itself."""
     usable: bool
-    """Whether it should be given anything: alive, not draining, not unhealthy."""
+    """Whether it can be assigned work: it is healthy enough and not draining."""
     obstacle: str = ""
-    """Why it is not usable."""
+    """Why the candidate is not usable."""
     rank: int = 0
-    """How well the service is: lower ones are taken first."""
+    """The placement preference by health. Lower ranks are chosen first."""
 
     @property
     def key(self) -> ServiceKey:
-        """What stays the same while it is the same instance."""
+        """The stable identity of the candidate."""
         return (self.sidecar_id, self.service_id)
 
     @property
     def partitions(self) -> tuple[str, ...]:
-        """The partitions that a source offers: one, named "0", if it does not say.
+        """The partitions that a source offers. The default is one partition named "0".
 
-        A pushed source has none to give out: each instance takes what its own sidecar is handed.
+        A push source has none to assign, because each instance takes the records pushed to its own
+        sidecar.
         """
         if self.service.push or self.service.no_partitions:
             return ()
@@ -140,7 +141,7 @@ class Candidate:
 
 
 def effective(record: ServiceRecord, document: ServiceDocument | None) -> ServiceRecord:
-    """What the service is taken to be: its own word, else the document's."""
+    """Return a service record, applying the document's `declares` if it is undescribed."""
     declares = None if document is None else document.spec.declares
     if record.described or declares is None:
         return record
@@ -156,14 +157,14 @@ def effective(record: ServiceRecord, document: ServiceDocument | None) -> Servic
 
 
 class Matcher:
-    """Answers for one state, with the services sorted once.
+    """An index of the registered services, for matching them to stages.
 
-    Documents and sidecars are read from the state at each question. Who goes on asking while
-    services change says which did (`renew`).
+    Documents and sidecars are read from the state at each query. Services are indexed once, so a
+    long-lived matcher must be told of changes with `renew`.
     """
 
     def __init__(self, facts: Facts, *, apart: bool = False) -> None:
-        """Sort the services. Kept `apart`, no namespace is told what there is in another one."""
+        """Index the services. With `apart`, results reveal nothing about other namespaces."""
         self._facts = facts
         self._apart = apart
         self._known: dict[str, ServiceRecord] = {}
@@ -175,10 +176,10 @@ class Matcher:
         self.renew(sorted(facts.services))
 
     def renew(self, service_ids: Iterable[str]) -> set[_Name]:
-        """These services were registered, changed or removed.
+        """Update the index for services that were registered, changed or removed.
 
         Returns:
-            Names that nothing had before, or has any more, as (namespace, kind, name).
+            The names that have appeared or disappeared, as `(namespace, kind, name)`.
         """
         changed: set[_Name] = set()
         for service_id in service_ids:
@@ -218,15 +219,15 @@ class Matcher:
         return {key}
 
     def known(self, service_id: str) -> ServiceRecord | None:
-        """The service beside a sidecar, as it was when the matcher was last told of it."""
+        """Return a sidecar's service as it was last indexed, or None."""
         return self._known.get(service_id)
 
     def document(self, namespace: str, kind: ServiceKind, name: str) -> ServiceDocument | None:
-        """The document that a stage refers to, if one was applied."""
+        """Return the service document that a stage refers to, or None."""
         return applied_document(self._facts.manifests, namespace, kind, name)
 
     def candidates(self, namespace: str, stage: Stage) -> list[Candidate]:
-        """Who could run the stage, sorted by service id."""
+        """Return the candidates that could run a stage, sorted by service ID."""
         document = self.document(namespace, stage.kind, stage.service)
         if document is not None and document.spec.endpoint is not None:
             return self._static(namespace, stage, document, document.spec.endpoint)
@@ -281,33 +282,29 @@ class Matcher:
         return found
 
     def is_static(self, namespace: str, stage: Stage) -> bool:
-        """Whether the stage's document names a static endpoint."""
+        """Return whether the stage's service document has a static endpoint."""
         document = self.document(namespace, stage.kind, stage.service)
         return document is not None and document.spec.endpoint is not None
 
     def is_pushed(self, service_id: str) -> bool:
-        """Whether applications hand over what the service would read."""
+        """Return whether a service is a push source."""
         service = self._facts.services.get(service_id)
         return service is not None and service.push
 
     def names(self, namespace: str, kind: str) -> list[str]:
-        """The names that services of a kind go by, as registered."""
+        """Return the registered names of the services of a kind, sorted."""
         return sorted(self._names.get((namespace, kind), ()))
 
     def compares(self, namespace: str, kind: str, more: int = 0) -> bool:
-        """Whether there are so few names of a kind that one like another says something; also with
-        so many `more`.
-        """
+        """Return whether a kind has few enough names for suggestions, even with `more`."""
         return len(self._names.get((namespace, kind), ())) + more <= COMPARED_MAX
 
     def is_offered(self, namespace: str, kind: str, name: str) -> bool:
-        """Whether a service of this kind and name is registered in a namespace."""
+        """Return whether a service of this kind and name is registered in a namespace."""
         return (namespace, kind, name) in self._by_name
 
     def nearest(self, namespace: str, kind: str, name: str) -> str | None:
-        """The registered name that is most like another one; None: none is near, or there are too
-        many to tell.
-        """
+        """Return the most similar registered name, or None if none is close or too many exist."""
         key = (namespace, kind, name)
         if key not in self._nearest:
             names = self._names.get((namespace, kind), set())
@@ -316,7 +313,7 @@ class Matcher:
         return self._nearest[key]
 
     def namespaces(self, kind: ServiceKind, name: str) -> list[str]:
-        """Where services of this kind and name are registered, if that may be told."""
+        """Return the namespaces that have this service, or an empty list with `apart`."""
         if self._apart:
             return []
         return sorted(self._namespaces.get((kind, name), ()))
@@ -334,7 +331,7 @@ class Matcher:
     def offers(
         self, pipeline: Pipeline, extra: Iterable[ServiceDocument] = ()
     ) -> list[ServiceTraits]:
-        """What the pipeline's stages can count on, under the names that the stages use."""
+        """Return the traits of a pipeline's services, under the names that its stages use."""
         fresh = {document.key: document for document in extra}
         found = []
         for stage in pipeline.stages:
@@ -367,7 +364,7 @@ def _service_id(record: ServiceRecord) -> str:
 
 
 def choice_of(document: ServiceDocument) -> Match | None:
-    """How a document recognises its services, if not by their name."""
+    """Return a document's `match` criteria, or None if it matches by name."""
     match = document.spec.match
     return match if match is not None and _says_anything(match) else None
 
@@ -377,7 +374,7 @@ def _says_anything(match: Match) -> bool:
 
 
 def fits(record: ServiceRecord, match: Match) -> bool:
-    """Whether a document recognises a service in this way."""
+    """Return whether a service satisfies the criteria."""
     if match.port is not None and record.endpoint.rpartition(":")[2] != str(match.port):
         return False
     if match.grpc_service is not None and match.grpc_service not in record.grpc_services:

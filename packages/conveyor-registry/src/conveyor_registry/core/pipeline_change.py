@@ -29,19 +29,19 @@ from conveyor_registry.model.problem import Path
 
 
 class PipelineChange:
-    """One new document for a recorded pipeline.
+    """The effects of applying a new document to an existing pipeline.
 
     Args:
-        state: The agreed state.
-        matcher: Of that state.
-        record: The pipeline as it is.
+        state: The replicated state.
+        matcher: The matcher for that state.
+        record: The current pipeline record.
         after: The new document.
         restored: If the document comes from a checkpoint, the current ID of each stage by its ID
             there. The caller then replaces all state and positions, so nothing counts as lost.
-        dead_letters: How many dead letters the pipeline has.
+        dead_letters: The number of dead letters that the pipeline has.
 
     Attributes:
-        before: The recorded document.
+        before: The current document.
         renames: The previous ID of each renamed stage, by its new ID.
     """
 
@@ -89,7 +89,7 @@ class PipelineChange:
         return found
 
     def problems(self) -> Iterator[Problem]:
-        """Return what is wrong with the renames, whatever the user confirms."""
+        """Yield the problems with renames, which no confirmation can override."""
         for index, stage in enumerate(self._after.stages):
             path: Path = ("spec", "stages", index, "renamedFrom")
             if stage.id in self.renames:
@@ -108,14 +108,14 @@ class PipelineChange:
                 )
 
     def path_of(self, effect: DataEffect) -> Path:
-        """Return where in the new document the cause of an effect is."""
+        """Return the path in the new document that causes an effect."""
         old = self.before.stage(effect.stage)
         same = [self._after.stage(new) for new, one in self._continued.items() if one == old.id]
         stage = same[0] if same else self._successor(old)
         return ("spec",) if stage is None else ("spec", "stages", self._after.stages.index(stage))
 
     def commands(self) -> list[SingleCommand]:
-        """Return what to record before the document, once all effects are confirmed."""
+        """Return the commands to commit before the document, once all effects are confirmed."""
         lost = {one.stage for one in self.effects if one.remedy}
         resets = lost & {stage.id for stage in self._removed}
         return list(storage_commands(self._state, self._record, self.renames, resets))
@@ -178,7 +178,7 @@ class PipelineChange:
         """Report in-flight records that deduplicating stages would not recognize any more."""
         delivery = self._after.delivery
         if delivery is Delivery.EXACTLY_ONCE or is_drained(self._state, self._record, self.before):
-            return  # with exactly-once, `changed_ways` requires a drained pipeline
+            return  # With exactly-once, `changed_ways` requires a drained pipeline.
         is_promised = delivery is Delivery.EFFECTIVELY_ONCE
         reached = Graph.of(self._after).descendants([successor.id])
         affected = [
@@ -204,7 +204,7 @@ class PipelineChange:
         if old.service == new.service or not keeps_state(self._matcher, self._record, old):
             return
         if old.id == new.id and self._after.delivery is Delivery.EXACTLY_ONCE:
-            return  # it waits for its database, and its status says so
+            return  # The stage waits for its database, and its status says so.
         said = self._databases(new)
         had = {database_used(self._record, old.id), *map(name_of, self._databases(old))} - {""}
         if not had or said == {""} or new.abandon_database in had:

@@ -1,7 +1,7 @@
-"""What should be recorded of one pipeline, as commands.
+"""Plan the commands for one pipeline.
 
-The promises are told in `conveyor_registry.planner`; here is how one pipeline keeps them: its
-stages are placed, its source partitions given out, and where it stands is told with its reason.
+`conveyor_registry.planner` states the invariants. This module implements them for one pipeline: it
+places the stages, assigns the source partitions, and records the phase with its reason.
 """
 
 from __future__ import annotations
@@ -44,23 +44,23 @@ from conveyor_registry.model.validate import check_meaning, check_promises
 
 REASON_MAX = 1_024
 NOT_DRAINED = "it was not drained after"
-"""Begins, in a pipeline's reason, what is said of one that was stopped with records under way."""
+"""Marks the reason of a pipeline that was stopped with records still in flight."""
 
 _owner = attrgetter("sidecar_id", "service_id")
 _revoked_ms = attrgetter("revoked_ms")
 
 _Placement = dict[str, dict[int, Candidate]]
-"""Who runs each stage, by index."""
+"""The instances of each stage, by index."""
 
 
 class PipelineSteps:
-    """The commands of one pipeline, in the making.
+    """Builds the commands for one pipeline.
 
     Attributes:
-        pipeline: Its document; None where it was not needed or cannot be read.
-        lacks: The stage that the pipeline waits for, if it does.
-        meant: The registered name that is taken for the one that this stage should have.
-        surplus: Instances that leave because their stage has too many.
+        pipeline: The parsed document, or None if it was not needed or is unreadable.
+        lacks: The stage that the pipeline is waiting for, if any.
+        meant: The registered service name that is suggested for that stage.
+        surplus: The instances that exceed their stage's parallelism.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class PipelineSteps:
         for row in self._instances:
             self._rows[row.stage].append(row)
         self._leaving: dict[str, dict[int, ServiceKey]] = {}
-        """By stage: instances that end what they have read, and are then taken away."""
+        """The instances that are draining before their removal, by stage."""
         self._commands: list[SingleCommand] = []
         self.pipeline: Pipeline | None = None
         self.lacks: Stage | None = None
@@ -90,7 +90,7 @@ class PipelineSteps:
         self.surplus: Sequence[InstanceAssignment] = ()
 
     def plan(self, seen: Observations, now_ms: int) -> Sequence[SingleCommand]:
-        """Return what should be recorded, in this order."""
+        """Return the commands to propose, in order."""
         record = self._record
         pause_ends_ms = _pause_ends_ms(record)
         if pause_ends_ms is not None and pause_ends_ms <= now_ms:
@@ -107,22 +107,22 @@ class PipelineSteps:
 
     @property
     def owners(self) -> set[tuple[str, str]]:
-        """Who runs its stages or reads its partitions, as (sidecar, service)."""
+        """The `(sidecar, service)` pairs that run its stages or own its partitions."""
         found = set(map(_owner, self._partitions)) | set(map(_owner, self._instances))
         return {owner for owner in found if owner[0]}
 
     def due_ms(self, drain_max_ms: int, now_ms: int) -> int | None:
-        """When the next time limit is over that it may be waiting for."""
+        """Return when the pipeline's next timeout expires, or None."""
         since = set(map(_revoked_ms, self._partitions)) - {None}
         if self._record.phase is PipelinePhase.DRAINING:
             since.add(self._record.phase_since_ms)
         ends = {one + drain_max_ms for one in since} | {_pause_ends_ms(self._record)}
         return min((one for one in ends if one is not None and one > now_ms), default=None)
 
-    # A pipeline that shall run
+    # Enabled pipelines
 
     def _run(self, seen: Observations) -> None:
-        """Place its stages, give out its partitions, record where it stands."""
+        """Place the stages, assign the partitions, and record the phase."""
         try:
             pipeline = self.pipeline = parsed_pipeline(self._record.manifest)
         except DocumentRefused as error:
@@ -151,7 +151,7 @@ class PipelineSteps:
             self._revoke_all()
             self._phase(PipelinePhase.COMPLETED, "every partition of every source is finished")
             return
-        if ready:  # until then no record comes, and any database will do
+        if ready:  # No record flows before this, so the database is not yet fixed.
             names = {stage: one.name for stage, one in databases.items()}
             names |= databases_seen(self._record, pipeline, placement)
             self._commands += recording(self._record, names)
@@ -262,10 +262,10 @@ class PipelineSteps:
         wanted = (one.sidecar_id, sidecar.boot_id, one.service_id, one.endpoint)
         return (row.sidecar_id, row.boot_id, row.service_id, row.endpoint) == wanted
 
-    # A pipeline that shall not run
+    # Disabled and deleted pipelines
 
     def _wind_down(self, seen: Observations, now_ms: int) -> None:
-        """Let it drain, stop it, and purge it if it was deleted."""
+        """Drain and stop the pipeline, and purge it if it was deleted."""
         record, why = self._record, "deleted" if self._record.deleting else "disabled"
         rows = self._instances
         if not rows:
@@ -295,7 +295,7 @@ class PipelineSteps:
             self._phase(PipelinePhase.STOPPED, why)
 
     def _revoke_all(self) -> None:
-        """Take all its stages away."""
+        """Revoke all of the pipeline's stage instances."""
         for sidecar_id in sorted({row.sidecar_id for row in self._instances}):
             self._commands.append(
                 RouterCommand.RevokePipeline(
@@ -315,13 +315,13 @@ class PipelineSteps:
 
 @lru_cache(maxsize=PARSED_MAX)
 def errors_of(manifest: bytes) -> tuple[str, ...]:
-    """What is wrong with a readable document, whatever is registered."""
+    """Return the errors of a parseable document that do not depend on cluster state."""
     problems = check_meaning(parsed_pipeline(manifest))
     return tuple(one.message for one in problems if one.severity is Severity.ERROR)
 
 
 def _pause_ends_ms(record: PipelineRecord) -> int | None:
-    """Return when a pipeline goes on by itself, by the log's time; None: it does not."""
+    """Return the log time at which a timed pause expires, or None if there is none."""
     if record.enabled or record.deleting:
         return None
     try:

@@ -1,11 +1,16 @@
-"""Which services run the instances of a stage.
+"""Choose the services that run the instances of a stage.
 
-The promise: as many instances as are wanted and can be had, one per service; an instance stays
-where it is while its service is usable; a lost one is replaced under its own index, so that what
-hangs on the index (source partitions, keys) moves as little as possible; new ones go to the sidecar
-with the fewest instances of this stage, then of all. An instance that still has to give something
-back keeps its index until it has, and what replaces it gets another one. If nobody is usable, what
-there is stays: a silent sidecar may still be at work, and taking its stages away would help nobody.
+Invariants:
+
+- A stage gets as many instances as it requests and as there are usable services, one per service.
+- An instance stays on its service while that is usable.
+- A lost instance is replaced under the same index, so that source partitions and keys move as
+  little as possible.
+- A new instance goes to the sidecar with the fewest instances of this stage, then with the fewest
+  overall.
+- An instance that is still draining keeps its index, and its replacement gets another.
+- If no service is usable, the current instances stay. A silent sidecar may still be working, and
+  revoking its stages would gain nothing.
 """
 
 from __future__ import annotations
@@ -24,10 +29,10 @@ _sidecar_and_rank = attrgetter("sidecar_id", "rank")
 
 
 class Load(Protocol):
-    """How many instances each sidecar has."""
+    """The number of instances per sidecar."""
 
     def get(self, sidecar_id: str, default: int, /) -> int:
-        """Return the instances of a sidecar, `default` for an unknown one."""
+        """Return a sidecar's instance count, or `default` if it is unknown."""
         ...
 
 
@@ -41,14 +46,14 @@ def place(
     """Choose a service for each instance.
 
     Args:
-        current: Index to the key of the candidate that runs it now.
-        candidates: Who could run it, sorted by service id.
-        wanted: How many instances; None: as many as there are usable services.
-        load: Instances per sidecar, of all stages, without this stage's.
-        held: Indexes that nobody else may have yet.
+        current: The key of the candidate that currently runs each index.
+        candidates: The candidates, sorted by service ID.
+        wanted: The number of instances, or None for one per usable service.
+        load: The instances per sidecar of all other stages.
+        held: The indexes that cannot be reused yet.
 
     Returns:
-        Index to candidate.
+        The candidate for each index.
     """
     free = [one for one in candidates if one.usable]
     if not free:
@@ -72,7 +77,7 @@ def place(
 
 
 def _indexes(current: Iterable[int], kept: Collection[int], held: Collection[int]) -> Iterator[int]:
-    """Indexes for new instances: first those of lost ones, then the lowest that are free."""
+    """Yield indexes for new instances: those of lost ones first, then the lowest free."""
     taken = {*kept, *held}
     lost = [index for index in sorted(current) if index not in taken]
     yield from lost
@@ -81,16 +86,16 @@ def _indexes(current: Iterable[int], kept: Collection[int], held: Collection[int
 
 
 def _in_turn(free: Sequence[Candidate], here: Mapping[str, int], load: Load) -> Iterator[Candidate]:
-    """Who comes next, again and again; each choice counts for the next one.
+    """Yield candidates in order of preference, as if each earlier one had been chosen.
 
     Args:
-        free: Who has no instance of the stage, sorted by service id.
-        here: Instances of the stage per sidecar.
-        load: Instances of all else per sidecar.
+        free: The candidates without an instance of the stage, sorted by service ID.
+        here: The instances of this stage per sidecar.
+        load: The instances of all other stages per sidecar.
     """
-    # A sidecar's best service has its turn among those with as few instances of the stage, its next
-    # one among those with one more. Each is looked at once: of thousands, most are in none of the
-    # processor's caches.
+    # A sidecar's best service competes at its current instance count, its second best at that count
+    # plus one, and so on. Each candidate is visited once, because with thousands of them most
+    # visits are CPU cache misses.
     if len(set(map(_rank, free))) > 1:
         free = sorted(free, key=_sidecar_and_rank)
     turns: dict[tuple[int, int, int], list[Candidate]] = defaultdict(list)
@@ -100,7 +105,7 @@ def _in_turn(free: Sequence[Candidate], here: Mapping[str, int], load: Load) -> 
         if sidecar_id == last:
             before += 1
         elif sidecar_id < last:
-            # Services are mostly named after their sidecars, but these are not.
+            # Service IDs usually sort by sidecar, but these do not.
             return _in_turn(sorted(free, key=_sidecar_and_rank), here, load)
         else:
             last, before, others = sidecar_id, here.get(sidecar_id, 0), load.get(sidecar_id, 0)

@@ -1,10 +1,11 @@
-"""What each namespace has, and what its quota leaves.
+"""Namespace resource usage and quota enforcement.
 
-What for: one namespace can fill the routers' memory, or the log, for everybody. An operator of the
-cluster sets a bound by a document of kind Namespace; whoever decides what is recorded asks here.
+Without quotas, one namespace could fill the routers' memory or log for all others. A cluster
+operator sets limits with a Namespace document, and the leader checks them before it proposes a
+command.
 
-Rules kept: a quota stops growth alone. What is there stays and can be changed, also where a lower
-quota came later, and a sidecar that registers again is always welcome.
+A quota only prevents growth. Existing resources stay and can be changed even if the quota is
+lowered later, and a known sidecar can always register again.
 """
 
 from __future__ import annotations
@@ -20,14 +21,14 @@ from conveyor_registry.model.problem import DocumentRefused
 
 KIND = "Namespace"
 THINGS = ("pipelines", "sidecars", "services", "groups", "documents")
-"""What is bounded, by the keys of a quota."""
+"""The limited resources, named by their quota keys."""
 
 Use = Counter[str]
-"""How much there is of each of `THINGS`; of documents the bytes."""
+"""The usage of each resource in `THINGS`. Documents are counted in bytes."""
 
 
 def uses_of(state: RouterState) -> dict[str, Use]:
-    """Return what each namespace has."""
+    """Return the resource usage of each namespace."""
     uses: defaultdict[str, Use] = defaultdict(Counter)
     for pipeline in state.pipelines.values():
         use = uses[pipeline.pipeline_id.partition("/")[0]]
@@ -51,15 +52,15 @@ def uses_of(state: RouterState) -> dict[str, Use]:
 def _quota_in(document: bytes) -> Quota:
     try:
         return NamespaceDocument.parse(document).spec.quota
-    except DocumentRefused:  # of a newer release, which alone can lead then
+    except DocumentRefused:  # Written by a newer release, and only that release can lead now.
         return Quota()
 
 
 class Quotas:
-    """The quotas of a state, and what is left of them while several things are decided together."""
+    """Checks the quotas of a state, accumulating usage across a batch of requests."""
 
     def __init__(self, state: RouterState) -> None:
-        """Read them; where there are none, nothing is counted."""
+        """Read the quotas. Usage is computed only when a quota applies."""
         self._state = state
         self._quotas = {
             record.name: _quota_in(record.document)
@@ -69,15 +70,15 @@ class Quotas:
         self._uses: dict[str, Use] | None = None
 
     def __bool__(self) -> bool:
-        """Whether any namespace has one."""
+        """Return whether any namespace has a quota."""
         return bool(self._quotas)
 
     def replace(self, namespace: str, quota: Quota) -> None:
-        """Go on with another quota, which is recorded together with what is asked for next."""
+        """Use a new quota that will be committed together with the following requests."""
         self._quotas[namespace] = quota
 
     def take(self, namespace: str, more: Mapping[str, int]) -> str:
-        """Count what shall be added to a namespace; or say why it must not, and count nothing."""
+        """Reserve resources and return `""`, or reserve nothing and return the reason."""
         quota = self._quotas.get(namespace)
         if quota is None:
             return ""
@@ -96,7 +97,6 @@ class Quotas:
 def _refusal(namespace: str, thing: str, used: int, added: int, bound: int) -> str:
     what = "bytes of documents" if thing == "documents" else thing
     return (
-        f"{what} in the namespace {namespace}: {used:,} of at most {bound:,}, so there is no room"
-        f" for {added:,} more; delete some, or ask an operator of the whole cluster for a larger"
-        " quota"
+        f"{what} in the namespace {namespace}: {used:,} of at most {bound:,}, so there is no room "
+        f"for {added:,} more; delete some, or ask a cluster operator for a larger quota"
     )

@@ -1,7 +1,7 @@
-"""Why a pipeline waits or runs with less than it could have, in words for operators.
+"""Status reasons that explain why a pipeline is waiting or has too few instances.
 
-Each sentence names the stage and what is in its way; where a name looks like a mistake, also the
-nearest one.
+Each reason names the stage and the obstacle. If a service name looks misspelled, it also suggests
+the closest registered name. These strings are stored in the replicated state.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _NEAREST = "; the nearest registered name is "
 
 
 def pointed_out(reason: str) -> str:
-    """The name that a reason takes for the one that was meant; empty: none."""
+    """Return the service name that a reason suggests, or an empty string."""
     return reason.partition(_NEAREST)[2].strip("'")
 
 
@@ -26,10 +26,10 @@ def why_missing(
     candidates: Sequence[Candidate],
     said: str = "",
 ) -> str:
-    """Why nobody runs a stage.
+    """Return why a stage has no instance.
 
-    What was `said` before stays true while the name that it points out is registered: a reason does
-    not change with every name that comes a little nearer.
+    The previous reason (`said`) is kept while the name that it suggests is still registered, so the
+    reason does not change each time a slightly closer name appears.
     """
     what = f"stage {stage.id!r} waits: "
     if candidates:
@@ -60,9 +60,9 @@ def why_short(
     candidates: Mapping[str, Sequence[Candidate]],
     leaving: Mapping[str, Mapping[int, ServiceKey]],
 ) -> str:
-    """Why stages run with fewer instances than are wanted, or on ailing ones; empty: none does.
+    """Return why stages have too few or unhealthy instances, or `""` if none does.
 
-    `leaving` are instances that end what they have read before others go on.
+    `leaving` has the instances that must drain before others take over.
     """
     short = []
     for stage in pipeline.stages:

@@ -1,7 +1,8 @@
-"""The health that a service reported stays until the service reports another one.
+"""Preserve the health that a service reported until it reports a different one.
 
-The leader resolves this before it proposes, so the state machine applies every log as all earlier
-releases do. Only the leader's own verdict, that a lease expired, is lifted by any sign of life.
+The leader resolves this before it proposes a command, so the state machine applies every log
+exactly as earlier releases do. Only the leader's own verdict, that a lease has expired, is cleared
+by any sign of life.
 """
 
 from __future__ import annotations

@@ -14,14 +14,14 @@ class SeekEffects:
     """The consequences of one seek.
 
     Args:
-        state: The agreed state, before the seek.
+        state: The replicated state before the seek.
         record: The pipeline.
         source: The source stage.
-        seeks: Where its partitions resume.
+        seeks: The new positions of its partitions.
 
     Attributes:
-        stateful: The transforms downstream of the source that keep state, or may: by ID, whether
-            that is known.
+        stateful: The downstream transforms that keep state or may do so. The value tells whether
+            that is certain.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class SeekEffects:
         }
 
     def effects(self, *, reset_state: bool) -> Iterator[DataEffect]:
-        """Return what happens to each stage downstream of the source."""
+        """Yield the effects on the source and on each downstream stage."""
         moves = [self._move(seek) for seek in self._seeks]
         if skipped := sum(move for move in moves if move is not None and move > 0):
             message = f"source {self._source!r} skips {counted(skipped, 'offset')}"
@@ -75,17 +75,17 @@ class SeekEffects:
             )
 
     def _move(self, seek: PartitionSeek) -> int | None:
-        """Return by how many offsets a partition moves, negative if back; None: unknown."""
+        """Return how many offsets a partition moves (negative is back), or None if unknown."""
         now = self._state.positions.get((self._of, self._source, seek.partition))
         ordinal = 0 if now is None else now.ordinal
         if seek.position is None:
-            return -max(ordinal, 1)  # records may have been written beyond the committed position
+            return -max(ordinal, 1)  # Records may have been written beyond the committed position.
         if seek.ordinal != ordinal:
             return seek.ordinal - ordinal
         return 0 if now is not None and now.position == seek.position else None
 
     def _not_reread(self, stage: str) -> str:
-        """Return which input of a stage is not read again from the beginning; empty: all is."""
+        """Return the upstream sources that are not reread from the start, or `""`."""
         upstream = self._graph.ancestors([stage]) & self._sources
         from_start = {one.partition for one in self._seeks if one.position is None}
         begun = {

@@ -1,8 +1,8 @@
-"""The partitions of one source stage: who reads them, who shall, and what has to be said for it.
+"""Plan the assignment of one source stage's partitions.
 
-A source may have ten thousand partitions, and most plans find them all where they shall be. So what
-is asked of every partition is asked in columns, in the order of their numbers, and only those about
-which something has to be said are looked at one by one.
+A source may have ten thousand partitions, and most plans change none of them. Checks that apply to
+every partition therefore run column-wise, in partition order, and only partitions that need a
+command are examined individually.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from conveyor_registry.core.handover import HandOver
 from conveyor_registry.core.matching import Candidate
 
 Chosen = Mapping[int, Candidate]
-"""Who runs the instances of a stage, by index."""
+"""The candidate that runs each instance of a stage, by index."""
 
 _recorded = attrgetter("index", "sidecar_id", "boot_id", "service_id", "bounded", "revoked_ms")
-"""What is compared of a partition with what it should be."""
+"""The fields of a partition that are compared with its desired state."""
 
 
 class SourcePartitions:
-    """What is recorded of a stage's partitions, read once for one plan."""
+    """The replicated partitions of one source stage, read once per plan."""
 
     def __init__(
         self, state: RouterState, pipeline_id: str, stage: str, hand_over: HandOver
@@ -49,7 +49,7 @@ class SourcePartitions:
         }
 
     def held(self) -> set[int]:
-        """The instances that still have to give something back before another may have it."""
+        """Return the instances that must release a partition before it can be reassigned."""
         indexes: set[int] = set()
         for row in self._rows:
             if row.index not in indexes and self._holds(row):
@@ -57,17 +57,17 @@ class SourcePartitions:
         return indexes
 
     def completed(self, chosen: Chosen) -> bool:
-        """Whether all is read that there was, and nothing will ever follow."""
+        """Return whether all partitions are bounded and have been read to the end."""
         rows = self._rows
         if not rows or len(self._finished) < len(rows) or not all(row.bounded for row in rows):
             return False
         return Offers(chosen).by_name.keys() <= self._finished
 
     def commands(self, chosen: Chosen, *, ready: bool) -> Iterator[SingleCommand]:
-        """What gives the partitions to the chosen instances; new ones only when all is `ready`."""
+        """Yield the commands that assign the partitions. New ones are added only if `ready`."""
         offers = Offers(chosen)
         everybody = frozenset(chosen) if offers.are_just(self._names) else None
-        """They have all that is recorded and nothing else, as usual: no name is looked up."""
+        """Set in the common case that all instances offer exactly the known partitions."""
         fresh = {} if everybody else self._fresh(offers)
         wanted = self._wanted(chosen, offers, fresh, ready=ready)
         bounded = {who: all(chosen[one].service.bounded for one in who) for who in offers.groups}
@@ -94,7 +94,9 @@ class SourcePartitions:
             yield RouterCommand.RevokeSourcePartitions(**self._of, partitions=taken)
 
     def _fresh(self, offers: Offers) -> Mapping[str, frozenset[int]]:
-        """The offered partitions that are not recorded yet, and who has them."""
+        """Return the offered partitions that are not yet recorded, with their eligible
+        instances.
+        """
         known = set(self._names)
         if not known:
             return offers.by_name
@@ -103,7 +105,7 @@ class SourcePartitions:
     def _wanted(
         self, chosen: Chosen, offers: Offers, fresh: Collection[str], *, ready: bool
     ) -> list[int | None]:
-        """Who shall read each partition, the recorded ones first, then the fresh; None: nobody."""
+        """Return the desired owner (or None) of each recorded and then each new partition."""
         owners: list[int | None] = [
             row.index if row.sidecar_id and row.index in chosen else None for row in self._rows
         ]
@@ -125,13 +127,12 @@ class SourcePartitions:
     def _unsettled(
         self, chosen: Chosen, wanted: Sequence[int | None], ends: Collection[bool]
     ) -> Iterator[tuple[PartitionOwner, int | None]]:
-        """The recorded partitions that are not as they should be, and maybe some more, each with
-        who shall read it.
+        """Yield at least the recorded partitions that need a change, with their desired owners.
 
         Args:
-            chosen: Who runs the instances.
-            wanted: Who shall read each partition.
-            ends: Whether the partitions come to an end: both, where instances disagree.
+            chosen: The instances of the stage.
+            wanted: The desired owner of each partition.
+            ends: The `bounded` values of the partitions. It has both if instances disagree.
         """
         if len(ends) != 1:
             return zip(self._rows, wanted, strict=False)
@@ -144,7 +145,7 @@ class SourcePartitions:
         return compress(zip(self._rows, wanted, strict=False), differ)
 
     def _reads(self, row: PartitionOwner, index: int, one: Candidate) -> bool:
-        """Whether a partition is with this instance as it runs now."""
+        """Return whether a partition is assigned to the current process of this instance."""
         reader = (row.index, row.sidecar_id, row.boot_id, row.service_id)
         return reader == (index, one.sidecar_id, self._boot(one), one.service_id)
 
@@ -152,21 +153,20 @@ class SourcePartitions:
         return self._state.sidecars[one.sidecar_id].boot_id
 
     def _holds(self, row: PartitionOwner) -> bool:
-        """Whether somebody has to give a partition back before it can move."""
+        """Return whether a partition must be released before it can move."""
         return row.partition not in self._finished and self._hand_over.holds(row)
 
 
 class Offers:
-    """What the services of the chosen instances have to read.
+    """The partitions that the services of the chosen instances offer.
 
     Attributes:
-        groups: Who has the same partitions: for each partition, the instances that have it are one
-            of these.
+        groups: The distinct sets of instances that offer some partition.
     """
 
     def __init__(self, chosen: Chosen) -> None:
-        # Most instances of a source have the same partitions, and equal lists are mostly one
-        # object: what they have is looked at once.
+        # Most instances offer the same partitions, usually as the same tuple object, so each object
+        # is examined only once.
         by_object: dict[int, list[int]] = defaultdict(list)
         for index, one in chosen.items():
             by_object[id(one.partitions)].append(index)
@@ -175,17 +175,17 @@ class Offers:
             members[chosen[indexes[0]].partitions] += indexes
         self._members = {names: frozenset(who) for names, who in members.items()}
         self._common = next(iter(self._members)) if len(self._members) == 1 else None
-        """The one list, if all have the same."""
+        """The partition list, if all instances offer the same one."""
         by_name = self._members if self._common is not None else self.by_name
         self.groups = set(by_name.values())
 
     def are_just(self, names: Sequence[str]) -> bool:
-        """Whether every instance has these partitions and no others, in this order."""
+        """Return whether every instance offers exactly these partitions, in this order."""
         return self._common is not None and self._common == tuple(names)
 
     @cached_property
     def by_name(self) -> Mapping[str, frozenset[int]]:
-        """Partition to the instances that have it, in the order of the first mention."""
+        """The instances that offer each partition, in order of first appearance."""
         if self._common is not None:
             return dict.fromkeys(self._common, self._members[self._common])
         numbers: dict[str, int] = {}
@@ -201,7 +201,7 @@ class Offers:
 
 
 def _bits(number: int) -> Iterator[int]:
-    """Return the places of the ones in a number; what it has of zeros costs nothing."""
+    """Yield the positions of the set bits, in time proportional to their count."""
     while number:
         place = number.bit_length() - 1
         yield place
@@ -211,7 +211,7 @@ def _bits(number: int) -> Iterator[int]:
 def _shares(
     names: Sequence[str], owners: Sequence[int | None], chosen: Chosen, offers: Offers
 ) -> list[int | None]:
-    """Who shall read each of these partitions, of which these are the owners."""
+    """Return the desired owner of each partition, given the current owners."""
     everywhere = all(len(who) == len(chosen) for who in offers.groups)
     if everywhere and (offers.are_just(names) or all(map(offers.by_name.__contains__, names))):
         return [*even_shares(owners, chosen)]

@@ -1,22 +1,23 @@
-"""Which database each stage of an exactly-once pipeline has, and who is left out for another one.
+"""Pin each stage of an exactly-once pipeline to its database.
 
-What for: a stage knows what it has written, and what it remembers, from its database. An instance
-with another one counts from nothing and writes records again, and nothing fails by that.
+A stage's state and deduplication records are in its database. An instance with a different database
+would start from empty state and write records again, without any error.
 
-The promise: the database that a stage has when its pipeline first runs is recorded, and the stage
-is given to no instance that names another one. If none has it, the stage waits. Only an operator
-changes that: by having the stage's sources read from the start, by restoring a transform's state,
-or by `abandonDatabase`. Of instances that have copies of one file, those with one of them are used;
-where the stage has to begin again among several copies, it waits until one is left.
+The database that a stage has when its pipeline first runs is therefore recorded, and the stage is
+never assigned to an instance that reports another one. If no instance has it, the stage waits. Only
+an operator can change the database: by seeking the stage's sources to the start, by restoring a
+transform's state, or with `abandonDatabase`. If instances have different copies of one file, only
+those with the same copy are used. If the stage must restart and several copies exist, it waits
+until one remains.
 
-A service that names no database is never left out. One that has not reached its database yet is
-used only where nobody else can be, and once the stage's is recorded: calls name it, so the service
-itself refuses them in another one.
+A service that reports no database is never excluded. A service that has not reached its database
+yet is used only if there is no alternative and the stage's database is recorded. Calls carry the
+database name, so the service itself rejects them if it has another.
 
 Other pipelines require no database. For their transforms the planner records which one it has seen,
 so that a later change can be checked for lost state even when the service is gone. These entries
-share `PipelineRecord.databases`, under keys that are no stage IDs: routers of the previous release
-can read that field, so running a stateful pipeline does not rule out a downgrade.
+share `PipelineRecord.databases`, under keys that are not valid stage IDs. Routers of the previous
+release can read that field, so running a stateful pipeline does not rule out a downgrade.
 """
 
 from __future__ import annotations
@@ -38,30 +39,30 @@ from conveyor_registry.model.policies import Delivery
 from conveyor_registry.model.service_kind import ServiceKind
 
 NOT_REACHED = "?"
-"""What a service says of a database that has not answered yet."""
+"""What a service reports while it has not reached its database."""
 _NAMED_MAX = 3
-"""Instances that a reason names."""
+"""The maximum number of instances that a reason lists."""
 _SEEN = "seen."
 _KEY_LENGTH_MAX = 63
 
 
 def name_of(said: str) -> str:
-    """Return the database in what a service says, whichever copy it has; empty: not known."""
+    """Return the name of a reported database without its copy ID, or `""` if unknown."""
     return "" if said == NOT_REACHED else said.partition("@")[0]
 
 
 class StageDatabase:
-    """One stage's database, for one plan.
+    """Selects one stage's database and eligible instances for one plan.
 
     Args:
-        stage: Of an exactly-once pipeline.
-        recorded: Its database so far; empty: none.
-        candidates: Who could run the stage, sorted by service id.
-        running: Those that do.
+        stage: A stage of an exactly-once pipeline.
+        recorded: The stage's recorded database, or an empty string.
+        candidates: The candidates for the stage, sorted by service ID.
+        running: The candidates that currently run it.
 
     Attributes:
-        name: Its database from now on; empty: none yet.
-        admitted: Who may run the stage.
+        name: The stage's database from now on, or an empty string if it has none yet.
+        admitted: The candidates that may run the stage.
     """
 
     def __init__(
@@ -78,15 +79,15 @@ class StageDatabase:
         copies = [one for one in best if name_of(one) == self.name]
         is_used = any(one.key in running and one.service.database in copies for one in candidates)
         self._in_doubt = bool(self._recorded) and len(copies) > 1 and not is_used
-        """Nobody knows which copy has all that the stage has done, as after a pause."""
+        """Whether it is unknown which copy is up to date, as after a pause."""
         self._copy = "" if self._in_doubt else next(iter(copies), "")
-        """What those say who are used; empty: nobody usable has the database."""
+        """The copy in use, or an empty string if no usable service has the database."""
         self.admitted = [one for one in candidates if not self._objection(one)]
         self._left_out = [one for one in candidates if one.usable and self._objection(one)]
 
     @property
     def reason(self) -> str:
-        """Who is left out, why, and what to do; empty: nobody is."""
+        """Which instances are excluded, why, and what to do. Empty if none is."""
         if not self._left_out:
             return ""
         stage, named = self._stage, self._left_out[:_NAMED_MAX]
@@ -113,7 +114,7 @@ class StageDatabase:
         )
 
     def _objection(self, one: Candidate) -> str:
-        """Return why a service is left out; empty: it is not."""
+        """Return why a service is excluded, or an empty string."""
         said = one.service.database
         if not said or said == self._copy:
             return ""
@@ -129,7 +130,7 @@ class StageDatabase:
 def _best_first(
     stage: Stage, candidates: Iterable[Candidate], running: Collection[ServiceKey]
 ) -> list[str]:
-    """Return what usable services say of their databases: of those that run, then of the most."""
+    """Return the databases of usable services: those in use first, then the most common."""
     named = [
         one
         for one in candidates
@@ -146,7 +147,7 @@ def databases_of(
     pipeline: Pipeline,
     candidates: Mapping[str, Sequence[Candidate]],
 ) -> dict[str, StageDatabase]:
-    """Return them by stage, for the stages that have or had one."""
+    """Return the `StageDatabase` of each stage that has or had a database."""
     if pipeline.delivery is not Delivery.EXACTLY_ONCE:
         return {}
     return {
@@ -173,7 +174,7 @@ def seen_key(stage: str) -> str:
 
 
 def database_used(record: PipelineRecord, stage: str) -> str:
-    """Return the database that a stage has run with; empty: none is known."""
+    """Return the database that a stage has run with, or `""` if none is known."""
     return record.databases.get(stage) or record.databases.get(seen_key(stage), "")
 
 
@@ -193,13 +194,13 @@ def databases_seen(
         if stage.kind is ServiceKind.TRANSFORM:
             said = {one.service.database for one in placement[stage.id].values()}
             names, known = set(map(name_of, said)) - {""}, database_used(record, stage.id)
-            if said != {""}:  # otherwise its service keeps no state
+            if said != {""}:  # Otherwise the service keeps no state.
                 seen[seen_key(stage.id)] = known if known in names or not names else min(names)
     return seen
 
 
 def recording(record: PipelineRecord, names: Mapping[str, str]) -> Iterator[SingleCommand]:
-    """Return what makes these the databases of a pipeline's stages, unless they are."""
+    """Yield the command that records these stage databases, if they have changed."""
     named = {stage: name for stage, name in names.items() if name}
     if named != record.databases:
         yield RouterCommand.SetStageDatabases(pipeline_id=record.pipeline_id, databases=named)
@@ -213,11 +214,12 @@ def databases_given_up(
     *,
     restored: bool,
 ) -> Iterator[SingleCommand]:
-    """Return what has to be recorded in one step with a source's being read from elsewhere.
+    """Yield the commands that must be committed together with a source's seek.
 
-    A stage behind it whose database is gone takes the one that is there, if all its records are to
-    come again, or if it is a transform whose state has been `restored`. All stages then begin
-    anew, under other terms: what has waited for that stage would count beside what is read again.
+    A downstream stage whose database is gone adopts the available one if all its input will be
+    reread, or if it is a transform whose state has been `restored`. All stages then restart under
+    new terms. Otherwise records queued for that stage would be counted in addition to the reread
+    ones.
     """
     if not record.databases:
         return

@@ -1,6 +1,6 @@
-"""Which stage of a new document continues which recorded stage, and the commands that say so.
+"""Map the stages of a new document to the current ones, and build the storage commands.
 
-See `conveyor_registry.model.storage_ids` for what a storage ID is.
+See `conveyor_registry.model.storage_ids` for the definition of a storage ID.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def pending_renames(before: Pipeline, after: Pipeline) -> dict[str, str]:
 
 
 def predecessors(before: Pipeline, after: Pipeline, renames: Mapping[str, str]) -> dict[str, str]:
-    """Return, for each stage of `after` that continues a stage of `before`, the ID of that one."""
+    """Return the previous ID of each stage of `after` that continues a stage of `before`."""
     kinds, taken = {stage.id: stage.kind for stage in before.stages}, set(renames.values())
     return {
         stage.id: renames.get(stage.id, stage.id)
@@ -57,13 +57,13 @@ def storage_commands(
     renames: Mapping[str, str],
     resets: Collection[str],
 ) -> Iterator[SingleCommand]:
-    """Return what renames stages and discards data; record it before the new document.
+    """Yield the commands that rename stages and discard data, to precede the new document.
 
     Args:
-        state: The agreed state.
-        record: The pipeline as it is.
-        renames: Previous IDs by new ones.
-        resets: Recorded stages whose state is emptied or whose positions are forgotten.
+        state: The replicated state.
+        record: The current pipeline record.
+        renames: The previous ID of each renamed stage, by its new ID.
+        resets: The current stages whose state or positions are discarded.
     """
     ids, revision = record.storage_ids, state.revision + 1
     changed: dict[str, str] = {}
@@ -129,7 +129,7 @@ def manifest_for_sidecars(record: PipelineRecord) -> bytes:
 
 
 def outdated_sidecars(state: RouterState, namespace: str) -> str:
-    """Return why stages of a namespace cannot be renamed or reset yet; empty: they can."""
+    """Return why stages in a namespace cannot be renamed or reset yet, or `""`."""
     old = sorted(
         one.sidecar_id
         for one in state.sidecars.values()

@@ -1,12 +1,12 @@
-"""What one sidecar has to know, computed from the agreed state.
+"""Compute a sidecar's routing table from the replicated state.
 
-A table is whole and sorted: a sidecar swaps it in one step, and equal facts make equal tables. It
-holds every pipeline in which the sidecar runs an instance, with all instances of all its stages
-(the sidecar must know whom to send to and whom to accept), and the source partitions that the
-sidecar itself reads, with where to go on.
+A table is complete and sorted, so a sidecar can swap it atomically and equal inputs give equal
+tables. It has every pipeline in which the sidecar runs an instance, with the instances of all its
+stages, because the sidecar must know where to send records and from whom to accept them. It also
+has the source partitions that the sidecar reads, with their resume positions.
 
-`revision` takes no part in comparisons: two tables are equal if nothing changed for the sidecar.
-Positions do not change a table either; they are read when a partition gets its owner.
+Comparisons ignore `revision`, so two tables are equal if nothing has changed for the sidecar. They
+also ignore positions, which are read only when a partition is assigned.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class TableDocument:
 
 @dataclass(frozen=True, slots=True)
 class TableInstance:
-    """One instance of a stage, wherever it runs."""
+    """One instance of a stage, on any sidecar."""
 
     stage: str
     index: int
@@ -54,24 +54,24 @@ class TableInstance:
     sidecar_id: str
     boot_id: str
     sidecar_endpoint: str
-    """Where its sidecar takes frames."""
+    """The address on which the instance's sidecar receives frames."""
     service_id: str
     service_endpoint: str
-    """As its own sidecar reaches the service."""
+    """The service's address, as seen from its own sidecar."""
     service: ServiceRecord
-    """What it can do; with the document's word where the service does not describe itself, and
-    without the times of its registration."""
+    """The service's capabilities, without registration times. The document's `declares` applies if
+    the service does not describe itself.
+    """
     health: ServiceHealth
     leaving: bool = False
-    """Its sidecar drains, or its stage has one too many: where another instance can, it begins
-    nothing more."""
+    """Whether it is draining or surplus. It then takes no work that another instance can take."""
     deserted: bool = False
-    """Its service has gone, and nobody has taken its place yet."""
+    """Whether its service has disappeared and has not been replaced yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class TablePartition:
-    """One source partition of the table's own sidecar."""
+    """A source partition that is assigned to the table's sidecar."""
 
     stage: str
     partition: str
@@ -79,18 +79,18 @@ class TablePartition:
     term: int
     instance: int
     replay_term: int
-    """Told apart by it, records come again after somebody has put the partition back; 0: never."""
+    """Distinguishes records that are reread after a seek. 0 if there has been no seek."""
     draining: bool
-    """Stop reading, end what was read, commit it."""
+    """Whether the sidecar must stop reading, drain in-flight records and commit."""
     resume_position: bytes | None = field(compare=False)
-    """None: from the beginning."""
+    """The position to resume from, or None to start from the beginning."""
     next_ordinal: int = field(compare=False)
     finished: bool = field(compare=False)
 
 
 @dataclass(frozen=True, slots=True)
 class TablePipeline:
-    """One pipeline in which the sidecar takes part."""
+    """A pipeline in which the sidecar runs at least one instance."""
 
     pipeline_id: str
     version: int
@@ -100,23 +100,23 @@ class TablePipeline:
     instances: tuple[TableInstance, ...]
     partitions: tuple[TablePartition, ...]
     quarantine: tuple[QuarantinedRecord, ...] = ()
-    """Records that no service of the pipeline may get."""
+    """The poison records that must not be delivered to any service of the pipeline."""
 
 
 @dataclass(frozen=True, slots=True)
 class SidecarTable:
-    """Everything that one sidecar needs."""
+    """The routing table of one sidecar."""
 
     sidecar_id: str
     boot_id: str
-    """Of the registration that the table answers; empty: the sidecar is not registered."""
+    """The boot ID of the sidecar's registration, or an empty string if it is not registered."""
     pipelines: tuple[TablePipeline, ...]
     revision: int = field(compare=False)
-    """The state's table revision that it was computed at."""
+    """The table revision of the state from which the table was computed."""
 
 
 def table_for(state: RouterState, sidecar_id: str) -> SidecarTable:
-    """The table of one sidecar; an empty one if it is not registered or has nothing to do."""
+    """Return a sidecar's table, which is empty if it is unregistered or has no work."""
     sidecar = state.sidecars.get(sidecar_id)
     ids = sorted({row.pipeline_id for row in state.instances_on(sidecar_id)})
     return SidecarTable(
@@ -133,7 +133,7 @@ def table_for(state: RouterState, sidecar_id: str) -> SidecarTable:
 
 @dataclass(frozen=True, slots=True)
 class StageFacts:
-    """What the documents say of one stage."""
+    """The kind, service name and service document of one stage."""
 
     kind: ServiceType
     service: str
@@ -141,12 +141,12 @@ class StageFacts:
 
 
 _UNREADABLE = StageFacts(ServiceType.TRANSFORM, "", None)
-"""A stage of a document of another release: its assignments speak for themselves."""
+"""The placeholder for a stage whose document this release cannot parse."""
 
 
 @dataclass(frozen=True, slots=True)
 class InstanceFacts:
-    """All that an instance in a table is made of: equal facts make equal instances."""
+    """The inputs of a `TableInstance`. Equal inputs give equal instances."""
 
     row: InstanceAssignment
     sidecar: SidecarRecord
@@ -156,15 +156,15 @@ class InstanceFacts:
 
     @property
     def deserted(self) -> bool:
-        """Whether it has lost its service; one that only a document names is not registered."""
+        """Whether the instance has lost its service. A static endpoint never has one to lose."""
         return self.service is None and bool(self.row.service_id)
 
 
 class PipelineFacts:
-    """One pipeline at this moment: what the tables of all its sidecars are made of.
+    """The inputs that one pipeline contributes to the tables of its sidecars.
 
-    It reads the state when it is made, and `instances` reads it again: use it up before the
-    state goes on.
+    The constructor and methods both read the state, so finish using the object before the state
+    changes.
     """
 
     def __init__(self, state: RouterState, record: PipelineRecord) -> None:
@@ -178,7 +178,7 @@ class PipelineFacts:
 
     @property
     def document_keys(self) -> frozenset[tuple[str, str, str]]:
-        """The documents that its stages refer to, applied or not, by kind, namespace and name."""
+        """The `(kind, namespace, name)` of each stage's service document, applied or not."""
         if self._pipeline is None:
             return frozenset()
         namespace = self._pipeline.namespace
@@ -188,7 +188,7 @@ class PipelineFacts:
 
     @property
     def documents(self) -> tuple[TableDocument, ...]:
-        """Those of them that were applied, sorted."""
+        """The service documents of the stages that have been applied, sorted."""
         manifests = self._state.manifests
         return tuple(
             TableDocument(key[0], key[2], manifests[key].document)
@@ -198,7 +198,7 @@ class PipelineFacts:
 
     @property
     def neighbours(self) -> dict[str, frozenset[str]]:
-        """For each stage those it exchanges records with; empty if the document is unreadable."""
+        """The adjacent stages of each stage. Empty if the document is unreadable."""
         edges = () if self._pipeline is None else self._pipeline.edges
         near: dict[str, set[str]] = {stage: set() for stage in self._stages}
         for edge in edges:
@@ -207,7 +207,7 @@ class PipelineFacts:
         return {stage: frozenset(others) for stage, others in near.items()}
 
     def instances(self) -> Iterator[InstanceFacts]:
-        """The instances on registered sidecars, by stage and index."""
+        """Yield the instances on registered sidecars, ordered by stage and index."""
         state = self._state
         sidecars = state.sidecars
         rows = [
@@ -220,9 +220,10 @@ class PipelineFacts:
             yield self._instance(row, (row.stage, row.index) in surplus)
 
     def some(self, names: Iterable[tuple[str, int]]) -> Iterator[InstanceFacts] | None:
-        """Those of `instances` that have one of these names (stage and index).
+        """Like `instances`, but only for the given `(stage, index)` pairs.
 
-        None: whether one leaves depends on the others of its stage, so all have to be looked at.
+        Returns None if a stage has a `parallelism`. Whether an instance is leaving then depends on
+        the others, so the caller must use `instances`.
         """
         stages = () if self._pipeline is None else self._pipeline.stages
         if any(stage.parallelism for stage in stages):
@@ -265,7 +266,7 @@ def _pipeline(state: RouterState, record: PipelineRecord, sidecar_id: str) -> Ta
 
 
 def instances_of(state: RouterState, pipeline_id: str) -> list[TableInstance]:
-    """All instances of one pipeline as its sidecars' tables have them; empty if there is none."""
+    """Return all instances of a pipeline as they appear in tables, or an empty list."""
     record = state.pipelines.get(pipeline_id)
     if record is None:
         return []
@@ -273,7 +274,7 @@ def instances_of(state: RouterState, pipeline_id: str) -> list[TableInstance]:
 
 
 def seeks_of(state: RouterState, pipeline_id: str) -> dict[str, int]:
-    """For each stage that has had a seek, a number that rises with each of them."""
+    """Return a number that increases with each seek, for each stage that has had one."""
     seeks: dict[str, int] = {}
     for row in state.partitions_of(pipeline_id):
         if row.replay_term:
@@ -291,7 +292,7 @@ def _stage_facts(state: RouterState, pipeline: Pipeline) -> dict[str, StageFacts
 
 
 def table_instance(facts: InstanceFacts) -> TableInstance:
-    """One instance with everything that is known of its service."""
+    """Build the table entry of an instance."""
     row, sidecar, service = facts.row, facts.sidecar, facts.service
     if service is None:
         service = ServiceRecord(
@@ -330,7 +331,7 @@ def table_instance(facts: InstanceFacts) -> TableInstance:
 def table_partition(
     state: RouterState, row: PartitionOwner, phase: PipelinePhase
 ) -> TablePartition:
-    """What the owner of a partition is told; `phase` is its pipeline's."""
+    """Build the table entry of a partition. `phase` is the phase of its pipeline."""
     position = state.positions.get((row.pipeline_id, row.stage, row.partition))
     return TablePartition(
         stage=row.stage,

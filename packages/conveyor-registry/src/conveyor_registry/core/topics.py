@@ -1,8 +1,8 @@
-"""Which pipelines a change concerns.
+"""A dependency index that finds the pipelines affected by a change.
 
-A pipeline's plan rests on a few things besides its own record: documents and services by name, the
-sidecars that run its stages, names that come near to one that is missing. Each of them is a topic;
-`Topics` knows who rests on which. Topics are tuples that begin with a word for their kind.
+Besides its own record, a pipeline's plan depends on documents and services by name, on the sidecars
+that run its stages, and on names that resemble a missing service. Each such dependency is a
+*topic*: a tuple whose first item is its kind. `Topics` maps between topics and pipelines.
 """
 
 from __future__ import annotations
@@ -15,41 +15,41 @@ from conveyor_registry.model.names import alike
 Topic = tuple[str, ...]
 _LACKING = "lacking"
 COMPARISONS_MAX = 10_000
-"""Above it, planning some pipelines in vain is better than to look for those that names concern."""
+"""Above this many name comparisons, replanning extra pipelines is cheaper than comparing."""
 
 
 def service(kind: str, namespace: str, name: str) -> Topic:
-    """The document of this name, and the services that a stage with this name can use."""
+    """Return the topic of a service name: its document and the services that match it."""
     return ("service", kind, namespace, name)
 
 
 def runs(service_id: str) -> Topic:
-    """A registered service that runs an instance."""
+    """Return the topic of a registered service that runs an instance."""
     return ("runs", service_id)
 
 
 def beside(sidecar_id: str) -> Topic:
-    """A sidecar that runs an instance or reads a partition."""
+    """Return the topic of a sidecar that runs an instance or reads a partition."""
     return ("beside", sidecar_id)
 
 
 def sidecars(namespace: str) -> Topic:
-    """All sidecars of a namespace: any of them can call a static endpoint."""
+    """Return the topic of all sidecars of a namespace, which can call static endpoints."""
     return ("sidecars", namespace)
 
 
 def named(kind: str, name: str) -> Topic:
-    """Services of a kind and name, in whichever namespace."""
+    """Return the topic of the services with a kind and name, in any namespace."""
     return ("named", kind, name)
 
 
 def lacking(kind: str, namespace: str, name: str) -> Topic:
-    """A service that nobody offers, and whose name may be a mistake for one that comes."""
+    """Return the topic of a missing service whose name may be misspelled."""
     return (_LACKING, kind, namespace, name)
 
 
 class Topics:
-    """Who rests on what, both ways."""
+    """A two-way index between pipelines and the topics that they depend on."""
 
     def __init__(self) -> None:
         self._pipelines: dict[Topic, set[str]] = {}
@@ -57,27 +57,25 @@ class Topics:
         self._lacking: dict[tuple[str, str], set[Topic]] = defaultdict(set)
 
     def of(self, topics: Iterable[Topic]) -> set[str]:
-        """Return the pipelines that rest on any of these."""
+        """Return the pipelines that depend on any of these topics."""
         found: set[str] = set()
         for topic in topics:
             found |= self._pipelines.get(topic, frozenset())
         return found
 
     def lacking(self, kind: str, namespace: str) -> set[str]:
-        """Return the pipelines that lack a service of a kind and know of no name like its own."""
+        """Return the pipelines that lack a service of this kind and have no suggestion."""
         return self.of(self._lacking.get((kind, namespace), ()))
 
     def like(self, kind: str, namespace: str, names: Collection[str]) -> set[str]:
-        """Return the pipelines that lack a service with a name like one of these: all of them, and
-        maybe some more.
-        """
+        """Return at least the pipelines whose missing service resembles one of `names`."""
         lacking = self._lacking.get((kind, namespace), ())
         if len(lacking) * len(names) > COMPARISONS_MAX:
             return self.lacking(kind, namespace)
         return self.of(topic for topic in lacking if any(alike(topic[3], one) for one in names))
 
     def put(self, pipeline_id: str, topics: Collection[Topic]) -> None:
-        """A pipeline rests on these, and on nothing else any more."""
+        """Replace the topics that a pipeline depends on."""
         earlier: Set[Topic] = self._topics.get(pipeline_id, frozenset())
         present = frozenset(topics)
         if present == earlier:
