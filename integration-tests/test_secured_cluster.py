@@ -45,7 +45,7 @@ spec: {source: numbers, steps: [label], sink: append}
 SOURCE = f"PORT=50051 NUMBERS_COUNT={COUNT} {' '.join(app('numbers_source'))} 2> source.log &"
 SINK = f"PORT=50052 APPEND_OUTPUT=written {' '.join(app('append_sink'))} 2> sink.log &"
 MARKER = b'"offset"'
-"""Every record has it, as it travels."""
+"""Bytes that every record contains on the wire."""
 _EVERYTHING = socket.htons(3)
 
 
@@ -94,8 +94,8 @@ def captured(host: Host) -> Iterator[bytearray]:
 
 @pytest.mark.timeout(300)
 def test_a_cluster_secures_itself(machines: Machines, tmp_path: Path) -> None:
-    """Three routers and sidecars on five machines; no certificate is made by hand, no record is
-    seen on the network, and who has no certificate reaches nothing.
+    """No certificate is made by hand, no record is readable on the network, and a client without a
+    certificate is rejected.
     """
     machines.type_page((ROOT / "docs" / "security.md").read_text())
     sidecar = (
@@ -128,7 +128,7 @@ def test_a_cluster_secures_itself(machines: Machines, tmp_path: Path) -> None:
     members = "conveyor raft members -e 10.0.0.1:50052 --identity data/identity | grep -c voter"
     assert machines.type("one", members) == ["3"]
 
-    # The token has been used up, and is not needed for a second process.
+    # The token is used up, and a second worker does not need it.
     machines.type("five", "kill $!; wait $!")
     machines.type("five", "WORKERS=2 " + re.sub(r"CONVEYOR_JOIN=\S+ ", "", sidecar))
     worker = "conveyor get sidecars | grep -qE '[0-9a-f]{12}-2 ' && echo there && break"
@@ -137,7 +137,7 @@ def test_a_cluster_secures_itself(machines: Machines, tmp_path: Path) -> None:
 
 
 def until_completed(machines: Machines, count: int = 1) -> None:
-    """Wait until so many pipelines have ended."""
+    """Wait until `count` pipelines have completed."""
     ended = f"[ $(conveyor get pipelines | grep -c Completed) = {count} ] && echo ended && break"
     said = machines.type("one", f"for _ in {{1..120}}; do {ended}; sleep 0.5; done")
     assert said == ["ended"], machines.type("one", "conveyor get pipelines; conveyor status")
@@ -148,7 +148,9 @@ def until_completed(machines: Machines, count: int = 1) -> None:
 def test_the_readme_makes_a_secured_cluster_of_five_namespaces(
     machines: Machines, tmp_path: Path
 ) -> None:
-    """Nothing is said about security; each namespace has a machine, a sidecar and a pipeline."""
+    """The quick start needs no security setting. Each namespace has its own machine and
+    pipeline.
+    """
     part = section("docs/security.md", "Quick start")
     assert not re.search("INSECURE|SECURITY|--tls", part)
     routers, sidecar = re.findall(CONSOLE, part)
@@ -185,10 +187,12 @@ def test_the_readme_makes_a_secured_cluster_of_five_namespaces(
 def test_nodes_scan_each_other_with_the_certificates_that_routers_have(
     machines: Machines, tmp_path: Path
 ) -> None:
-    """One has made the authority, the other has joined by a token; nobody else gets a row."""
+    """One node created the CA and the other joined with a token. A foreign certificate gets no
+    rows.
+    """
     routers, _ = re.findall(CONSOLE, section("docs/security.md", "Quick start"))
     machines.type_page(routers)
-    rows = pa.table({"n": range(500_000)})  # so many that they get a connection of their own
+    rows = pa.table({"n": range(500_000)})  # large enough for a dedicated connection
 
     def identity(place: str) -> ClusterTls:
         files = IdentityFiles.within(tmp_path / place / "data" / "identity")
@@ -226,7 +230,7 @@ def test_nodes_scan_each_other_with_the_certificates_that_routers_have(
 def test_records_are_seen_on_the_network_only_where_it_is_open(
     machines: Machines, tmp_path: Path, streams: str, *, secured: bool
 ) -> None:
-    """Over either carrier; the open cluster shows that the capture would find them."""
+    """On both transports. The unsecured cluster shows that the capture can find records."""
     for place in ("one", "four", "five"):
         machines.type(place, "export CONVEYOR_ENDPOINT=10.0.0.1:50051 " + ("" if secured else OPEN))
     machines.type("one", re.sub(r" --peers \S+", "", ROUTER.format(n=1)))
@@ -265,7 +269,7 @@ SECURED = "CONVEYOR_SECURITY__CA=../ca/ca.pem CONVEYOR_SECURITY__CA_KEY=../ca/ca
 @pytest.mark.long
 @pytest.mark.timeout(200)
 def test_an_open_cluster_becomes_a_secured_one(machines: Machines, tmp_path: Path) -> None:
-    """By the steps of the page, while a pipeline runs: every record arrives."""
+    """Follows the steps of docs/security.md while a pipeline runs; every record arrives."""
     routers, count = ("one", "two", "three"), 8_000
     steady = "PORT=50051 NUMBERS_PER_SECOND=300"
     for number, place in enumerate(routers, 1):
@@ -337,8 +341,8 @@ FILES = " ".join(
 def test_an_authority_is_replaced_under_load(
     machines: Machines, tmp_path: Path, streams: str
 ) -> None:
-    """New certificates, a second authority, everybody moves, the first one is dropped: no call
-    fails, and every record arrives, over either carrier.
+    """No call fails and every record arrives, on both transports, during each step of a
+    rotation.
     """
     count, folders = 8_000, {name: tmp_path / "of" / name for name in ("1", "a", "b", "ann")}
     everybody = {
@@ -406,4 +410,4 @@ def test_an_authority_is_replaced_under_load(
     assert lines == {f"{part} {n}" for part in "ab" for n in range(count)}, len(lines)
     log = (tmp_path / "four" / "sidecar.log").read_text()
     opened = log.count("10.77.0.5:9091 is reached over the stream carrier")
-    assert opened >= 2 if streams == "true" else not opened  # once more, with the last step
+    assert opened >= 2 if streams == "true" else not opened  # reopened in the last step
