@@ -1,1 +1,1 @@
-"""The algorithm, without I/O: time, chance and the disk are arguments (see `raft_core`)."""
+"""The Raft algorithm without I/O. Time, randomness and storage are inputs (`raft_core`)."""

@@ -1,8 +1,8 @@
-"""What the state machine is given, one range at a time, and what it has done.
+"""Tracks which entries were issued to the state machine and which it has applied.
 
-Rules kept: nothing is applied before it is committed and durable on this node, so a restart never
-has applied more than it has stored; the next range is handed out when the one before was applied,
-and none while a snapshot is being installed.
+An entry is applied only once it is committed and locally durable, so a restarted node has never
+applied more than it stored. One range is issued at a time, and none while a snapshot is being
+installed.
 """
 
 from __future__ import annotations
@@ -14,23 +14,23 @@ from conveyor_raft.errors import InvariantViolation
 
 
 class Applying:
-    """How far the state machine of one node is, and how far it may go."""
+    """The apply progress of one node."""
 
     __slots__ = ("_handed", "_replica")
 
     def __init__(self, replica: Replica) -> None:
-        """Begin where the state machine is."""
+        """Start at the state machine's applied index."""
         self._replica = replica
         self._handed = replica.applied_index
 
     @property
     def is_settled(self) -> bool:
-        """Whether everything that is committed was handed out, and no snapshot is on its way."""
+        """Whether all committed entries were issued and no snapshot is being installed."""
         replica = self._replica
         return replica.installing is None and replica.commit_index <= self._handed
 
     def next_range(self) -> tuple[LogIndex, LogIndex] | None:
-        """Hand out the next entries to apply, from the first to the last."""
+        """Issue the first and last index of the next range to apply, if there is one."""
         replica = self._replica
         if replica.installing is not None or self._handed > replica.applied_index:
             return None
@@ -41,20 +41,20 @@ class Applying:
         return LogIndex(replica.applied_index + 1), last
 
     def applied(self, index: LogIndex) -> bool:
-        """The state machine has applied everything up to the index; tell whether that is news."""
+        """Record that entries up to `index` are applied, and return whether that is new."""
         if index > self._handed:
-            raise InvariantViolation(f"entry {index} was applied, but not handed out for it")
+            raise InvariantViolation(f"entry {index} was reported as applied, but was never issued")
         if index <= self._replica.applied_index:
             return False
         self._replica.applied_index = index
         return True
 
     def restored(self, index: LogIndex) -> None:
-        """The state machine is as a snapshot at this index left it."""
+        """Record that the state machine was restored from a snapshot at `index`."""
         self._handed = index
 
     def describe(self, index: LogIndex) -> SnapshotMeta:
-        """Return the meta of a snapshot of the state machine as it is after the applied index."""
+        """Return the metadata for a snapshot taken at an applied index."""
         replica = self._replica
         snapshot = replica.snapshot
         if snapshot is not None and index == snapshot.index:

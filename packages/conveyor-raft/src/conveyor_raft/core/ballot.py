@@ -1,18 +1,20 @@
-"""How a node votes, in whatever role it is (Raft §5.2, §5.4.1).
+"""The voting rules, which apply in every role (Raft §5.2, §5.4.1).
 
-Rules kept: one vote for each term, durable before anybody hears of it; never for a candidate whose
-log lacks something that may be committed, which is one that ends in an older term, or in the same
-term at a lower index; a candidate that asks again gets the same answer again. Who is no voter here
-gets a vote only if its log goes further than this one, because it may then be a voter by an entry
-that is missing here; a node that was removed does not get one. A learner that is asked votes: the
-candidate may know that it was promoted.
+Invariants:
 
-A node that may have forgotten what it promised votes for nobody (`suspicion`).
+* A node casts one vote per term, and the vote is durable before the reply is sent. A repeated
+request gets the same reply.
+* It never votes for a candidate whose log is less up to date than its own.
+* A candidate that is not a voter in the local configuration gets a vote only if its log is strictly
+more up to date, because an entry that is missing here may have made it a voter. A removed node gets
+none.
+* A learner votes if it is asked, because the candidate may know of its promotion.
+* A node that may have lost acknowledged data does not vote (`suspicion`).
 
-An answer to a pre-vote says what this node would do, and changes nothing here. A node that has just
-heard its leader would not (`Replica.sticks_to_leader_against`), nor would the leader itself;
-neither even enters the term of a candidate for whom the leader did not ask, so nobody is deposed
-who is in reach of a majority.
+A pre-vote reply says how the node would vote and changes no state. The leader, and a node that has
+recently heard from it (`Replica.sticks_to_leader_against`), deny pre-votes. They do not even adopt
+a candidate's term unless the leader requested the election, so a leader that reaches a majority is
+never deposed.
 """
 
 from __future__ import annotations
@@ -23,18 +25,18 @@ from conveyor_raft.core.types import LogId, NodeId
 
 
 def at_least_as_complete(candidate: LogId, own: LogId) -> bool:
-    """Compare the ends of two logs: first the terms, then the indexes."""
+    """Return whether the candidate's log is at least as up to date as this node's."""
     return not own.is_newer(candidate)
 
 
 def eligible(replica: Replica, candidate: NodeId, last: LogId) -> bool:
-    """Whether a candidate with this log may lead, as far as this node can tell."""
+    """Return whether a candidate whose log ends at `last` may become leader."""
     own = replica.log.last_id
     return at_least_as_complete(last, own) and (last != own or candidate in replica.voters)
 
 
 def answer(replica: Replica, message: Message, request: RequestVote) -> bool:
-    """Answer a candidate of the current term; tell whether the vote was granted."""
+    """Reply to a vote request of the current term, and return whether it was granted."""
     free = not replica.is_suspect and replica.voted_for in {None, message.sender}
     granted = free and eligible(replica, message.sender, request.last)
     if granted:
@@ -44,7 +46,7 @@ def answer(replica: Replica, message: Message, request: RequestVote) -> bool:
 
 
 def answer_pre_vote(replica: Replica, message: Message, request: PreVote, *, leads: bool) -> None:
-    """Say whether the sender would get this node's vote in a term that is newer than its own."""
+    """Reply whether the sender would get this node's vote in the proposed term."""
     granted = (
         request.term > replica.term
         and not leads
@@ -56,7 +58,7 @@ def answer_pre_vote(replica: Replica, message: Message, request: PreVote, *, lea
 
 
 def is_unwelcome(replica: Replica, message: Message, request: RequestVote, *, leads: bool) -> bool:
-    """Whether the candidate would depose a leader that this node has just heard, or is."""
+    """Return whether the candidate would depose an active leader, including this node."""
     return (
         replica.options.check_quorum
         and not request.forced

@@ -1,8 +1,8 @@
-"""A node that asks for votes in its own term (Raft §5.2).
+"""The candidate role (Raft §5.2).
 
-Rules kept: the requests leave after the candidate's term and its vote for itself are durable, and
-its own vote counts from then on too; answers are counted by voter, so a duplicate counts once; a
-lost request or answer is made good by asking again within the term.
+Vote requests are sent, and the candidate's own vote is counted, only after its term and vote are
+durable. Replies are counted per voter, so duplicates have no effect. Requests are retransmitted
+within the term to recover from message loss.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from conveyor_raft.core.types import NodeId, RaftRole, Term
 
 
 class Candidate:
-    """The votes so far, and when to ask again or to begin a new term."""
+    """The votes received so far, and the retransmission and election deadlines."""
 
     __slots__ = ("_ask_again_ms", "_forced", "_own_vote_write", "_votes", "election_deadline_ms")
 
@@ -22,9 +22,9 @@ class Candidate:
     leader_id: NodeId | None = None
 
     def __init__(self, replica: Replica, *, forced: bool = False) -> None:
-        """Enter the next term, vote for oneself and ask the others.
+        """Increment the term, vote for this node and request the other votes.
 
-        `forced`: at the leader's wish, which holds for this one term.
+        `forced` means that the leader requested the election. It applies to this term only.
         """
         self._forced = forced
         replica.adopt(Term(replica.term + 1), replica.identity.node_id)
@@ -37,13 +37,13 @@ class Candidate:
 
     @property
     def deadline_ms(self) -> int:
-        """When something is to be done."""
+        """The time of the next retransmission or election timeout."""
         return min(self._ask_again_ms, self.election_deadline_ms)
 
     def on_deadline(self, replica: Replica) -> bool:
-        """Ask again; tell whether the election has taken too long and a new one is due."""
+        """Retransmit the requests, or return True if the election has timed out."""
         if replica.identity.node_id not in self._votes:
-            # One's own disk is slow; another term would only give it more to write.
+            # The local disk is slow, and another term would only add to its writes.
             self.election_deadline_ms = replica.election_deadline()
             self._ask_again_ms = self.election_deadline_ms
             return False
@@ -53,13 +53,13 @@ class Candidate:
         return False
 
     def on_written(self, replica: Replica, write_id: int) -> VoteResult:
-        """Count one's own vote once it is durable."""
+        """Count this node's own vote once it is durable."""
         if write_id >= self._own_vote_write:
             self._votes[replica.identity.node_id] = True
         return self._result(replica)
 
     def on_vote_reply(self, replica: Replica, message: Message, reply: VoteReply) -> VoteResult:
-        """Count an answer of this term, if it comes from a voter."""
+        """Count a reply of the current term, if it comes from a voter."""
         if message.sender in replica.voters:
             self._votes[message.sender] = reply.granted
         return self._result(replica)

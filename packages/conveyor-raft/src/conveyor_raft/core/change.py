@@ -1,9 +1,9 @@
-"""A wish to change the membership: whether it makes sense, and which configurations lead to it.
+"""Validates a membership change and derives the configurations that implement it.
 
-Rules kept: whoever is to vote is a learner first and has caught up; a change of more than one voter
-goes through a joint configuration, a smaller one needs none, because the majorities before and
-after it share a member anyway (Raft §6; Ongaro 2014, §4.1 and §4.3). A node that lost its disk is
-another node: its incarnation changes by removing and adding it, never in place.
+A future voter is first a learner and must catch up. A change of more than one voter goes through
+joint consensus. A smaller change does not need it, because the old and new majorities overlap
+anyway (Raft §6; Ongaro 2014, §4.1 and §4.3). A node that lost its disk is a different node, so its
+incarnation changes only by removing and adding it.
 """
 
 from __future__ import annotations
@@ -19,12 +19,16 @@ from conveyor_raft.errors import InvalidChange
 
 @dataclass(frozen=True, slots=True)
 class MembershipChange:
-    """What is to become of whom, all at once.
+    """A set of membership changes that take effect together.
 
-    `add`: new members; they stay learners unless `promote` names them, too. `promote`: learners
-    that become voters when they have caught up. `demote`: voters that become learners. `remove`:
-    members that leave. `update`: members with other addresses. `expected`: the
-    `Membership.version` on which the wish was founded; another one refuses it.
+    Attributes:
+        add: New members. They remain learners unless `promote` also lists them.
+        promote: Learners that become voters once they have caught up.
+        demote: Voters that become learners.
+        remove: Members that leave the cluster.
+        update: Members with new addresses.
+        expected: The `Membership.version` that the change is based on. The change is rejected if
+            the current version differs.
     """
 
     add: tuple[Member, ...] = ()
@@ -35,11 +39,11 @@ class MembershipChange:
     expected: LogId | None = None
 
     def check(self, membership: Membership) -> None:
-        """Refuse what makes no sense for this membership.
+        """Validate the change against a membership.
 
         Raises:
-            InvalidChange: it names somebody twice, or somebody who is not what he would have to be,
-                or leaves no voter, or two members with one address, or changes nothing.
+            InvalidChange: The change is empty, names a node twice or in the wrong role, leaves no
+                voter, or gives two members the same address.
         """
         added = tuple(member.node_id for member in self.add)
         updated = tuple(member.node_id for member in self.update)
@@ -49,26 +53,26 @@ class MembershipChange:
                 raise InvalidChange(f"the change names a node twice: {sorted(ids)}")
         for node_id in added:
             if node_id <= 0:
-                raise InvalidChange(f"node id {node_id} is not positive")
+                raise InvalidChange(f"node ID {node_id} is not positive")
             if membership.get(node_id) is not None:
-                raise InvalidChange(f"node {node_id} is a member already")
+                raise InvalidChange(f"node {node_id} is already a member")
         for node_id in (*updated, *self.remove):
             if membership.get(node_id) is None:
-                raise InvalidChange(f"node {node_id} is no member")
+                raise InvalidChange(f"node {node_id} is not a member")
         for node_id in self.promote:
             if node_id not in membership.learners and node_id not in added:
-                raise InvalidChange(f"node {node_id} is no learner, so it cannot be promoted")
+                raise InvalidChange(f"node {node_id} is not a learner, so it cannot be promoted")
         for node_id in self.demote:
             if node_id not in membership.voters:
-                raise InvalidChange(f"node {node_id} is no voter, so it cannot be demoted")
+                raise InvalidChange(f"node {node_id} is not a voter, so it cannot be demoted")
         self._check_members(membership)
         if not set(membership.voters) - set(removed) and not self.promote:
             raise InvalidChange("the change leaves no voter; a cluster needs at least one")
 
     def staged(self, membership: Membership, version: LogId) -> Membership | None:
-        """Return the first step: who is added and then promoted is a learner before.
+        """Return a configuration that first adds, as learners, the nodes to be promoted.
 
-        None: there is nobody who still has to be added for that.
+        Returns None if no such node remains to be added.
         """
         new = tuple(
             member
@@ -86,9 +90,10 @@ class MembershipChange:
         version: LogId,
         lives: Mapping[NodeId, Incarnation] = MappingProxyType({}),
     ) -> Membership:
-        """Return what follows when all have caught up; joint if more than one voter moves.
+        """Return the configuration to append once all promoted learners have caught up.
 
-        `lives` are the incarnations of those who are promoted, where they are known.
+        It is joint if more than one voter changes. `lives` has the known incarnations of the
+        promoted nodes.
         """
         members = {member.node_id: member for member in membership.members}
         members |= {member.node_id: member for member in self.add}
@@ -114,7 +119,7 @@ class MembershipChange:
         )
 
     def _check_members(self, membership: Membership) -> None:
-        """Compare incarnations and addresses."""
+        """Reject an empty change, a changed incarnation or a duplicate address."""
         if not (self.add or self.promote or self.demote or self.remove or self.update):
             raise InvalidChange("the change is empty")
         after = {member.node_id: member for member in membership.members}
@@ -122,8 +127,8 @@ class MembershipChange:
             before = after[member.node_id].incarnation
             if before and member.incarnation not in {b"", before}:
                 raise InvalidChange(
-                    f"node {member.node_id} has another data directory than the member with its id;"
-                    " remove it and add it again"
+                    f"node {member.node_id} has another data directory than the member with that "
+                    "ID; remove it and add it again"
                 )
         after |= {member.node_id: member for member in (*self.add, *self.update)}
         by_address: dict[str, NodeId] = {}
@@ -133,5 +138,6 @@ class MembershipChange:
             other = by_address.setdefault(member.raft_address, member.node_id)
             if other != member.node_id:
                 raise InvalidChange(
-                    f"nodes {other} and {member.node_id} have one address, {member.raft_address}"
+                    f"nodes {other} and {member.node_id} have the same address, "
+                    f"{member.raft_address}"
                 )

@@ -1,16 +1,15 @@
-"""Whether a message is meant for this node, in this life of it, and comes from whom it says.
+"""Checks a message's cluster, recipient and sender, including their incarnations.
 
-Rules kept:
+Invariants:
 
-* A message of another cluster, for another node, or from another incarnation of a member (one that
-  lost its disk and with it its votes) is dropped and counted.
-* What a leader says counts even if this node's membership names another incarnation of it: a
-  membership may be old, and the newer one comes from that leader. It was elected by those whose
-  membership is newer. In a term of the past, whether it was deposed or that was a former life of
-  it, its message is answered with the present term and changes nothing else.
-* Who is no member is told so whichever life of this node it asks, and believes it of whichever life
-  of a member tells it: what is committed is true for all, and those whom it knew may all have lost
-  their disks since.
+* A message from another cluster, for another node, or from another incarnation of a member (which
+has lost its disk and its votes) is dropped and counted.
+* A leader's messages are accepted even if the local membership has another incarnation for it. The
+local membership may be outdated, and the update comes from that leader, which nodes with the newer
+membership elected. If the message is from an earlier term, it only gets a reply with the current
+term.
+* `NotMember` is sent and accepted regardless of incarnations. A committed removal is true for all
+of them, and every member that the removed node knew may have lost its disk since.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from conveyor_raft.core.replica import Replica
 
 
 def is_addressed(replica: Replica, message: Message) -> bool:
-    """Tell whether it is for the node with this id in this cluster, in whatever life; count it."""
+    """Return whether a message is for this node ID and cluster, and count it if not."""
     own = replica.identity
     if (
         message.cluster_id == own.cluster_id
@@ -33,7 +32,7 @@ def is_addressed(replica: Replica, message: Message) -> bool:
 
 
 def is_meant(replica: Replica, message: Message) -> bool:
-    """Tell whether an addressed message is between these two lives; count it if not."""
+    """Return whether both incarnations of a message match, and count it if not."""
     if message.to_incarnation in {b"", replica.identity.incarnation} and (
         _is_known(replica, message)
         or isinstance(message.body, AppendEntries | Heartbeat | InstallSnapshot)
@@ -44,7 +43,7 @@ def is_meant(replica: Replica, message: Message) -> bool:
 
 
 def _is_known(replica: Replica, message: Message) -> bool:
-    """Whether nothing speaks against the life of its sender."""
+    """Return whether the sender's incarnation is consistent with the membership."""
     membership = replica.membership
     known = None if membership is None else membership.get(message.sender)
     return known is None or known.incarnation in {b"", message.incarnation}

@@ -1,14 +1,14 @@
-"""A node that takes entries from a leader (Raft §5.3, §7).
+"""The follower role (Raft §5.3, §7).
 
-Rules kept:
+Invariants:
 
-* An acknowledgement says exactly how far this log was proved equal to the leader's, never how long
-  it is, and leaves when that much is durable.
-* The commit index follows the leader's, but never beyond what was proved.
-* Entries are cut off only where a leader's entry stands in another term, never because a message
-  was short: an old, delayed message changes nothing.
-* What is committed here equals every later leader's log, so a message that reaches back into it
-  needs no check and is answered with the commit index.
+* An acknowledgement gives the index up to which the log is verified to match the leader's, not the
+log's length. It is sent once those entries are durable.
+* The commit index follows the leader's, but never passes the verified index.
+* Entries are truncated only where they conflict with the leader's, never because a message is
+short. A delayed old message therefore changes nothing.
+* Committed entries are in every later leader's log. A message that reaches back into them needs no
+consistency check, and is acknowledged with the commit index.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from conveyor_raft.errors import InvariantViolation
 
 
 class Follower:
-    """Whom this node follows, and when it will campaign.
+    """The current leader and the election deadline.
 
-    `rearmed`: the timer was late once, because the process stood still, and was given another turn.
-    `forsaken`: nobody was heard for longer than this node's election timeout, and yet it cannot
-    campaign.
+    Attributes:
+        rearmed: The timer fired late because the process was paused, and was restarted once.
+        forsaken: The election timeout has expired, but this node cannot start an election.
     """
 
     __slots__ = ("_proved", "_told", "deadline_ms", "forsaken", "leader_id", "rearmed")
@@ -49,21 +49,21 @@ class Follower:
         self._proved = self._told = LogIndex(0)
 
     def heard(self, replica: Replica) -> None:
-        """The leader is alive, or a candidate got this node's vote: wait anew."""
+        """Reset the election timer, after a leader's message or a granted vote."""
         self.deadline_ms = replica.draw_election_timeout()
         self.rearmed = self.forsaken = False
 
     def stop_following(self) -> None:
-        """Follow nobody, and wait for nobody."""
+        """Forget the leader and stop the election timer."""
         self.leader_id = self.deadline_ms = None
         self.forsaken = True
 
     def on_deadline(self, replica: Replica) -> bool:
-        """Tell whether to campaign.
+        """Return whether to start an election.
 
-        A timer that is noticed much too late shows that this process stood still, not that the
-        leader did: what piled up in the meantime is heard before the second, final alarm. Who may
-        not campaign knows at least that it follows nobody any more; who is busy looks again soon.
+        A timer that fires much too late shows that this process was paused, not that the leader
+        failed. The timer is then restarted once, so that queued messages are processed first. A
+        node that may not campaign forgets its leader, and a busy node checks again soon.
         """
         if self.deadline_ms is None:
             return False
@@ -86,7 +86,7 @@ class Follower:
     def on_message(
         self, replica: Replica, message: Message, body: AppendEntries | Heartbeat | InstallSnapshot
     ) -> None:
-        """Do what the leader says."""
+        """Handle a message from the leader."""
         if isinstance(body, AppendEntries):
             self.on_append(replica, message, body)
         elif isinstance(body, Heartbeat):
@@ -96,7 +96,7 @@ class Follower:
         self.heard(replica)
 
     def on_append(self, replica: Replica, message: Message, append: AppendEntries) -> None:
-        """Take entries, after checking that they continue what this log has."""
+        """Append entries, if they pass the log consistency check."""
         if not _well_formed(append, message.term):
             replica.counters["malformed"] += 1
             return
@@ -118,10 +118,10 @@ class Follower:
         replica.acknowledge(message.sender, append.session, proved)
 
     def on_heartbeat(self, replica: Replica, message: Message, heartbeat: Heartbeat) -> None:
-        """Learn the commit index, and answer.
+        """Update the commit index and reply.
 
-        The leader may still believe that a suspect node has what it has lost, so that one believes
-        only what was proved to it in this life.
+        The leader may still credit a suspect node with entries that it has lost. A suspect node
+        therefore commits only entries that were verified since its restart.
         """
         if replica.is_suspect:
             self.learn_commit(replica, heartbeat.commit)
@@ -130,17 +130,17 @@ class Follower:
         replica.reveal_term(message.sender, HeartbeatReply(heartbeat.session, heartbeat.beat))
 
     def learn_commit(self, replica: Replica, index: LogIndex) -> None:
-        """The leader has committed this much; so has this node, as far as its log was proved."""
+        """Advance the commit index towards the leader's, up to the verified index."""
         self._told = max(self._told, index)
         commit = min(self._told, self._proved)
         if commit > replica.commit_index:
             replica.commit_to(commit)
 
     def on_install(self, replica: Replica, message: Message, install: InstallSnapshot) -> None:
-        """Accept a snapshot that is ahead of this log.
+        """Accept a snapshot that is ahead of the commit index.
 
-        One whose last entry this log holds brings nothing but the news that it is committed; one
-        whose last entry stands here in another term, or not at all, replaces the whole log.
+        If the log already contains the snapshot's last entry, the snapshot only advances the commit
+        index. Otherwise it replaces the whole log.
         """
         meta = install.meta
         if meta.index > replica.commit_index:
@@ -189,7 +189,7 @@ class Follower:
 
 
 def _well_formed(append: AppendEntries, leader_term: Term) -> bool:
-    """Whether the frames follow `prev` and one another, in terms that never decrease."""
+    """Return whether the frames are contiguous after `prev`, with non-decreasing terms."""
     if not append.frames:
         return True
     first = append.frames[0]

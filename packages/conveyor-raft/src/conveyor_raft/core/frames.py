@@ -1,17 +1,18 @@
-"""The frame: a run of entries as bytes, built once and the same on disk, on the wire and in memory.
+"""The frame: a run of entries with the same encoding on disk, on the wire and in memory.
 
-What for: the cost of consensus in Python is per object, not per byte. The leader packs all payloads
-of one `propose` call into one frame; followers check its CRC and store it without looking inside;
-only applying takes the entries out.
+In Python, the cost of consensus is per object, not per byte. The leader packs all payloads of one
+`propose` call into one frame. Followers check its CRC and store it without parsing it, and only
+applying extracts the entries.
 
-Rules kept: the entries of a frame are consecutive and share term, timestamp and kind, so a frame
-says everything about an entry's term in one place; decoding believes no length before it has seen
-that the bytes are there; a frame whose CRC differs is never handed on.
+The entries of a frame are consecutive and share their term, timestamp and kind. Decoding checks
+every length against the available bytes, and never returns a frame with a bad CRC.
 
-Layout (little-endian), `n` entries::
+Layout for `n` entries (little-endian):
 
-    u32 crc32 of all that follows | u32 length of the whole frame | u16 version | u16 kind | u32 n
-    u64 first index | u64 term | u64 timestamp in ms | n × u32 payload length | payloads
+```text
+u32 crc32 of the rest | u32 length of the whole frame | u16 version | u16 kind | u32 n
+u64 first index | u64 term | u64 timestamp in ms | n × u32 payload length | payloads
+```
 """
 
 from __future__ import annotations
@@ -29,14 +30,14 @@ _HEADER = struct.Struct("<IIHHIQQQ")
 _CRC_BYTES = 4
 FRAME_OVERHEAD_BYTES = _HEADER.size
 LENGTH_BYTES = 4
-"""A frame adds this much to its payloads: the overhead once, the length for each."""
+"""The bytes that a frame adds per payload, in addition to `FRAME_OVERHEAD_BYTES`."""
 
 
 class Frame:
-    """An immutable run of entries, `first_index` to `last_index`; `data` is its whole encoding.
+    """An immutable run of the entries from `first_index` to `last_index`.
 
-    `last_id` is the id of the last entry, `size` what the frame takes on disk, on the wire and in
-    memory, in bytes.
+    `data` is the whole encoding, `size` is its length in bytes, and `last_id` is the ID of the last
+    entry.
     """
 
     __slots__ = (
@@ -61,7 +62,7 @@ class Frame:
         kind: EntryKind,
         data: bytes,
     ) -> None:
-        """Keep what was decoded or built; use `build` or `decode`."""
+        """Store the fields. Use `build` or `decode` to create a frame."""
         self.first_index = first_index
         self.count = count
         self.last_index = LogIndex(first_index + count - 1)
@@ -81,7 +82,7 @@ class Frame:
         kind: EntryKind,
         payloads: Sequence[bytes],
     ) -> Self:
-        """Pack at least one payload into a frame."""
+        """Pack one or more payloads into a frame."""
         count = len(payloads)
         if not count:
             raise ValueError("a frame needs at least one entry")
@@ -95,10 +96,10 @@ class Frame:
 
     @classmethod
     def decode(cls, buffer: bytes, offset: int = 0, end: int | None = None) -> Self:
-        """Return the frame that starts at the offset, and ends at `end` or before.
+        """Decode the frame that starts at `offset` and ends at or before `end`.
 
         Raises:
-            Corrupt: there is no whole, undamaged frame of a known version.
+            Corrupt: The data is truncated or damaged, or has an unknown version.
         """
         available = (len(buffer) if end is None else end) - offset
         if available < _HEADER.size:
@@ -130,11 +131,11 @@ class Frame:
 
     @property
     def body_start(self) -> int:
-        """Where in `data` the first payload begins; the others follow it."""
+        """The offset in `data` of the first payload. The others follow it directly."""
         return _HEADER.size + self.count * LENGTH_BYTES
 
     def lengths(self) -> tuple[int, ...]:
-        """Return how long each payload is."""
+        """Return the length of each payload."""
         return struct.unpack_from(f"<{self.count}I", self.data, _HEADER.size)
 
     def payloads(self) -> list[bytes]:
@@ -155,7 +156,7 @@ class Frame:
             index = LogIndex(index + 1)
 
     def slice(self, first: LogIndex, last: LogIndex) -> Self:
-        """Return the frame of the entries `first` to `last`, both of them within this one."""
+        """Return a frame of the entries from `first` to `last`, which must be in this one."""
         if first == self.first_index and last == self.last_index:
             return self
         if not self.first_index <= first <= last <= self.last_index:
@@ -176,19 +177,19 @@ class Frame:
         )
 
 
-_KINDS = {int(kind): kind for kind in EntryKind}  # calling the class takes ten times as long
+_KINDS = {int(kind): kind for kind in EntryKind}  # Calling the enum is ten times slower.
 
 
 def encode_frames(frames: Iterable[Frame]) -> bytes:
-    """Return the frames one after the other, as they stand in one row or one message."""
+    """Concatenate frames, as they are stored in a row or a message."""
     return b"".join([frame.data for frame in frames])
 
 
 def decode_frames(buffer: bytes, offset: int = 0, end: int | None = None) -> tuple[Frame, ...]:
-    """Return all frames of the buffer, or of a part of it, which holds nothing else.
+    """Decode a buffer, or a part of one, that contains only frames.
 
     Raises:
-        Corrupt: some byte does not belong to a whole, undamaged frame.
+        Corrupt: Some bytes do not belong to an intact frame.
     """
     frames = []
     if end is None:

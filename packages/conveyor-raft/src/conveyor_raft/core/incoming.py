@@ -1,14 +1,17 @@
-"""A snapshot on its way, piece by piece, beside the log.
+"""Assembles an incoming snapshot from its chunks.
 
-What for: a snapshot may take longer than any connection lasts. What has arrived stays, so the next
-stream goes on where the last one broke, even if another leader sends it: equal snapshots have equal
-names, because the name holds the digest.
+A transfer can outlast a connection. Received data is kept, so the next stream resumes where the
+last one broke, even from another leader. That works because a snapshot's name includes its digest.
 
-Rules kept: at most one snapshot is arriving at a time, the one whose beginning came last: a newer
-one has no precedence, because who sent it may be gone, and another leader may have no newer one;
-pieces may be lost, come twice, overlap or come late, and nothing but a whole snapshot with
-the right digest is ever handed on; a damaged one is forgotten altogether, because nobody knows
-which piece of it was wrong. Where the bytes are kept is not this module's business (`Pieces`).
+Invariants:
+
+* Only the most recently started snapshot is kept. A higher index has no priority, because its
+sender may be gone and the next leader may not have it.
+* Chunks may be lost, duplicated, overlapping or late. Only a complete snapshot with the right
+digest is returned.
+* A damaged snapshot is discarded entirely, because the bad chunk is unknown.
+
+`Pieces` decides where the bytes are stored.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from conveyor_raft.errors import Corrupt
 
 
 class SnapshotName(NamedTuple):
-    """One snapshot's bytes, whoever sends them; the digest is their SHA-256."""
+    """Identifies a snapshot's data, independent of the sender, by its SHA-256 digest."""
 
     last_id: LogId
     size: int
@@ -30,19 +33,19 @@ class SnapshotName(NamedTuple):
 
 
 def name_of(last_id: LogId, data: bytes) -> SnapshotName:
-    """Name a snapshot that is there."""
+    """Return the name of a snapshot that is in memory."""
     return SnapshotName(last_id, len(data), hashlib.sha256(data).digest())
 
 
 class Pieces(Protocol):
-    """Where the bytes of one arriving snapshot are kept."""
+    """Storage for the bytes of one incoming snapshot."""
 
     def append(self, data: bytes) -> None:
-        """Keep the bytes that come next; raise `OSError` or `StorageError` if there is no room."""
+        """Append bytes. Raise `OSError` or `StorageError` if there is no space."""
         ...
 
     def discard(self) -> None:
-        """Forget them all: the snapshot will not be finished."""
+        """Delete all bytes, because the snapshot will not be completed."""
         ...
 
 
@@ -56,24 +59,24 @@ class MemoryPieces:
         self.data = bytearray()
 
     def append(self, data: bytes) -> None:
-        """Keep the bytes."""
+        """Append bytes."""
         self.data += data
 
     def discard(self) -> None:
-        """Let go of them."""
+        """Delete all bytes."""
         self.data.clear()
 
 
 class Incoming(Generic[P]):
-    """What has arrived of the snapshot that somebody began to send last.
+    """The received part of the most recently started snapshot.
 
-    One caller at a time; `offset` may be asked meanwhile.
+    Calls must not overlap, except that `offset` is always safe.
     """
 
     __slots__ = ("_begin", "_digest", "_have", "_name", "_pieces")
 
     def __init__(self, begin: Callable[[], P]) -> None:
-        """Begin with nothing; `begin` makes room for each snapshot that begins to arrive."""
+        """Start empty. `begin` creates the storage for each new snapshot."""
         self._begin = begin
         self._name: SnapshotName | None = None
         self._pieces: P | None = None
@@ -81,14 +84,14 @@ class Incoming(Generic[P]):
         self._digest = hashlib.sha256()
 
     def offset(self, name: SnapshotName) -> int:
-        """Return how many bytes of this snapshot are here: where to go on."""
+        """Return the number of bytes received of this snapshot, which is where to resume."""
         return self._have if name == self._name else 0
 
     def add(self, name: SnapshotName, offset: int, data: bytes) -> int:
-        """Take a piece that begins at the offset; return how many bytes are here now.
+        """Add a chunk that starts at `offset`, and return the number of bytes received.
 
-        A piece behind a hole is dropped, and so is one from the middle of another snapshot. If
-        there is no room for it, the whole snapshot is forgotten, and the error goes on.
+        A chunk after a gap, or from the middle of another snapshot, is dropped. If storing it
+        fails, the whole snapshot is discarded and the error propagates.
         """
         if name != self._name:
             if offset:
@@ -111,10 +114,11 @@ class Incoming(Generic[P]):
         return self._have
 
     def take(self, name: SnapshotName) -> P:
-        """Hand over the whole snapshot, and forget it here.
+        """Remove and return the complete snapshot.
 
         Raises:
-            Corrupt: it is not whole yet, which changes nothing, or its digest differs.
+            Corrupt: The snapshot is incomplete, in which case it is kept, or its digest does not
+                match.
         """
         have, pieces = self.offset(name), self._pieces
         if name != self._name or pieces is None or have < name.size:

@@ -1,17 +1,16 @@
-"""The node that orders entries and has them stored by a majority (Raft §5.3, §5.4.2).
+"""The leader role (Raft §5.3, §5.4.2).
 
-Rules kept:
+Invariants:
 
-* Its term begins with an entry of its own, because only entries of the own term are committed by
-  counting copies; older ones are committed with them (Figure 8 of the paper).
-* Its own copy counts like any other: when it is durable, not before.
-* A heartbeat never carries a commit index beyond what the receiver is known to have.
-* It never deletes from its log.
-* Without a majority in reach it steps down: others may have elected somebody whom it cannot hear.
-* A configuration counts from the moment it is appended; a leader that is not in it goes on leading,
-  without counting itself, until it is committed, and lets the others know before it goes.
-* Entries leave for the followers at once, while the own disk is still writing; frames are handed on
-  as they are.
+* The leader starts its term with a no-op entry, because only entries of the current term are
+committed by counting replicas. Older entries are committed with them (Figure 8 of the paper).
+* Its own copy of an entry counts only once it is durable.
+* A heartbeat's commit index never exceeds the recipient's match index.
+* The leader never deletes entries from its log.
+* It steps down if it cannot reach a majority, which may have elected another leader.
+* A configuration takes effect when it is appended. A leader that is not in it keeps leading,
+without counting itself, until it is committed, and announces the commit before it steps down.
+* Entries are sent to followers in parallel with the local write. Frames are forwarded unchanged.
 """
 
 from __future__ import annotations
@@ -42,13 +41,14 @@ from conveyor_raft.core.types import EntryKind, LogId, LogIndex, NodeId, RaftRol
 from conveyor_raft.errors import InvariantViolation
 
 _FAREWELL_ELECTIONS = 2
-"""For how many election timeouts a removed member is told of its removal."""
+"""The number of election timeouts for which a removed member is still replicated to."""
 
 
 class Leader:
-    """What the followers have, and when the next heartbeat is due.
+    """The progress of each follower and the next heartbeat deadline.
 
-    `departing`: members that were removed and have not been told yet, with when to give up.
+    `departing` has the removed members that do not know of their removal yet, each with the time at
+    which to stop trying.
     """
 
     __slots__ = (
@@ -70,7 +70,7 @@ class Leader:
     role = RaftRole.LEADER
 
     def __init__(self, replica: Replica) -> None:
-        """Append the entry that begins the term; what the followers have is not known yet."""
+        """Append the term's no-op entry and start probing the followers."""
         self.leader_id = replica.identity.node_id
         self._first_index = LogIndex(replica.log.last_index + 1)
         self.progress: dict[NodeId, Progress] = {}
@@ -90,7 +90,7 @@ class Leader:
         replica.counters["elections_won"] += 1
 
     def has_room(self, replica: Replica, entries: int, size: int) -> bool:
-        """Whether a proposal still fits into what may be on its way; an empty way takes any."""
+        """Return whether a proposal fits the in-flight limits. With none in flight, any does."""
         log, applied, options = replica.log, replica.applied_index, replica.options
         waiting = log.last_index - applied
         return waiting == 0 or (
@@ -99,7 +99,7 @@ class Leader:
         )
 
     def propose(self, replica: Replica, payloads: Sequence[bytes], wall_ms: int) -> None:
-        """Append commands, as few frames as the batch limit allows, all with one timestamp."""
+        """Append commands with one timestamp, in as few frames as the batch limit allows."""
         timestamp_ms = replica.timestamp_ms(wall_ms)
         limit = replica.options.max_batch_bytes
         whole = FRAME_OVERHEAD_BYTES + len(payloads) * LENGTH_BYTES + sum(map(len, payloads))
@@ -120,10 +120,10 @@ class Leader:
     def change_membership(
         self, replica: Replica, change: MembershipChange, token: int
     ) -> RefusedReason | None:
-        """Take up a change, or say why not.
+        """Start a membership change, or return why it cannot start now.
 
         Raises:
-            InvalidChange: it makes no sense for the membership as it is.
+            InvalidChange: The change is not valid for the current membership.
         """
         refusal = self.reconfiguration.refusal(replica, change, self._first_index)
         if refusal is None:
@@ -132,7 +132,7 @@ class Leader:
         return refusal
 
     def reconfigure(self, replica: Replica) -> None:
-        """Append the next configuration on the way to what was wished, when it is time."""
+        """Append the next configuration of the current change, if one is due."""
         membership = self.reconfiguration.next(replica, self.progress, self._first_index)
         if membership is None:
             return
@@ -149,9 +149,9 @@ class Leader:
         self.count_copies(replica)
 
     def config_is_stable(self, replica: Replica) -> bool:
-        """Whether `reconfigure` has nothing to do, and this node is counted.
+        """Return whether `reconfigure` has nothing to do and this node is a voter.
 
-        The membership says it, and is looked at once; most of the time it is the same one.
+        The membership rarely changes, so the result of checking it is cached.
         """
         membership = active_membership(replica)
         if not self.reconfiguration.is_idle:
@@ -163,12 +163,12 @@ class Leader:
         return True
 
     def is_done(self, replica: Replica) -> bool:
-        """Whether the configuration that this node is not counted in is committed."""
+        """Return whether a configuration in which this node has no vote is committed."""
         since = replica.configurations.active_since
         return not replica.is_voter and since <= replica.commit_index
 
     def on_deadline(self, replica: Replica) -> bool:
-        """Tell every follower that the leader is alive; return False if it should step down."""
+        """Send heartbeats, or return False if the leader must step down."""
         if replica.options.check_quorum and not self.contact.in_reach(replica):
             replica.counters["quorums_lost"] += 1
             return False
@@ -180,21 +180,21 @@ class Leader:
         return True
 
     def say_commit(self, replica: Replica) -> None:
-        """Send every follower a heartbeat."""
+        """Send a heartbeat to every follower."""
         beat = self.contact.next_beat(replica)
         for peer, progress in self.progress.items():
             commit = min(progress.match, replica.commit_index)
             replica.send(peer, Heartbeat(progress.session, commit, beat))
 
     def restart_stream(self, replica: Replica, peer: NodeId, batch: int) -> None:
-        """Forget what a peer has acknowledged, once for each of its requests to do so."""
+        """Reset a peer's progress, once for each of its requests to do so."""
         if self._restarted.get(peer) == batch:
             return
         self._restarted[peer] = batch
         self._restart(replica, peer)
 
     def has_nothing_to_send(self, replica: Replica) -> bool:
-        """Whether `replicate` would send nothing, and nobody waits for a change of the members."""
+        """Return whether `replicate` would send nothing and no membership change is active."""
         if not self.reconfiguration.is_idle or self.departing:
             return False
         last = replica.log.last_index
@@ -208,13 +208,13 @@ class Leader:
         return True
 
     def is_settled(self, replica: Replica) -> bool:
-        """Whether an entry of this term is committed: now the leader knows what is."""
+        """Return whether an entry of this term is committed, so the commit index is current."""
         return replica.commit_index >= self._first_index
 
     def confirm_reads(self, replica: Replica, reads: Reads) -> None:
-        """Let those reads pass for which this leader has proved that it leads; begin what is due.
+        """Release the reads that a heartbeat round has confirmed, and start the next round.
 
-        A sole voter proves it by being one, so its round ends where it begins.
+        A sole voter is its own quorum, so its round completes as soon as it starts.
         """
         if self.reads.idle:
             return
@@ -227,7 +227,7 @@ class Leader:
                 self.reads.begin(self.contact.beat, replica.commit_index)
 
     def on_answer(self, replica: Replica, message: Message, body: FollowerAnswer) -> None:
-        """Take what a follower answers."""
+        """Handle a follower's reply."""
         if isinstance(body, AppendAck):
             self.on_ack(replica, message, body)
         elif isinstance(body, AppendConflict):
@@ -236,7 +236,7 @@ class Leader:
             self.on_heartbeat_reply(replica, message, body)
 
     def on_ack(self, replica: Replica, message: Message, ack: AppendAck) -> None:
-        """A follower has stored entries: count them."""
+        """Update a follower's match index, and commit what a quorum now has."""
         progress = self._progress_of(replica, message, ack.session)
         if progress is None:
             return
@@ -249,7 +249,7 @@ class Leader:
             self.count_copies(replica)
 
     def on_conflict(self, replica: Replica, message: Message, conflict: AppendConflict) -> None:
-        """A follower's log differs: go back to where it may agree."""
+        """Move a follower's next index back after a failed consistency check."""
         progress = self._progress_of(replica, message, conflict.session)
         if progress is None:
             return
@@ -258,11 +258,11 @@ class Leader:
         progress.check(replica.log.last_index)
 
     def on_heartbeat_reply(self, replica: Replica, message: Message, reply: HeartbeatReply) -> None:
-        """A follower is there: go on where silence had stopped the stream.
+        """Resume replication to a follower that has replied to a heartbeat.
 
-        If nothing was sent for a whole interval of heartbeats, and not everything is acknowledged,
-        an empty message behind the last one asks whether it all arrived; if not, the conflict that
-        it meets brings it to light. Heartbeats for reads, which may be many, cause no such message.
+        If entries are unacknowledged and nothing was sent for a whole heartbeat interval, the
+        leader sends an empty `AppendEntries`. A lost message then shows up as a conflict. The
+        interval keeps the many heartbeats for reads from causing such messages.
         """
         progress = self._progress_of(replica, message, reply.session)
         if progress is None:
@@ -282,7 +282,7 @@ class Leader:
     def on_snapshot_sent(
         self, replica: Replica, peer: NodeId, session: int, *, delivered: bool
     ) -> None:
-        """The stream has ended; look from its end on, or where the follower was before."""
+        """Resume probing after a snapshot: from its end, or from the match index on failure."""
         progress = self.progress.get(peer)
         if progress is None or progress.session != session:
             return
@@ -295,7 +295,7 @@ class Leader:
             progress.search(behind, waiting=True)
 
     def on_peer(self, peer: NodeId, *, up: bool) -> None:
-        """A lost connection may have lost messages: look again; a new one need not wait."""
+        """Probe again after a lost connection, and do so at once on a new connection."""
         progress = self.progress.get(peer)
         if progress is None:
             return
@@ -305,10 +305,10 @@ class Leader:
             progress.state.waiting = False
 
     def needs(self, replica: Replica) -> list[Need]:
-        """Return what followers still need of the log: those that are alive, or have a snapshot.
+        """Return the log positions needed by live followers and by snapshot recipients.
 
-        Who restores a snapshot may be silent for as long as that takes. Without the entries behind
-        it there would be another snapshot to restore, and so on for ever.
+        A follower may be silent while it restores a snapshot. If the entries after the snapshot
+        were compacted meanwhile, it would need another snapshot, and might never catch up.
         """
         needs = []
         for peer, progress in self.progress.items():
@@ -319,7 +319,7 @@ class Leader:
         return needs
 
     def count_copies(self, replica: Replica) -> None:
-        """Commit what a majority has stored, if it reaches into this leader's own term."""
+        """Commit what a majority has stored, if that includes an entry of this term."""
         own, progress, durable = self.leader_id, self.progress, replica.ledger.durable_index
         stored = min(
             [
@@ -331,7 +331,7 @@ class Leader:
             replica.commit_to(stored)
 
     def replicate(self, replica: Replica) -> None:
-        """Send every follower what it may get now."""
+        """Send each follower as much as its replication state allows."""
         last = replica.log.last_index
         for peer, progress in self.progress.items():
             state = progress.state
@@ -345,7 +345,7 @@ class Leader:
                         break
 
     def _send_next(self, replica: Replica, peer: NodeId, progress: Progress) -> bool:
-        """Send the next entries, or have a snapshot sent if they are gone; tell which."""
+        """Send the next entries and return True, or send a snapshot if they were compacted."""
         log = replica.log
         frames: list[Frame] = []
         if progress.next > log.base.index:
@@ -376,7 +376,7 @@ class Leader:
         meta = replica.snapshot
         if meta is None:
             raise InvariantViolation(
-                f"the log begins at {replica.log.first_index} without snapshot"
+                f"the log begins at {replica.log.first_index}, but there is no snapshot"
             )
         progress.state = Snapshot(meta.index)
         progress.held_index = meta.index
@@ -390,7 +390,7 @@ class Leader:
         if progress is None or progress.session != session:
             replica.counters["stale"] += 1
             return None
-        if progress.incarnation not in {b"", message.incarnation}:  # it has lost its disk
+        if progress.incarnation not in {b"", message.incarnation}:  # The peer lost its disk.
             self._restart(replica, message.sender)
             return None
         progress.incarnation = message.incarnation
@@ -404,7 +404,7 @@ class Leader:
         replica.counters["streams_restarted"] += 1
 
     def _meet(self, replica: Replica) -> None:
-        """Begin to replicate to new members, each in a session that no life before it had."""
+        """Start replicating to new members, each in a new session."""
         for peer in replica.peers:
             if peer in self.progress and peer not in self.departing:
                 continue
@@ -414,7 +414,7 @@ class Leader:
             self.progress[peer] = Progress(self._sessions, self._first_index)
 
     def _part(self, replica: Replica) -> None:
-        """Stop replicating to removed members that know it, or had the time to."""
+        """Stop replicating to removed members that have their removal or have timed out."""
         commit = replica.commit_index
         since = replica.configurations.active_since
         for peer, give_up_ms in list(self.departing.items()):

@@ -1,9 +1,9 @@
-"""What a node finds on its disk when it starts, and what the disk of a new member holds.
+"""The state that a node loads at startup, and the initial state of a new member.
 
-Rules kept: frames may begin before the snapshot's end, because disks free space late; a gap between
-the snapshot and the frames behind it is corruption and is refused, and so is a log that ends before
-the snapshot, because it once reached at least that far. The members of a new cluster all
-write the same first state themselves, so nobody has to be the first.
+Frames may start before the end of the snapshot, because storage is compacted lazily. A gap between
+the snapshot and the log is corruption. So is a log that ends before the snapshot, because it once
+reached at least that far. All members of a new cluster write the same initial state, so none has to
+go first.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ _FIRST_TERM = Term(1)
 
 @dataclass(frozen=True, slots=True)
 class LoadedState:
-    """The disk's content. The state machine must already be restored from `snapshot`.
+    """The stored state of a node. The state machine must be restored from `snapshot` first.
 
-    `suspect`: entries, or a vote, that this node has promised may be lost; its term is not.
+    `suspect` means that acknowledged entries or a vote may be lost. The term is never lost.
     """
 
     hard_state: HardState = _BLANK
@@ -36,7 +36,7 @@ class LoadedState:
 
 
 def first_state(membership: Membership) -> LoadedState:
-    """Return what every member of a new cluster writes to its empty disk: one CONFIG entry."""
+    """Return the initial state of every member of a new cluster: one CONFIG entry."""
     frame = Frame.build(_FIRST_INDEX, _FIRST_TERM, 0, EntryKind.CONFIG, [membership.encode()])
     return LoadedState(HardState(_FIRST_TERM, None), None, (frame,))
 
@@ -45,7 +45,7 @@ def retained_log(loaded: LoadedState) -> RaftLog:
     """Return the log that continues the snapshot.
 
     Raises:
-        Corrupt: entries are missing, or stand in an order that no leader gave them.
+        Corrupt: Entries are missing or out of order.
     """
     end = ZERO_ID if loaded.snapshot is None else loaded.snapshot.last_id
     frames = loaded.frames
@@ -53,8 +53,8 @@ def retained_log(loaded: LoadedState) -> RaftLog:
         return RaftLog(end)
     if frames[-1].last_index < end.index:
         raise Corrupt(
-            f"the log ends at index {frames[-1].last_index}, below the snapshot at {end.index}: its"
-            " end was lost, and with it perhaps more; restore this node from the other members"
+            f"the log ends at index {frames[-1].last_index}, before the snapshot at {end.index}, "
+            "so its end was lost; restore this node from the other members"
         )
     first = frames[0]
     if first.first_index > end.index + 1:
@@ -66,7 +66,7 @@ def retained_log(loaded: LoadedState) -> RaftLog:
         log = RaftLog(end)
     elif first.first_index == _FIRST_INDEX:
         log = RaftLog(ZERO_ID)
-    else:  # the term before the first frame is not known, so its first entry serves as the base
+    else:  # The preceding term is unknown, so the first entry serves as the base.
         log = RaftLog(LogId(first.first_index, first.term))
         rest = LogIndex(first.first_index + 1)
         frames = frames[1:]
@@ -78,12 +78,12 @@ def retained_log(loaded: LoadedState) -> RaftLog:
         log.append(frame)
     if not log.contains(end):
         raise Corrupt(
-            f"at index {end.index} the log has term {log.term_at(end.index)}, but the snapshot"
-            f" {end.term}"
+            f"at index {end.index} the log has term {log.term_at(end.index)}, but the snapshot "
+            f"has term {end.term}"
         )
     if loaded.hard_state.term < log.last_id.term:
         raise Corrupt(
-            f"the log ends in term {log.last_id.term}, the vote knows only term"
-            f" {loaded.hard_state.term}"
+            f"the log ends in term {log.last_id.term}, but the stored term is only "
+            f"{loaded.hard_state.term}"
         )
     return log

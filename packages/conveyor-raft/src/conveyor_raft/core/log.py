@@ -1,12 +1,12 @@
-"""The log in memory: frames since the last compaction, and the terms of their entries.
+"""The in-memory log: the frames since the last compaction, and an index of their terms.
 
-What for: replication, apply and elections read here and never wait for a disk. As in etcd's
-`MemoryStorage`, the whole retained log is in memory; snapshots and the bounds of `CoreOptions` keep
+Replication, applying and elections read from here and never wait for the disk. As in etcd's
+`MemoryStorage`, the whole retained log is in memory. Snapshots and the limits in `CoreOptions` keep
 it small.
 
-Rules kept: entries are consecutive; terms never decrease; nothing is looked at entry by entry. The
-term of an index is found in `runs`: one (first index, term) pair for each stretch of equal terms,
-of which there are as many as there were leaders, not as there are entries.
+Entries are consecutive and terms never decrease. No operation iterates over entries. Terms are
+looked up in a list with one (first index, term) pair per run of equal terms, so its size depends on
+the number of leaders, not of entries.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from conveyor_raft.errors import InvariantViolation
 
 
 class RaftLog:
-    """Entries `first_index` to `last_index`; `base` is the id of the entry before the first.
+    """The entries from `first_index` to `last_index`. `base` is the ID of the entry before.
 
-    Compaction and loading keep whole frames, so `base` may lie below the snapshot's index.
+    Compaction and loading keep whole frames, so `base` may be below the snapshot's index.
     """
 
     __slots__ = (
@@ -36,19 +36,19 @@ class RaftLog:
     )
 
     def __init__(self, base: LogId = ZERO_ID) -> None:
-        """Begin with an empty log behind the entry `base`."""
+        """Create an empty log that follows the entry `base`."""
         self.base = base
         self.last_id = base
-        self.last_index = base.index  # of `last_id`; everybody asks for it
+        self.last_index = base.index  # A copy of `last_id.index` for the hot path.
         self._frames: list[Frame] = []
         self._firsts: list[LogIndex] = []
-        self._ends: list[int] = []  # cumulative bytes at the end of each frame
+        self._ends: list[int] = []  # The cumulative size at the end of each frame.
         self._run_firsts: list[LogIndex] = []
         self._run_terms: list[Term] = []
 
     @property
     def first_index(self) -> LogIndex:
-        """The first retained entry, whether it exists yet or not."""
+        """The index of the first retained entry, which may not exist yet."""
         return LogIndex(self.base.index + 1)
 
     @property
@@ -58,12 +58,12 @@ class RaftLog:
 
     @property
     def size(self) -> int:
-        """The bytes of all retained frames."""
+        """The total size of the retained frames in bytes."""
         ends = self._ends
         return ends[-1] - ends[0] + self._frames[0].size if ends else 0
 
     def term_at(self, index: LogIndex) -> Term | None:
-        """Return the term of a retained entry or of `base`, else None."""
+        """Return the term of a retained entry or of `base`, or else None."""
         if index == self.last_index:
             return self.last_id.term
         if self.base.index < index < self.last_index:
@@ -71,11 +71,11 @@ class RaftLog:
         return self.base.term if index == self.base.index else None
 
     def contains(self, entry: LogId) -> bool:
-        """Whether the log holds this entry, or begins right behind it."""
+        """Return whether this entry is in the log or is its base."""
         return self.term_at(entry.index) == entry.term
 
     def first_of_term_at(self, index: LogIndex) -> LogIndex:
-        """Return the first retained index of the stretch of equal terms around a retained index."""
+        """Return the first retained index that has the same term as a retained index."""
         run = bisect_right(self._run_firsts, index) - 1
         return max(self._run_firsts[run], self.first_index)
 
@@ -87,9 +87,9 @@ class RaftLog:
         return self._run_end(run)
 
     def first_missing(self, frame: Frame) -> LogIndex:
-        """Return the first index of the frame that the log lacks, or holds in another term.
+        """Return the frame's first index that the log lacks or has with another term.
 
-        That is one behind the frame if the log holds all of it.
+        If the log has the whole frame, this is the index after it.
         """
         first = frame.first_index
         if self.term_at(first) != frame.term or first == self.base.index:
@@ -129,7 +129,7 @@ class RaftLog:
             self.append(cut.slice(cut.first_index, LogIndex(index - 1)))
 
     def compact(self, through: LogIndex) -> None:
-        """Forget the frames that end at or below the index; `base` moves to the last of them."""
+        """Drop the frames that end at or before `through`, and move `base` to the last."""
         drop = bisect_right(self._firsts, through)
         if drop and self._frames[drop - 1].last_index > through:
             drop -= 1
@@ -143,7 +143,7 @@ class RaftLog:
         del self._run_firsts[:runs], self._run_terms[:runs]
 
     def bytes_after(self, index: LogIndex) -> int:
-        """Return the size of the frames behind the one that holds the index."""
+        """Return the size of the frames after the one that contains the index."""
         if not self._ends:
             return 0
         frame = bisect_right(self._firsts, index) - 1
@@ -151,9 +151,9 @@ class RaftLog:
         return self._ends[-1] - counted
 
     def frames(self, first: LogIndex, last: LogIndex, max_bytes: int | None = None) -> list[Frame]:
-        """Return the retained entries of the range; the frames at its ends are cut to fit.
+        """Return the frames for a range of retained entries, sliced at both ends.
 
-        With `max_bytes`, stop before the frame that would exceed it, but never before the first.
+        With `max_bytes`, stop before a frame that would exceed it, but return at least one.
         """
         if first > last:
             return []

@@ -1,17 +1,17 @@
-"""The time of the log: what sessions, leases and keys with a time to live end by.
+"""Log time, the clock by which sessions, leases and keys expire.
 
-What for: the wall clocks of leaders differ, and jump. If entries simply had the leader's wall time,
-a leader whose clock is an hour ahead would end every session and every lease with its first
-command, and after it nothing would end for an hour.
+Leaders' wall clocks differ and can jump. If entries carried plain wall time, a leader that is an
+hour ahead would expire every session and lease with its first command, and nothing would expire for
+an hour after it.
 
-Rules kept:
+Instead:
 
-* A leader goes on with the time of the newest command by its own steady clock. So between two
-  commands as much time passes as really does, whoever leads by then.
-* Its wall clock only corrects that: by one millisecond in `CORRECTION` at most. A duration is right
-  within that fraction, however wrong the clocks are.
-* A node that has heard of no command since it started has nothing but its wall clock to say how
-  long ago the last one was, and believes it.
+* A leader advances the latest command's timestamp by its own monotonic clock. The interval between
+two commands is therefore real elapsed time, even across a leader change.
+* Its wall clock only slews that time, by at most one millisecond in `CORRECTION`. Durations are
+accurate to that fraction, however wrong the clocks are.
+* A node that has seen no command since it started cannot know the elapsed time, and uses its wall
+clock.
 """
 
 from __future__ import annotations
@@ -20,23 +20,23 @@ CORRECTION = 10
 
 
 class LogTime:
-    """What one node would stamp a command with. All times are in milliseconds."""
+    """One node's view of log time. All times are in milliseconds."""
 
     __slots__ = ("_ahead_ms", "_corrected_ms", "_knows")
 
     def __init__(self) -> None:
-        """Begin without having heard of a command."""
+        """Start without having seen a command."""
         self._knows = False
-        self._ahead_ms = 0  # of this node's steady clock
+        self._ahead_ms = 0  # The offset of log time from the monotonic clock.
         self._corrected_ms = 0
 
     def follow(self, timestamp_ms: int, now_ms: int) -> None:
-        """A command was stamped just now."""
+        """Synchronize with a command that has just been stamped."""
         self._knows = True
         self._ahead_ms, self._corrected_ms = timestamp_ms - now_ms, now_ms
 
     def stamp(self, last_ms: int, now_ms: int, wall_ms: int) -> int:
-        """Return the time of an entry that follows one of `last_ms`; `wall_ms` 0 is not known."""
+        """Return the timestamp for an entry after `last_ms`. A `wall_ms` of 0 is unknown."""
         if not self._knows:
             if not wall_ms:
                 return last_ms

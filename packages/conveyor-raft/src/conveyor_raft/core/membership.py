@@ -1,14 +1,12 @@
-"""Who belongs to the cluster: the payload of CONFIG entries, and which of them is in force.
+"""Cluster configurations: the payload of CONFIG entries, and their history.
 
-Rules kept: a configuration is in force from the moment its entry is appended, committed or not
-(Raft §6); an entry that is cut off takes its configuration with it, so the history remembers the
-one before. The encoding is deterministic: equal memberships are equal bytes, because every node of
-a new cluster writes the first entry itself.
+A configuration takes effect as soon as its entry is appended, whether or not it is committed (Raft
+§6). Truncating the entry restores the previous configuration, so a history is kept. The encoding is
+deterministic, because every node of a new cluster writes the first entry itself.
 
-A member is a voter, or a learner, to whom everything is replicated and who is not counted. In a
-joint configuration (`outgoing` is not empty) the voters of the configuration before still count, in
-a half of their own, whatever becomes of them afterwards; `settled` is the configuration that
-follows.
+A member is a voter or a learner, which receives the log but does not count towards a quorum. In a
+joint configuration (`outgoing` is not empty), the previous voters form a second half that also
+needs a majority. `settled` returns the configuration that follows it.
 """
 
 from __future__ import annotations
@@ -42,11 +40,12 @@ _FORMER_MAX = 64
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """The members, ordered by id; who is not named in `learners` or `leaving` is a voter.
+    """The members, ordered by ID. A member not in `learners` or `leaving` is a voter.
 
-    `outgoing` are the voters of the configuration that is being left, empty unless joint; `leaving`
-    those of them who are no members afterwards. `version` is the id of the entry that brought this
-    configuration, `ZERO_ID` for the first: two configurations never share one.
+    Attributes:
+        outgoing: The voters of the previous configuration. Empty unless this one is joint.
+        leaving: The outgoing voters that will not be members afterwards.
+        version: The ID of this configuration's entry, or `ZERO_ID` for the first. It is unique.
     """
 
     members: tuple[Member, ...]
@@ -60,11 +59,11 @@ class Membership:
     _by_id: dict[NodeId, Member] = field(init=False, compare=False, repr=False)
 
     def __post_init__(self) -> None:
-        """Order the members and refuse a membership that cannot decide anything."""
+        """Sort the members and reject an inconsistent membership."""
         members = tuple(sorted(self.members))
         by_id = {member.node_id: member for member in members}
         if not members or len(by_id) != len(members):
-            raise ValueError(f"a membership needs at least one member, each id once: {members}")
+            raise ValueError(f"a membership needs at least one member, and unique IDs: {members}")
         for name in ("learners", "outgoing", "leaving"):
             object.__setattr__(self, name, tuple(sorted(getattr(self, name))))
         idle = {*self.learners, *self.leaving}
@@ -88,15 +87,15 @@ class Membership:
 
     @property
     def joint(self) -> bool:
-        """Whether two halves decide."""
+        """Whether this is a joint configuration."""
         return bool(self.outgoing)
 
     def get(self, node_id: NodeId) -> Member | None:
-        """Return the member with this id."""
+        """Return the member with this ID, or None."""
         return self._by_id.get(node_id)
 
     def names(self, identity: Identity) -> bool:
-        """Whether this very node, in this life of it, is a member."""
+        """Return whether this incarnation of a node is a member."""
         member = self._by_id.get(identity.node_id)
         return member is not None and member.incarnation in {b"", identity.incarnation}
 
@@ -108,7 +107,7 @@ class Membership:
     def encode(self) -> bytes:
         """Return the payload of the CONFIG entry.
 
-        A membership of voters alone, as a cluster is formed with, is written as it always was.
+        An initial membership of only voters keeps the original format (version 1).
         """
         plain = not self.learners and not self.outgoing and self.version == ZERO_ID
         parts = [_HEADER.pack(_PLAIN if plain else _VERSION, len(self.members))]
@@ -135,17 +134,17 @@ class Membership:
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """Return the membership of a CONFIG entry.
+        """Decode the payload of a CONFIG entry.
 
         Raises:
-            Corrupt: the payload is none.
+            Corrupt: The payload is not a valid membership.
         """
         try:
             version, count = _HEADER.unpack_from(payload)
             if version not in {_PLAIN, _VERSION}:
                 raise Corrupt(
-                    f"the membership has version {version}, this release knows {_VERSION};"
-                    " run the release that wrote it"
+                    f"the membership has version {version}, but this release supports {_VERSION}; "
+                    "run the release that wrote it"
                 )
             offset = _HEADER.size
             changed = ZERO_ID
@@ -179,13 +178,13 @@ class Membership:
             )
             return cls(tuple(members), learners, outgoing, leaving, changed)
         except (struct.error, ValueError) as error:
-            raise Corrupt(f"a CONFIG entry holds no membership: {error}") from error
+            raise Corrupt(f"a CONFIG entry does not contain a valid membership: {error}") from error
 
 
 class MembershipHistory:
-    """The configurations of the retained log, newest last; each with the index of its entry.
+    """The configurations in the retained log, oldest first, with their indexes.
 
-    `former` remembers the last `_FORMER_MAX` members that were dropped, for their addresses alone.
+    `former` keeps the last `_FORMER_MAX` removed members, only for their addresses.
     """
 
     def __init__(self, entries: Iterable[tuple[LogIndex, Membership]] = ()) -> None:
@@ -194,28 +193,28 @@ class MembershipHistory:
 
     @property
     def active(self) -> Membership | None:
-        """What is in force: the newest appended configuration; None on an empty node."""
+        """The most recently appended configuration, or None on an empty node."""
         return self._entries[-1][1] if self._entries else None
 
     @property
     def active_since(self) -> LogIndex:
-        """The entry that brought what is in force, or the snapshot that holds it."""
+        """The index of the active configuration's entry, or of the snapshot that has it."""
         return self._entries[-1][0] if self._entries else LogIndex(0)
 
     @property
     def entries(self) -> Sequence[tuple[LogIndex, Membership]]:
-        """All that is remembered, oldest first."""
+        """All retained configurations, oldest first."""
         return self._entries
 
     def at(self, index: LogIndex) -> Membership:
-        """Return what was in force at the index."""
+        """Return the configuration that was active at an index."""
         for first, membership in reversed(self._entries):
             if first <= index:
                 return membership
-        raise InvariantViolation(f"no configuration was in force at index {index}")
+        raise InvariantViolation(f"no configuration was active at index {index}")
 
     def append(self, index: LogIndex, membership: Membership) -> None:
-        """Put a configuration into force."""
+        """Make a configuration the active one."""
         before = self.active
         self._entries.append((index, membership))
         for member in () if before is None else before.members:
@@ -225,16 +224,16 @@ class MembershipHistory:
             del self.former[next(iter(self.former))]
 
     def replace(self, index: LogIndex, membership: Membership) -> None:
-        """A snapshot takes the place of the log, and of the configurations in it."""
+        """Replace the history with the configuration of a snapshot."""
         self.append(index, membership)
         del self._entries[:-1]
 
     def truncate_from(self, index: LogIndex) -> None:
-        """Forget the configurations whose entries were cut off."""
+        """Drop the configurations whose entries were truncated."""
         while self._entries and self._entries[-1][0] >= index:
             self._entries.pop()
 
     def compact(self, through: LogIndex) -> None:
-        """Forget what was superseded at or below the index."""
+        """Drop the configurations that were superseded at or before `through`."""
         while len(self._entries) > 1 and self._entries[1][0] <= through:
             del self._entries[0]

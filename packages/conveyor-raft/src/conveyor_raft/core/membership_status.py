@@ -1,20 +1,21 @@
-"""What a node is to its cluster, as far as it knows, and how a node learns that it is nothing more.
+"""A node's own membership status, and how a removed node learns of its removal.
 
-What for: a node that was removed while it was away would campaign for ever, and whoever waits on it
-would wait for ever, because nobody sends it anything any more: the leader has long given it up.
+A node that was removed while it was unavailable gets no more messages from the leader. Without this
+module it would campaign forever, and its callers would wait forever.
 
-Rules kept:
+Invariants:
 
-* Who asks for a vote or for a read, is no member by a committed configuration, and holds no log
-  that goes further than the one here, is told so instead of being answered. Its term is not
-  entered, so it deposes nobody. One whose log does go further may know of a newer configuration.
-* What it is told names the end of the log that knows nothing of it. A node that has a newer
-  configuration (it was added again) is not impressed; newer is what a later leader appended, or the
-  same one later. An older one that is missing in that log was never committed, whatever its index.
-* Being told changes nothing that is durable, no term and no vote: such a node answers and
-  replicates as ever, but it stops campaigning and lets nobody wait. It could not have been elected:
-  a quorum holds the entry that it lacks. A later configuration that names it ends all this.
-* A node that learns its removal from its own log is no different, once that is committed.
+* A node that requests a vote or a read gets `NotMember` instead of a reply, if a committed
+configuration excludes it and its log is not more up to date. Its term is not adopted, so it cannot
+depose the leader. A node with a more up-to-date log may know a newer configuration.
+* `NotMember` carries the last entry of the sender's log. The recipient ignores it if it has a newer
+configuration, which means that it was added again. Newer means a later term, or a higher index in
+the same term. An older configuration that is missing from the sender's log was never committed,
+whatever its index.
+* The notice changes no durable state. The recipient still replies and replicates, but stops
+campaigning and fails its pending requests. It could not have been elected, because a quorum has an
+entry that it lacks. A later configuration that includes it reverses all this.
+* A node that finds its committed removal in its own log behaves in the same way.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ from conveyor_raft.core.replica import Replica
 from conveyor_raft.core.types import MembershipStatus
 
 _GUEST_ELECTIONS = 2
-"""For how many election timeouts the connection to somebody who was told is kept."""
+"""The number of election timeouts for which to stay connected to a notified non-member."""
 
 
 def standing_of(replica: Replica) -> MembershipStatus:
-    """Return what this node is by the newest configuration that names it and may be in force."""
+    """Return this node's status in the latest possible configuration that includes it."""
     for membership in replica.possible_configurations():
         if membership.names(replica.identity):
             votes = replica.identity.node_id in membership.electors
@@ -37,7 +38,7 @@ def standing_of(replica: Replica) -> MembershipStatus:
 
 
 def turns_away(replica: Replica, message: Message) -> bool:
-    """Whether this is a request of somebody who is no member any more, and who is told so now."""
+    """Reply `NotMember` to a request from a removed node, and return whether it did."""
     body = message.body
     if not isinstance(body, RequestVote | PreVote | ReadRequest):
         return False
@@ -57,7 +58,7 @@ def turns_away(replica: Replica, message: Message) -> bool:
 
 
 def is_dismissed_by(replica: Replica, notice: NotMember) -> bool:
-    """Take note of what this node was told; tell whether it is no member by all that it knows."""
+    """Record a `NotMember` notice, and return whether this node is now a non-member."""
     if replica.outside_through is None or notice.last.is_newer(replica.outside_through):
         replica.outside_through = notice.last
     return standing_of(replica) in {MembershipStatus.REMOVED, MembershipStatus.STRANGER}

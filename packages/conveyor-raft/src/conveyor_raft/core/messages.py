@@ -1,12 +1,11 @@
-"""What nodes say to each other.
+"""The messages that nodes exchange.
 
-A `Message` is an envelope around one body. The envelope carries what every receiver must check or
-obey before it looks inside: the cluster, sender and addressee with their incarnations, and the
-sender's term. Bodies that belong to one stream of replication carry its `session`: a leader draws a
-new number for each follower it begins to replicate to, and an answer that names another one speaks
-of another stream and is dropped.
+A `Message` is an envelope around one body. The envelope has what every recipient checks first: the
+cluster, the sender and the recipient with their incarnations, and the sender's term. Replication
+messages carry a `session`. The leader assigns a new one whenever it starts replicating to a
+follower, and drops replies from other sessions.
 
-Messages are values; they may be lost, duplicated, delayed and reordered, and nothing breaks.
+Messages are immutable values. They may be lost, duplicated, delayed and reordered.
 """
 
 from __future__ import annotations
@@ -21,25 +20,25 @@ from conveyor_raft.core.types import ClusterId, Incarnation, LogId, LogIndex, No
 
 @dataclass(frozen=True, slots=True)
 class SnapshotMeta:
-    """What a snapshot stands for: the log up to and including `index`."""
+    """The metadata of a snapshot, which covers the log up to and including `index`."""
 
     index: LogIndex
     term: Term
     timestamp_ms: int
-    """The timestamp of the entry at `index`; the log goes on from there."""
+    """The timestamp of the entry at `index`, from which log time continues."""
     membership: Membership
 
     @property
     def last_id(self) -> LogId:
-        """The id of the last entry that the snapshot covers."""
+        """The ID of the last entry that the snapshot covers."""
         return LogId(self.index, self.term)
 
 
 class RequestVote(NamedTuple):
-    """A candidate asks for the receiver's vote in the envelope's term.
+    """A candidate's request for a vote in the envelope's term.
 
-    `forced`: the leader itself has asked it to (`TimeoutNow`), so loyalty to that leader is no
-    reason to refuse.
+    `forced` means that the leader requested the election (`TimeoutNow`), so recent contact with
+    that leader is no reason to deny the vote.
     """
 
     last: LogId
@@ -47,15 +46,16 @@ class RequestVote(NamedTuple):
 
 
 class VoteReply(NamedTuple):
-    """The answer; the envelope's term says in which election."""
+    """The reply to `RequestVote`. The envelope's term identifies the election."""
 
     granted: bool
 
 
 class PreVote(NamedTuple):
-    """Would the receiver vote for the sender in `term`? The envelope has the sender's own term.
+    """Asks whether the recipient would vote for the sender in `term`.
 
-    `round` tells one attempt from the next; the answer repeats both.
+    The envelope has the sender's current term. `round` distinguishes attempts, and the reply
+    repeats both fields.
     """
 
     last: LogId
@@ -64,7 +64,7 @@ class PreVote(NamedTuple):
 
 
 class PreVoteReply(NamedTuple):
-    """The answer, which binds nobody; the envelope has the own term of who gives it."""
+    """The non-binding reply to `PreVote`. The envelope has the replier's own term."""
 
     granted: bool
     term: Term
@@ -72,7 +72,7 @@ class PreVoteReply(NamedTuple):
 
 
 class AppendEntries(NamedTuple):
-    """The leader's entries after `prev`; without frames it only asks whether `prev` matches."""
+    """The leader's entries after `prev`. Without frames, it only checks that `prev` matches."""
 
     session: int
     prev: LogId
@@ -81,18 +81,18 @@ class AppendEntries(NamedTuple):
 
 
 class AppendAck(NamedTuple):
-    """The sender's log equals the leader's up to `match`, durably. Says nothing about the rest."""
+    """The sender's log durably matches the leader's up to `match`. The rest is unknown."""
 
     session: int
     match: LogIndex
 
 
 class AppendConflict(NamedTuple):
-    """The sender's log does not contain `prev_index` in the term that the leader named.
+    """The sender's log has no entry at `prev_index` with the term that the leader gave.
 
-    Where it has another entry there, `conflict_term` is that entry's term and `conflict_index` the
-    first index of that term; where its log is shorter, `conflict_term` is 0 and `conflict_index`
-    the first index that it lacks. So the leader skips a whole term with each round trip.
+    If it has another entry there, `conflict_term` is that entry's term and `conflict_index` is the
+    first index of that term. If its log is shorter, `conflict_term` is 0 and `conflict_index` is
+    its first missing index. This lets the leader skip a whole term per round trip.
     """
 
     session: int
@@ -102,9 +102,9 @@ class AppendConflict(NamedTuple):
 
 
 class Heartbeat(NamedTuple):
-    """The leader is alive; `commit` never exceeds what the receiver is known to have.
+    """The leader's heartbeat. `commit` never exceeds the recipient's match index.
 
-    `beat` counts the leader's rounds of heartbeats within its term.
+    `beat` numbers the leader's heartbeat rounds within its term.
     """
 
     session: int
@@ -113,21 +113,21 @@ class Heartbeat(NamedTuple):
 
 
 class HeartbeatReply(NamedTuple):
-    """The sender followed when it got heartbeat `beat`; a stalled stream may go on."""
+    """Confirms that the sender followed the leader when it received heartbeat `beat`."""
 
     session: int
     beat: int = 0
 
 
 FollowerAnswer = AppendAck | AppendConflict | HeartbeatReply
-"""What a follower says to its leader, in the stream that the leader has begun."""
+"""A follower's reply within a replication session."""
 
 
 class InstallSnapshot(NamedTuple):
-    """The leader's snapshot has arrived here, whole and verified; it replaces the log up to it.
+    """Announces that the leader's snapshot has arrived complete and verified.
 
-    The bytes do not travel in this message: the driver sends them by a stream of their own, and
-    hands the message to the receiving core when it holds all of them.
+    The data is not in this message. The driver sends it on a separate stream, and passes the
+    message to the receiving core once all of it has arrived.
     """
 
     session: int
@@ -135,26 +135,27 @@ class InstallSnapshot(NamedTuple):
 
 
 class TermNotice(NamedTuple):
-    """The receiver's term is over; the envelope carries the newer one."""
+    """The recipient's term is outdated. The envelope carries the newer one."""
 
 
 class NotMember(NamedTuple):
-    """The receiver is no member by the committed configuration, nor by the sender's log.
+    """The recipient is not a member in the committed configuration or the sender's log.
 
-    `last` is where that log ends: what is older and not in it was never committed.
+    `last` is the end of that log. An older entry that is not in it was never committed.
     """
 
     last: LogId
 
 
 class TimeoutNow(NamedTuple):
-    """The leader of the envelope's term asks the receiver to campaign at once, in the next one."""
+    """The leader asks the recipient to start an election for the next term immediately."""
 
 
 class ReadRequest(NamedTuple):
-    """A follower asks up to which index it must have applied before its reads may run.
+    """A follower's request for the index that it must apply before its reads may run.
 
-    `suspect`: it may have lost entries that it has acknowledged; the leader is to forget that.
+    `suspect` means that the follower may have lost acknowledged entries, so the leader must reset
+    its progress.
     """
 
     batch: int
@@ -162,7 +163,7 @@ class ReadRequest(NamedTuple):
 
 
 class ReadReply(NamedTuple):
-    """The leader was still the leader after the question arrived, with this commit index."""
+    """The read index: the leader's commit index, confirmed after the request arrived."""
 
     batch: int
     index: LogIndex  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
@@ -188,10 +189,10 @@ Body = (
 
 
 class Message(NamedTuple):
-    """The envelope.
+    """The envelope around a message body.
 
-    `to_incarnation` is the addressee as the sender's configuration has it; a node that lost its
-    disk is not meant by what was said to it before. Empty: whoever has the id.
+    `to_incarnation` is the recipient's incarnation in the sender's configuration, so a node that
+    lost its disk ignores messages for its former self. If it is empty, any incarnation matches.
     """
 
     cluster_id: ClusterId

@@ -1,4 +1,4 @@
-"""The numbers that the core works with; `RaftConfig.core_options` makes one for real nodes."""
+"""The core's settings. `RaftConfig.core_options` creates them for real nodes."""
 
 from __future__ import annotations
 
@@ -17,35 +17,37 @@ _MAY_BE_ZERO = {
 
 @dataclass(frozen=True, slots=True)
 class CoreOptions:
-    """Times in milliseconds of the clock that is given to `RaftCore.tick`; every field is a bound.
+    """The core's limits and timeouts, in milliseconds of the clock passed to `tick`.
 
-    `max_batch_bytes` bounds a frame and the frames of one message; a single larger payload still
-    travels, alone. `max_uncommitted_*` bound what a leader has accepted and not applied yet, so
-    that neither a slow quorum nor a slow state machine fills the memory. A snapshot is due after
-    `snapshot_interval_entries` or `snapshot_interval_bytes`, whichever comes first; behind it the
-    log keeps `snapshot_trailing_entries` for followers that are only a little late, but no more
-    than `snapshot_trailing_bytes`. A leader keeps more for followers that are slow and alive, as
-    long as that is within `snapshot_spared_entries` and `snapshot_spared_bytes`; who is further
-    behind needs a snapshot. For one that was sent a snapshot it keeps what came after that, within
-    `snapshot_spared_bytes`, for `snapshot_hold_ms` from when it left, and again from when it has
-    arrived, whether the follower is heard or not.
-    A learner that is to be promoted has `catch_up_rounds_max` rounds to catch up, and must not
-    stand still for `catch_up_silence_ms`.
+    `max_batch_bytes` limits a frame and the frames of one message; a larger payload is sent alone.
+    `max_uncommitted_*` limit what a leader has accepted but not yet applied, so that neither a slow
+    quorum nor a slow state machine exhausts memory.
 
-    `pre_vote`: a node asks whether it would be elected before it enters a new term, so one that was
-    cut off comes back without deposing anybody. `check_quorum`: a leader that has not heard from a
-    majority for `election_timeout_max_ms` steps down, and a node that has heard its leader within
-    `election_timeout_min_ms` votes for nobody else (save in a transfer of leadership). Each covers
-    a weakness of the other; leave both on.
+    A snapshot is due after `snapshot_interval_entries` or `snapshot_interval_bytes`, whichever
+    comes first. Compaction keeps `snapshot_trailing_entries` for followers that lag slightly, up to
+    `snapshot_trailing_bytes`. A leader keeps more for slow but live followers, up to
+    `snapshot_spared_entries` and `snapshot_spared_bytes`; a follower further behind needs a
+    snapshot. For a snapshot's recipient, it keeps the subsequent entries up to
+    `snapshot_spared_bytes`, even if the follower is silent. That lasts for `snapshot_hold_ms` from
+    the start of the transfer, and again from its end.
 
-    `priority_delay_ms` is added to this node's election timeout before it campaigns: nodes with
-    less become leaders first. It never changes how a node votes.
+    A learner must catch up within `catch_up_rounds_max` rounds to be promoted, and must not stall
+    for `catch_up_silence_ms`.
 
-    `lease_reads` lets a leader answer reads without asking anybody, as long as a majority has just
-    promised to elect nobody else. It is as safe as the clocks: `lease_drift_ppm` is by how many
-    millionths any two of them may differ in speed, and a clock that stands still while its process
-    is frozen and the others run (a suspended virtual machine) breaks it. All members must have it,
-    or none; it needs `pre_vote` and `check_quorum`. `max_pending_reads` bounds the reads that wait.
+    With `pre_vote`, a node checks that it could win before it increments its term, so a partitioned
+    node rejoins without deposing the leader. With `check_quorum`, a leader steps down if it has not
+    heard from a majority for `election_timeout_max_ms`, and a node denies votes within
+    `election_timeout_min_ms` of hearing from its leader, except in a leadership transfer. Each
+    covers a weakness of the other, so leave both on.
+
+    `priority_delay_ms` is added to this node's election timeout, so nodes with a lower value tend
+    to lead. It does not affect how a node votes.
+
+    `lease_reads` lets a leader serve reads locally while a majority's promise not to elect another
+    leader lasts. This relies on the clocks: `lease_drift_ppm` is their maximum difference in rate,
+    and a clock that stops while others run, as in a suspended virtual machine, breaks the
+    guarantee. Enable it on all members or none. It requires `pre_vote` and `check_quorum`.
+    `max_pending_reads` limits the number of waiting reads.
     """
 
     election_timeout_min_ms: int = 150
@@ -74,7 +76,7 @@ class CoreOptions:
     catch_up_silence_ms: int = 10_000
 
     def __post_init__(self) -> None:
-        """Refuse what the algorithm cannot work with."""
+        """Reject settings that the algorithm cannot work with."""
         if not 0 < self.heartbeat_interval_ms < self.election_timeout_min_ms:
             raise ValueError(
                 f"heartbeat_interval_ms ({self.heartbeat_interval_ms}) must be positive and below"
@@ -87,8 +89,8 @@ class CoreOptions:
             )
         if self.lease_reads and not (self.pre_vote and self.check_quorum):
             raise ValueError(
-                "lease_reads needs pre_vote and check_quorum: without them somebody else may be"
-                " elected while the lease runs"
+                "lease_reads requires pre_vote and check_quorum: without them, another leader "
+                "can be elected before the lease expires"
             )
         if not self.lease_drift_ppm < 1_000_000:
             raise ValueError(f"lease_drift_ppm ({self.lease_drift_ppm}) must be below 1,000,000")

@@ -1,23 +1,23 @@
-"""What the core wants done: plain data, with an explicit order between disk and network.
+"""The core's output: plain data with an explicit order between disk and network.
 
-The driver performs one `Output` like this:
+The driver performs an `Output` as follows:
 
-1. `messages` leave at once.
-2. `write` goes to the storage lane; when it is durable, `RaftCore.on_written(write_id)`. What
-   follows here waits for no write of this `Output`, so it may also be done before.
-3. each `(write_id, message)` of `messages_after` leaves when that write is durable, not earlier;
-   the ids need not ascend, and one may belong to a write that is handed out later.
-4. `install` (restore the state machine from the snapshot that became durable) and `apply` go to
-   the apply lane, in order; then `on_snapshot_installed`, `on_applied`. The entries of `apply` are
-   fetched with `RaftCore.frames` before the next input: a snapshot may replace the log later.
-5. `send_snapshot` starts streams; each ends with `on_snapshot_sent`.
-6. `finished`, `reads` and `transfers` resolve callers (a read that is ready runs on the state as it
-   is then); `soft` and `standing` tell watchers what is new about the node; `compact_through`
-   frees disk space, at leisure but never before the snapshot that allows it is durable.
+1. Send `messages` immediately.
+2. Submit `write`, and call `RaftCore.on_written(write_id)` once it is durable. The later steps do
+not depend on this write, so they may come first.
+3. Send each `(write_id, message)` in `messages_after` only once that write is durable. The IDs need
+not ascend, and may refer to a write that is issued later.
+4. Pass `install` (a durable snapshot to restore) and then `apply` to the state machine, and report
+back with `on_snapshot_installed` and `on_applied`. Fetch the entries for `apply` with
+`RaftCore.frames` before the next input, because a snapshot may replace the log.
+5. Start a transfer for each item in `send_snapshot`, and end it with `on_snapshot_sent`.
+6. Complete the callers in `finished`, `reads` and `transfers`. A ready read runs on the state at
+that moment. Report `soft` and `standing` to watchers. Compact the storage up to `compact_through`
+at any time after the snapshot that allows it is durable.
 
-`recovered`: the node has again what it may have lost; its disk need not be suspected any more.
+`recovered` means that the node has regained any lost data, so its storage is no longer suspect.
 
-A driver that obeys these rules cannot get the order of durability wrong: it is in the data.
+The durability order is part of the data, so a driver that follows these steps cannot get it wrong.
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ from conveyor_raft.core.types import (
 
 
 class Write(NamedTuple):
-    """One atomic, ordered change of the disk; write ids count up by one.
+    """One atomic, ordered change to the storage. Write IDs are consecutive.
 
-    Within one write: `snapshot` becomes the durable snapshot, entries from `truncate_from` on are
-    deleted, then `frames` are appended. After a crash a prefix of all writes remains, each whole.
-    `snapshot` is one that the driver received and handed over as `InstallSnapshot`; its bytes must
-    be durable together with this write.
+    Within a write, `snapshot` becomes the current snapshot, the entries from `truncate_from` on are
+    deleted, and then `frames` are appended. A crash leaves a prefix of all writes, each complete.
+    `snapshot` is one that the driver received and passed in as `InstallSnapshot`, and its data must
+    be durable no later than this write.
     """
 
     write_id: int
@@ -57,11 +57,11 @@ class Write(NamedTuple):
 
 
 class SnapshotSend(NamedTuple):
-    """Send the node's own snapshot to a peer.
+    """A request to send the node's snapshot to a peer.
 
-    When the peer holds all of it, its driver hands `message` (an `InstallSnapshot`) to its core. If
-    the snapshot has been replaced by a newer one meanwhile, report the stream as not delivered; the
-    core asks again with the newer one.
+    Once the peer has all the data, its driver passes `message` (an `InstallSnapshot`) to its core.
+    If the snapshot was replaced meanwhile, report the transfer as not delivered, and the core
+    requests it again with the newer one.
     """
 
     peer: NodeId
@@ -71,7 +71,7 @@ class SnapshotSend(NamedTuple):
 
 
 class SoftState(NamedTuple):
-    """What a node believes at the moment; nothing of it is durable."""
+    """The node's current role, leader and term, which need not be durable."""
 
     role: RaftRole
     leader_id: NodeId | None
@@ -80,7 +80,7 @@ class SoftState(NamedTuple):
 
 @dataclass(slots=True)
 class Output:
-    """Everything that the inputs since the last `take` have caused."""
+    """All effects of the inputs since the last `take`."""
 
     write: Write | None = None
     messages: list[Message] = field(default_factory=list)

@@ -1,15 +1,16 @@
-"""What is durable, what is on its way to the disk, and what has to be written next.
+"""Tracks which changes are durable, in flight or still to be written.
 
-What for: the one place that knows the order between the disk and everything else. Changes gather in
-a pending write; `take_write` numbers it and hands it out; `written` reports a number back.
+This is the only module that knows the order between the disk and everything else. Changes
+accumulate in a pending write, `take_write` numbers and issues it, and `written` reports its
+completion.
 
-Rules kept:
+Invariants:
 
-* Completions speak of write ids, never of indexes (the ABA rule): a late completion of a write
-  whose entries were cut off meanwhile must not mark the entries that replaced them as durable. Each
-  write on its way remembers how far its entries still stand; a truncation lowers that.
-* A promise made to another node waits for the write that holds everything pending when the promise
-  was made (`barrier`); an answer that only reveals the term waits for the term (`term_barrier`).
+* Completions refer to write IDs, never to indexes, which avoids the ABA problem. A late completion
+of entries that were since truncated must not mark their replacements as durable. So each write in
+flight records how far its entries are still valid, and a truncation lowers that.
+* A promise to another node waits for the write that contains everything pending at that time
+(`barrier`). A reply that reveals only the term waits only for the term (`term_barrier`).
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from conveyor_raft.errors import InvariantViolation
 
 
 class PendingWrites:
-    """The account of one disk. `durable_index`: up to here the log as it is now is durable."""
+    """The write state of one node. The current log is durable up to `durable_index`."""
 
     __slots__ = (
         "_completed",
@@ -40,10 +41,10 @@ class PendingWrites:
     )
 
     def __init__(self, durable_index: LogIndex) -> None:
-        """Begin with a disk that holds the log up to the index and has nothing to do."""
+        """Start with a log that is durable up to `durable_index` and no pending writes."""
         self.durable_index = durable_index
-        self._handed_index = durable_index  # the highest index that a write may have put there
-        self._in_flight: deque[tuple[int, LogIndex]] = deque()  # write id, standing last index
+        self._handed_index = durable_index  # The highest index that may be on disk.
+        self._in_flight: deque[tuple[int, LogIndex]] = deque()  # (write ID, last valid index)
         self._next_id = 1
         self._completed = 0
         self._term_write_id = 0
@@ -54,7 +55,7 @@ class PendingWrites:
 
     @property
     def is_dirty(self) -> bool:
-        """Whether something has to be written that was not handed out."""
+        """Whether there are changes that have not been issued as a write."""
         return (
             bool(self._frames)
             or self._hard_state is not None
@@ -63,14 +64,14 @@ class PendingWrites:
         )
 
     def barrier(self) -> int:
-        """Return the write after which everything known now is durable; 0: it already is."""
+        """Return the ID of the write that makes all current state durable, or 0 if it is."""
         if self.is_dirty:
             return self._next_id
         last = self._next_id - 1
         return last if last > self._completed else 0
 
     def term_barrier(self) -> int:
-        """Return the write after which the current term and vote are durable; 0: they are."""
+        """Return the ID of the write that makes the term and vote durable, or 0 if they are."""
         return self._term_write_id if self._term_write_id > self._completed else 0
 
     def is_durable(self, write_id: int) -> bool:
@@ -78,16 +79,16 @@ class PendingWrites:
         return write_id <= self._completed
 
     def set_hard_state(self, hard_state: HardState) -> None:
-        """Have the term and the vote written."""
+        """Add the term and the vote to the pending write."""
         self._hard_state = hard_state
         self._term_write_id = self._next_id
 
     def append(self, frame: Frame) -> None:
-        """Have a frame written behind all others."""
+        """Add a frame to the pending write."""
         self._frames.append(frame)
 
     def truncate_from(self, index: LogIndex) -> None:
-        """Have the entries from the index on deleted, wherever they are by now."""
+        """Delete the entries from `index` on, whether pending, in flight or durable."""
         frames = self._frames
         while frames and frames[-1].first_index >= index:
             frames.pop()
@@ -101,12 +102,12 @@ class PendingWrites:
         self._in_flight = deque((write, min(last, standing)) for write, last in self._in_flight)
 
     def install(self, snapshot: SnapshotMeta) -> None:
-        """Have a received snapshot take the place of the whole log."""
+        """Replace the whole log with a received snapshot."""
         self._snapshot = snapshot
         self.truncate_from(LogIndex(1))
 
     def take_write(self, last_index: LogIndex) -> Write | None:
-        """Number and hand out what is pending; `last_index` is the end of the log."""
+        """Issue the pending changes as a write. `last_index` is the end of the log."""
         if not self.is_dirty:
             return None
         write = Write(
@@ -124,10 +125,10 @@ class PendingWrites:
         return write
 
     def written(self, write_id: int) -> None:
-        """Everything up to the write is durable; an older or repeated report changes nothing."""
+        """Mark all writes up to `write_id` as durable. Old or repeated reports are ignored."""
         if write_id >= self._next_id:
             raise InvariantViolation(
-                f"write {write_id} is reported durable, the newest is {self._next_id - 1}"
+                f"write {write_id} was reported durable, but the latest is {self._next_id - 1}"
             )
         while self._in_flight and self._in_flight[0][0] <= write_id:
             self._completed, standing = self._in_flight.popleft()

@@ -1,13 +1,14 @@
-"""A node that asks whether it would be elected, before it campaigns (Ongaro's thesis, §9.6).
+"""The pre-candidate role (Ongaro's thesis, §9.6).
 
-What for: a node that was cut off for a while would otherwise come back with a higher term and force
-a leader out of leadership that everybody else was content with.
+Without a pre-vote, a node that was partitioned would return with a higher term and depose a healthy
+leader.
 
-Rules kept: nothing changes by asking, neither a term nor a vote nor anything on a disk, and
-answering renews nobody's election timeout; answers are counted by voter, and only those to this
-very attempt, so that a late one elects nobody; a refusal from a newer term ends the attempt,
-because the term of its envelope is adopted like any other (two nodes of which one has the newer
-term and the other the longer log would otherwise refuse each other for ever).
+Invariants:
+
+* A pre-vote changes no term, vote or stored state, and does not reset any election timer.
+* Replies are counted per voter and only for the current attempt, so a late reply has no effect.
+* A denial from a newer term ends the attempt, because the envelope's term is adopted as usual.
+Otherwise a node with the newer term and a node with the longer log could deny each other forever.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from conveyor_raft.core.types import NodeId, RaftRole, Term
 
 
 class PreCandidate:
-    """The answers so far, and when to ask again or to make another attempt."""
+    """The replies received so far, and the retransmission and election deadlines."""
 
     __slots__ = ("_ask_again_ms", "_request", "_votes", "election_deadline_ms")
 
@@ -27,7 +28,7 @@ class PreCandidate:
     leader_id: NodeId | None = None
 
     def __init__(self, replica: Replica) -> None:
-        """Ask the others about the next term; the own answer is known."""
+        """Count this node's own pre-vote for the next term, and request the others."""
         replica.counters["pre_campaigns"] += 1
         self._votes = {replica.identity.node_id: True}
         self.election_deadline_ms = replica.election_deadline()
@@ -37,18 +38,18 @@ class PreCandidate:
 
     @property
     def deadline_ms(self) -> int:
-        """When something is to be done."""
+        """The time of the next retransmission or election timeout."""
         return min(self._ask_again_ms, self.election_deadline_ms)
 
     def on_deadline(self, replica: Replica) -> bool:
-        """Ask again; tell whether this attempt has taken too long and another one is due."""
+        """Retransmit the requests, or return True if this attempt has timed out."""
         if replica.now_ms >= self.election_deadline_ms:
             return True
         self._ask(replica)
         return False
 
     def on_reply(self, replica: Replica, message: Message, reply: PreVoteReply) -> VoteResult:
-        """Count an answer to this attempt, if it comes from a voter."""
+        """Count a reply to this attempt, if it comes from a voter."""
         asked = (self._request.term, self._request.round)
         if message.sender in replica.voters and (reply.term, reply.round) == asked:
             self._votes[message.sender] = reply.granted

@@ -1,14 +1,14 @@
-"""What a leader knows about one follower, and what it may send next.
+"""The leader's replication state for one follower.
 
-The three ways to replicate, each an object with the fields that it needs (after etcd's `tracker`):
+There are three states, as in etcd's `tracker`:
 
-* `Probe`: where the logs agree is not known; one message at a time, then wait.
-* `Replicate`: the logs agree up to `match`; entries stream ahead, within a window of messages and
-  bytes.
-* `Snapshot`: the follower needs entries that are gone; a snapshot is on its way.
+* `Probe`: the point where the logs match is unknown, so one message is sent at a time.
+* `Replicate`: the logs match up to `match`, and entries are pipelined within a window of messages
+and bytes.
+* `Snapshot`: the follower needs compacted entries, and a snapshot is being sent.
 
-Rules kept: `match` only grows, and only by what a follower has proved and stored; `match < next`
-always; a rejection that speaks of a position already settled is stale and changes nothing.
+`match` only grows, and only by entries that the follower has verified and stored. `match < next`
+always holds. A rejection for a position that is already matched is stale and is ignored.
 """
 
 from __future__ import annotations
@@ -22,43 +22,43 @@ from conveyor_raft.errors import InvariantViolation
 
 
 class Probe:
-    """Searching; `waiting` once a message is out, until an answer or a heartbeat's reply."""
+    """The probing state. `waiting` is true from a probe until the next reply of any kind."""
 
     __slots__ = ("waiting",)
 
     def __init__(self, *, waiting: bool = False) -> None:
-        """Begin to search."""
+        """Start probing."""
         self.waiting = waiting
 
 
 class Replicate:
-    """Streaming; the window holds (last index, bytes) of each unanswered message.
+    """The pipelining state, with the last index and size of each message in flight.
 
-    `sent_ms` is when the last message left.
+    `sent_ms` is the time at which the last message was sent.
     """
 
     __slots__ = ("inflight_bytes", "sent_ms", "window")
 
     def __init__(self) -> None:
-        """Begin to stream with an empty window."""
+        """Start with an empty window."""
         self.window: deque[tuple[LogIndex, int]] = deque()
         self.inflight_bytes = 0
         self.sent_ms = 0
 
     def add(self, last_index: LogIndex, size: int, now_ms: int = 0) -> None:
-        """A message with entries up to `last_index` left."""
+        """Record a sent message with entries up to `last_index`."""
         self.window.append((last_index, size))
         self.inflight_bytes += size
         self.sent_ms = now_ms
 
     def free(self, match: LogIndex) -> None:
-        """The follower has everything up to `match`."""
+        """Remove the messages up to `match` from the window."""
         window = self.window
         while window and window[0][0] <= match:
             self.inflight_bytes -= window.popleft()[1]
 
     def full(self, options: CoreOptions) -> bool:
-        """Whether the leader must wait for an answer before it sends more."""
+        """Return whether the window is full."""
         return (
             len(self.window) >= options.max_inflight_messages
             or self.inflight_bytes >= options.max_inflight_bytes
@@ -66,20 +66,20 @@ class Replicate:
 
 
 class Snapshot:
-    """Waiting for a follower to receive the log up to `index` as a snapshot."""
+    """The state in which a snapshot of the log up to `index` is being sent."""
 
     __slots__ = ("index",)
 
     def __init__(self, index: LogIndex) -> None:
-        """Begin to wait."""
+        """Start waiting for the snapshot."""
         self.index = index
 
 
 class Progress:
-    """One follower in one stream of replication, named by `session`.
+    """One follower's progress in the replication session `session`.
 
-    `incarnation` is who answers; empty before the first answer. Until `held_until_ms` the log is
-    kept for the follower behind `held_index`, where the snapshot ends that it was sent.
+    `incarnation` is the follower's, and is empty before its first reply. If it was sent a snapshot
+    that ends at `held_index`, the later entries are retained until `held_until_ms`.
     """
 
     __slots__ = (
@@ -94,7 +94,7 @@ class Progress:
     )
 
     def __init__(self, session: int, next_index: LogIndex) -> None:
-        """Know nothing yet, and try at `next_index`."""
+        """Start probing at `next_index`."""
         self.session = session
         self.answers = 0
         self.incarnation = Incarnation(b"")
@@ -105,9 +105,9 @@ class Progress:
         self.state: Probe | Replicate | Snapshot = Probe()
 
     def acknowledge(self, match: LogIndex) -> bool:
-        """The follower has proved and stored everything up to `match`; tell whether that is news.
+        """Record an acknowledgement up to `match`, and return whether it is new.
 
-        The first proof ends the search; a proof that reaches the snapshot ends the wait for it.
+        The first one ends probing. One that reaches the snapshot's index ends the snapshot state.
         """
         news = match > self.match
         if news:
@@ -122,10 +122,10 @@ class Progress:
         return news
 
     def backtrack(self, conflict: AppendConflict, last_of_term: LogIndex | None) -> bool:
-        """The follower lacks what a message built on; go back, and tell whether that was news.
+        """Move `next` back after a conflict, and return False if the conflict is stale.
 
-        `last_of_term` is the leader's last entry in the conflict's term: everything up to there may
-        still be equal. Without one, nothing of that term is.
+        `last_of_term` is the leader's last entry in the conflicting term, up to which the logs may
+        still match. If it is None, no entry of that term matches.
         """
         if conflict.prev_index <= self.match or isinstance(self.state, Snapshot):
             return False
@@ -142,12 +142,12 @@ class Progress:
         return True
 
     def search(self, next_index: LogIndex, *, waiting: bool) -> None:
-        """Go back to searching, at `next_index`."""
+        """Return to probing at `next_index`."""
         self.next = LogIndex(max(self.match + 1, next_index))
         self.state = Probe(waiting=waiting)
 
     def check(self, last_index: LogIndex) -> None:
-        """Stop the node if this account contradicts itself or the leader's log."""
+        """Raise if the progress is inconsistent with itself or the leader's log."""
         if not self.match < self.next <= last_index + 1:
             raise InvariantViolation(
                 f"progress has match {self.match}, next {self.next} in a log up to {last_index}"

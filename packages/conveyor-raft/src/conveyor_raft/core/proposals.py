@@ -1,10 +1,9 @@
-"""What callers are waiting for: each token ends exactly once.
+"""Tracks pending proposals, so that each token completes exactly once.
 
-Rules kept: a proposal that is committed when its leader loses its leadership still ends as
-`Applied`, because it will be applied here; one that is not committed then ends as `Unknown` at
-once, since whether a later leader keeps its entries cannot be known in bounded time. An index alone
-never identifies a proposal: entries can only be cut off after the loss of leadership, and by then
-nothing uncommitted waits any more.
+When a leader steps down, its committed proposals still complete as `Applied`, because they will be
+applied here. The others complete as `Unknown` immediately, because there is no bound on how long it
+takes to learn whether a later leader keeps them. Entries can only be truncated after leadership is
+lost, when no uncommitted proposal is pending, so an index never refers to the wrong proposal.
 """
 
 from __future__ import annotations
@@ -15,12 +14,12 @@ from conveyor_raft.core.types import Applied, LogIndex, Outcome, Proposed, Unkno
 
 
 class Proposals:
-    """The open tokens, in the order of their entries. `finished` gathers how tokens ended."""
+    """The pending tokens in log order. `finished` collects their outcomes."""
 
     __slots__ = ("_open", "finished")
 
     def __init__(self) -> None:
-        """Begin with nobody waiting."""
+        """Start with no pending proposals."""
         self._open: deque[tuple[int, Proposed]] = deque()
         self.finished: list[tuple[int, Outcome]] = []
 
@@ -28,24 +27,24 @@ class Proposals:
         return len(self._open)
 
     def add(self, token: int, proposed: Proposed) -> None:
-        """Wait for entries that were just appended."""
+        """Track entries that were just appended."""
         self._open.append((token, proposed))
 
     def applied(self, index: LogIndex) -> None:
-        """Everything up to the index was applied here, entry by entry."""
+        """Complete the proposals that were applied here, up to `index`."""
         waiting = self._open
         while waiting and waiting[0][1].last_index <= index:
             token, proposed = waiting.popleft()
             self.finished.append((token, Applied(proposed.first_index, proposed.last_index)))
 
     def skipped(self, index: LogIndex) -> None:
-        """A snapshot took the place of the entries up to the index: results are lost."""
+        """Fail the proposals up to `index`, whose results were lost to a snapshot."""
         waiting = self._open
         while waiting and waiting[0][1].first_index <= index:
-            self._give_up(*waiting.popleft(), "a snapshot took the place of the entries")
+            self._give_up(*waiting.popleft(), "a snapshot replaced the entries")
 
     def abandon(self, committed: LogIndex, reason: str) -> None:
-        """Nothing behind `committed` can be followed any further."""
+        """Complete the proposals after `committed` as unknown."""
         waiting = self._open
         while waiting and waiting[-1][1].last_index > committed:
             self._give_up(*waiting.pop(), reason)

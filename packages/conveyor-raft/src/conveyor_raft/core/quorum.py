@@ -1,8 +1,8 @@
-"""Counting voters: when an election is decided, and which index a majority has stored.
+"""Quorum arithmetic: election results and the index that a majority has stored.
 
-Any two majorities of the same voters share a member; everything that Raft promises rests on it.
-While a configuration is joint (Raft §6), the voters stand in two halves, the old and the new, and
-whatever is decided needs a majority of each: it then shares a member with every decision of either.
+All of Raft's guarantees rest on the fact that two majorities of the same voters overlap. A joint
+configuration (Raft §6) has an old and a new half, and every decision needs a majority of each, so
+it overlaps with any decision of either.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _N = TypeVar("_N", bound=int)
 
 
 class VoteResult(enum.Enum):
-    """How far an election is."""
+    """The state of an election."""
 
     PENDING = "pending"
     WON = "won"
@@ -25,12 +25,12 @@ class VoteResult(enum.Enum):
 
 
 def majority(voters: int) -> int:
-    """Return the smallest number of voters of which two groups always share one."""
+    """Return the size of a majority."""
     return voters // 2 + 1
 
 
 def vote_result(voters: Sequence[NodeId], votes: Mapping[NodeId, bool]) -> VoteResult:
-    """Count voters, not messages: `votes` holds one answer for each node that has answered."""
+    """Return the result of an election. `votes` has one reply per node that has replied."""
     needed = majority(len(voters))
     granted = sum(votes.get(voter, False) for voter in voters)
     if granted >= needed:
@@ -42,7 +42,7 @@ def vote_result(voters: Sequence[NodeId], votes: Mapping[NodeId, bool]) -> VoteR
 def joint_vote_result(
     halves: Sequence[Sequence[NodeId]], votes: Mapping[NodeId, bool]
 ) -> VoteResult:
-    """Count in each half; one lost half loses, and without any voter nothing can be won."""
+    """Return the result across all halves. Losing one half, or having none, is a loss."""
     results = [vote_result(half, votes) for half in halves]
     if not results or VoteResult.LOST in results:
         return VoteResult.LOST
@@ -50,7 +50,7 @@ def joint_vote_result(
 
 
 def is_quorum(halves: Sequence[Sequence[NodeId]], nodes: Collection[NodeId]) -> bool:
-    """Whether these nodes hold a majority of each half."""
+    """Return whether these nodes include a majority of each half."""
     return bool(halves) and all(
         sum(voter in nodes for voter in half) >= majority(len(half)) for half in halves
     )
@@ -62,6 +62,6 @@ def joint_quorum_index(halves: Sequence[Sequence[NodeId]], stored: Mapping[NodeI
 
 
 def quorum_index(stored: Iterable[_N]) -> _N:
-    """Return the highest index that a majority has stored; `stored` has one index per voter."""
+    """Return the highest index that a majority has stored, given one index per voter."""
     descending = sorted(stored, reverse=True)
     return descending[len(descending) // 2]

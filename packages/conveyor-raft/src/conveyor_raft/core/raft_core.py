@@ -1,23 +1,19 @@
 """`RaftCore`: the consensus algorithm as one object without I/O.
 
-What for: Raft (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", 2014),
-in a form that can be tested completely and driven by anything. The core has no clock, no chance, no
-disk, no network and no tasks; all of these are arguments or outputs. One seed therefore replays a
-whole cluster, and the same code runs in the simulator and in production.
+It implements Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (2014).
+The core has no clock, randomness, storage, network or tasks; these are all inputs or outputs. One
+seed therefore replays a whole cluster, and the simulator runs the same code as production.
 
-How to drive it: call `tick` with the time, feed inputs, call `take`, do what the `Output` says
-(`output` describes the order), and come back at `next_deadline` at the latest. What was fed between
-two `take` calls shares one write and, for each follower, one message: batching needs no timer.
+Invariants, in addition to those of the roles:
 
-Rules kept here, beyond those of the roles:
-
-* Only this module changes the role. A newer term always makes a follower.
-* A timer fires in `take`, after all inputs of the batch, so a heartbeat that lies in the inbox is
-  heard before its absence is acted upon.
-* A write that failed ends the node's part in the cluster: it cannot know any more what is on disk.
-* A message that is not meant for this node in this life of it (`envelope`) changes nothing.
-* Only what a durable snapshot holds leaves the log; nobody is cut off who can still be served
-  within the bounds; an option that others rely on does not change while it matters.
+* Only this module changes the role. A newer term always makes the node a follower.
+* Timers fire in `take`, after all inputs of the batch, so a queued heartbeat is processed before
+the election timeout.
+* After a failed write the node stops participating, because its storage is in an unknown state.
+* A message for another node or incarnation changes nothing (`envelope`).
+* Only entries in a durable snapshot are compacted, and not those that a follower still needs within
+the limits.
+* An option that other nodes rely on cannot change at run time.
 """
 
 from __future__ import annotations
@@ -83,7 +79,15 @@ from conveyor_raft.errors import InvariantViolation
 
 
 class RaftCore:
-    """One node. Not thread-safe; all inputs return at once and do no I/O."""
+    """The Raft algorithm for one node, without I/O. Most users want `RaftNode` instead.
+
+    To drive it, call `tick` with the current time, feed the inputs, call `take`, and perform the
+    `Output` in the order that `core.output` describes. Repeat no later than `next_deadline`. All
+    inputs between two `take` calls share one write and one message per follower, so batching needs
+    no timer.
+
+    No method blocks. The class is not thread-safe.
+    """
 
     def __init__(
         self,
@@ -93,14 +97,14 @@ class RaftCore:
         loaded: LoadedState,
         now_ms: int,
     ) -> None:
-        """Start as a follower with what the disk remembers.
+        """Start as a follower with the stored state.
 
         Raises:
-            Corrupt: the loaded state contradicts itself.
+            Corrupt: The loaded state is inconsistent.
         """
         replica = Replica(identity, options, random, loaded, now_ms)
         self._replica = replica
-        # A sole voter has nobody to wait for, save a leader that removed itself: its lease may run.
+        # A sole voter need only wait out the possible lease of a leader that removed itself.
         alone = replica.voters == (identity.node_id,)
         deadline_ms = replica.sticky_until_ms if alone else replica.draw_election_timeout()
         self._role: Role = Follower(None, deadline_ms)
@@ -111,7 +115,7 @@ class RaftCore:
         self._soft = SoftState(RaftRole.FOLLOWER, None, replica.term)
         self._standing = standing.standing_of(replica)
         self._stands_by: tuple[tuple[LogIndex, Membership], LogId | None] | None = None
-        # One handler for each body; but for pre-votes it sees messages of the current term only.
+        # Except for pre-votes, handlers see only messages of the current term.
         self._handlers: dict[type, Callable[[Message, Any], None]] = {
             RequestVote: self._on_request_vote,
             PreVote: self._on_pre_vote,
@@ -123,7 +127,7 @@ class RaftCore:
             Heartbeat: self._on_leader_message,
             HeartbeatReply: self._on_follower_message,
             InstallSnapshot: self._on_leader_message,
-            TermNotice: lambda message, body: None,  # the envelope has said everything
+            TermNotice: lambda message, body: None,  # Only the envelope's term matters.
             TimeoutNow: self._on_timeout_now,
             ReadRequest: self._on_read_request,
             ReadReply: self._on_read_reply,
@@ -132,13 +136,13 @@ class RaftCore:
     # ------------------------------------------------------------------ inputs
 
     def tick(self, now_ms: int, *, strained: bool = False) -> None:
-        """Set the clock; due timers fire in the next `take`. While `strained`, never campaign."""
+        """Set the time. Due timers fire in the next `take`. A `strained` node never campaigns."""
         replica = self._replica
         replica.now_ms = max(replica.now_ms, now_ms)
         replica.strained = strained
 
     def step(self, message: Message) -> None:
-        """Take a message of another node; one that is not meant for this node is dropped."""
+        """Process a message from another node, or drop it if it is not for this node."""
         replica = self._replica
         if replica.failed or not envelope.is_addressed(replica, message):
             return
@@ -156,7 +160,7 @@ class RaftCore:
             ):
                 replica.counters["votes_withheld"] += 1
                 return
-            if not isinstance(body, PreVote):  # asking changes nothing
+            if not isinstance(body, PreVote):  # A pre-vote must not change the term.
                 self._follow(message.term, None)
         elif message.term < replica.term and not isinstance(body, PreVote | PreVoteReply):
             if isinstance(body, RequestVote | AppendEntries | Heartbeat | InstallSnapshot):
@@ -166,44 +170,45 @@ class RaftCore:
         self._handlers[type(body)](message, body)
 
     def propose(self, payloads: Sequence[bytes], *, wall_ms: int, token: int) -> ProposeResult:
-        """Append commands if this node leads, all of them in one frame where they fit.
+        """Append commands if this node is the leader, in one frame if they fit.
 
-        `Proposed`: the entries have consecutive indexes, and `Output.finished` will name the token
-        exactly once. `Refused`: nothing happened, and the token will not be named.
+        Returns:
+            `Proposed` if the entries were appended at consecutive indexes; `Output.finished` will
+                then report the token exactly once. `Refused` if nothing happened.
 
         Raises:
-            PayloadTooLarge: a payload exceeds `max_payload_bytes`; nothing was appended.
+            PayloadTooLarge: A payload exceeds `max_payload_bytes`. Nothing was appended.
         """
         return self._requests.propose(self._role, payloads, wall_ms=wall_ms, token=token)
 
     def change_membership(self, change: MembershipChange, *, token: int) -> ProposeResult:
-        """Begin to change who belongs to the cluster, if this node leads and nothing else changes.
+        """Start a membership change, if this node is the leader and none is in progress.
 
-        The token ends as `Applied` when the last configuration of the change is in force for good.
+        The token completes as `Applied` once the change's last configuration is committed.
 
         Raises:
-            InvalidChange: the change makes no sense for the membership as it is.
+            InvalidChange: The change is not valid for the current membership.
         """
         return self._requests.change_membership(self._role, change, token=token)
 
     def read(self, *, token: int, lease: bool = False) -> Refused | None:
-        """Ask when a read may run here; None: `Output.reads` will name the token exactly once.
+        """Request a linearizable read. Unless refused, `Output.reads` reports the token once.
 
-        It then sees everything that was acknowledged before this call. With `lease` only a leader
-        can say so, and says it at once or not at all; call `tick` with the present time before.
+        The read then sees everything acknowledged before this call. With `lease`, only a leader can
+        accept the read, and it decides immediately; call `tick` with the current time first.
         """
         return self._requests.read(self._role, token=token, lease=lease)
 
     def transfer(self, to: NodeId | None = None, *, token: int) -> NodeId | Refused:
-        """Begin to hand leadership over, to the best follower if none is named; return to whom.
+        """Start a leadership transfer and return the target, by default the most up to date.
 
-        Then `Output.transfers` will name the token exactly once. Until it does, proposals and reads
-        are refused with the target as hint.
+        `Output.transfers` then reports the token exactly once. Until it does, proposals and reads
+        are refused with the target as a hint.
         """
         return self._requests.hand_over(self._role, to, token=token)
 
     def on_written(self, write_id: int) -> None:
-        """Everything up to and including this write is durable."""
+        """Report that all writes up to and including this one are durable."""
         replica, role = self._replica, self._role
         if replica.failed:
             return
@@ -214,25 +219,25 @@ class RaftCore:
             self._decide(role.on_written(replica, write_id))
 
     def on_write_failed(self, write_id: int) -> None:
-        """The write is not durable, and what is on disk is not known any more: stop for good.
+        """Report a failed write, which stops the core permanently.
 
-        Open tokens end as `Unknown`, proposals are refused, and no message leaves any more.
+        Pending tokens complete as `Unknown`, proposals are refused, and no more messages are sent.
         """
         self._replica.failed = True
         self._requests.end_all(self._role, write_id)
         self._role = Follower(None, None)
 
     def on_applied(self, index: LogIndex) -> None:
-        """The state machine has applied everything up to the index."""
+        """Report that the state machine has applied the log up to `index`."""
         if self._applying.applied(index):
             self._requests.proposals.applied(index)
 
     def take_finished(self) -> list[tuple[int, Outcome]]:
-        """Return what would stand in the next `Output.finished`; see `awaits_entries`."""
+        """Return the next `Output.finished` without a full `take`. See `awaits_entries`."""
         return self._requests.take_finished()
 
     def on_snapshot_installed(self, meta: SnapshotMeta) -> None:
-        """The state machine has been restored from the snapshot named by `Output.install`."""
+        """Report that the state machine was restored from the snapshot in `Output.install`."""
         replica = self._replica
         if meta.index <= replica.applied_index:
             return
@@ -241,23 +246,23 @@ class RaftCore:
         replica.installed(meta)
 
     def on_snapshot_sent(self, peer: NodeId, session: int, *, delivered: bool) -> None:
-        """A stream of `Output.send_snapshot` has ended; `delivered`: the peer's core has it."""
+        """Report the end of a snapshot transfer. `delivered` means the peer's core has it."""
         if isinstance(self._role, Leader):
             self._role.on_snapshot_sent(self._replica, peer, session, delivered=delivered)
 
     def on_peer(self, peer: NodeId, *, up: bool) -> None:
-        """The connection to a peer came up or went down; a hint, never a fact."""
+        """Report that the connection to a peer came up or went down. This is only a hint."""
         if isinstance(self._role, Leader):
             self._role.on_peer(peer, up=up)
 
-    # ------------------------------------------------------------------ upkeep
+    # ------------------------------------------------------------------ maintenance
 
     def describe_snapshot(self, index: LogIndex) -> SnapshotMeta:
-        """Return the meta of a snapshot of the state machine as it is after the applied index."""
+        """Return the metadata for a snapshot taken at an applied index."""
         return self._applying.describe(index)
 
     def on_snapshot_created(self, meta: SnapshotMeta) -> None:
-        """A snapshot of this node's own state is durable; all but a trail of the log may go."""
+        """Report that a local snapshot is durable, which allows the log to be compacted."""
         replica = self._replica
         if replica.snapshot is not None and meta.index <= replica.snapshot.index:
             return
@@ -266,18 +271,18 @@ class RaftCore:
         self._forget(replica.adopt_snapshot(meta, self._needs()))
 
     def compact(self, keep: int) -> None:
-        """Forget the log behind the snapshot, but for so many entries and what others still need.
+        """Compact the log, keeping `keep` entries and those that followers still need.
 
-        Entries from the snapshot on stay in any case.
+        Entries after the snapshot are always kept.
         """
         self._forget(self._replica.trim_log(keep, self._needs()))
 
     def reconfigure(self, options: CoreOptions) -> None:
-        """Go on with other options; a timer that runs already ends as it was set.
+        """Apply new options. A running timer keeps its current deadline.
 
         Raises:
-            ValueError: `pre_vote`, `check_quorum` or anything about leases would change, or the
-                timeouts that leases are counted by.
+            ValueError: The change affects `pre_vote`, `check_quorum`, a lease option, or the
+                election timeouts while leases are on.
         """
         now = self._replica.options
         fixed = ["pre_vote", "check_quorum", "lease_reads", "lease_drift_ppm"]
@@ -285,7 +290,10 @@ class RaftCore:
             fixed += ["election_timeout_min_ms", "election_timeout_max_ms"]
         for name in fixed:
             if getattr(options, name) != getattr(now, name):
-                raise ValueError(f"{name} cannot change while the node runs; restart it with it")
+                raise ValueError(
+                    f"{name} cannot change while the node is running; restart the node with the "
+                    "new value"
+                )
         self._replica.options = options
 
     def _needs(self) -> list[Need]:
@@ -295,11 +303,11 @@ class RaftCore:
         if through is not None:
             self._compact = through
 
-    # ------------------------------------------------------------------ what can be seen
+    # ------------------------------------------------------------------ status
 
     @property
     def next_deadline(self) -> int | None:
-        """When `tick` and `take` are due if nothing else happens; None: never."""
+        """The time at which `tick` and `take` are next due, or None if no timer is running."""
         deadline_ms = self._role.deadline_ms
         transfer = self._requests.transfer
         if transfer is None:
@@ -309,10 +317,10 @@ class RaftCore:
         return end_ms if deadline_ms is None else min(deadline_ms, end_ms)
 
     def awaits_others(self, *, write: bool = True) -> bool:
-        """Whether there is nothing to do before somebody asks for it, or a timer fires.
+        """Return whether there is nothing to do until the next input or timer.
 
-        Ask after `on_written` or an `AppendAck`: if so, no `take` is needed for it. `write` is what
-        that `take` would be given.
+        Call this after `on_written` or an `AppendAck` to find out whether `take` can be skipped.
+        `write` is the argument that `take` would get.
         """
         replica, role, soft = self._replica, self._role, self._soft
         if (
@@ -333,9 +341,9 @@ class RaftCore:
 
     @property
     def awaits_entries(self) -> bool:
-        """Whether nothing but more entries can be applied here, and nobody waits for what is.
+        """Whether all committed entries were issued and no read is waiting for them.
 
-        Then no `take` is needed after `on_applied`, only `take_finished`.
+        If so, `take_finished` is enough after `on_applied`, and `take` can be skipped.
         """
         replica = self._replica
         return (
@@ -346,84 +354,84 @@ class RaftCore:
 
     @property
     def role(self) -> RaftRole:
-        """What the node is."""
+        """The node's current role."""
         return self._role.role
 
     @property
     def leader_id(self) -> NodeId | None:
-        """Whom the node follows; itself if it leads."""
+        """The ID of the leader, which may be this node, or None if it is unknown."""
         return self._role.leader_id
 
     @property
     def term(self) -> Term:
-        """The newest term that the node has seen; it may not be durable yet."""
+        """The latest term that the node has seen, which may not be durable yet."""
         return self._replica.term
 
     @property
     def voted_for(self) -> NodeId | None:
-        """The node's vote in its term; it may not be durable yet."""
+        """The node's vote in the current term, which may not be durable yet."""
         return self._replica.voted_for
 
     @property
     def contact_ms(self) -> int | None:
-        """When this node has last heard its leader, or as a leader a quorum; None: not yet."""
+        """The time of the last contact with the leader or, as leader, a quorum. None if never."""
         if isinstance(self._role, Leader):
             return self._role.contact.reached_ms(self._replica)
         return self._replica.heard_ms
 
     @property
     def commit_index(self) -> LogIndex:
-        """Everything up to here is committed, as far as this node knows."""
+        """The highest index that this node knows to be committed."""
         return self._replica.commit_index
 
     @property
     def applied_index(self) -> LogIndex:
-        """Everything up to here is in the state machine."""
+        """The highest applied index."""
         return self._replica.applied_index
 
     @property
     def durable_index(self) -> LogIndex:
-        """Up to here the log is durable on this node."""
+        """The highest index that is durable on this node."""
         return self._replica.ledger.durable_index
 
     @property
     def first_index(self) -> LogIndex:
-        """The first entry that is still in the log."""
+        """The index of the first retained entry."""
         return self._replica.log.first_index
 
     @property
     def last_id(self) -> LogId:
-        """The last entry of the log."""
+        """The ID of the last log entry."""
         return self._replica.log.last_id
 
     @property
     def membership(self) -> Membership | None:
-        """The configuration in force; None on an empty node."""
+        """The active configuration, or None on an empty node."""
         return self._replica.membership
 
     @property
     def configurations(self) -> Sequence[tuple[LogIndex, Membership]]:
-        """What is remembered of the configurations, oldest first, the one in force last."""
+        """The retained configurations, oldest first. The last one is active."""
         return self._replica.configurations.entries
 
     @property
     def standing(self) -> MembershipStatus:
-        """What this node is to its cluster, as far as it knows."""
+        """This node's membership status, as far as it knows."""
         return standing_of(self._replica)
 
     @property
     def departing(self) -> tuple[Member, ...]:
-        """Removed members to whom a leader still talks, so that they learn of it."""
+        """Removed members that the leader still replicates to, so that they learn of it."""
         if not isinstance(self._role, Leader):
             return ()
         return tuple(self._replica.departing.values())
 
     @property
     def contacts(self) -> tuple[Member, ...]:
-        """Whom to be connected with: all members, and those who are removed and still needed.
+        """The nodes to stay connected to: all members, and removed ones that still matter.
 
-        The latter are members of a configuration that may come into force again, the leader that
-        has removed itself among them, and those who are being told of their removal.
+        The latter are members of a configuration that may become active again, such as a leader
+        that removed itself, and nodes that are being told of their removal.
         """
         history = self._replica.configurations.entries
         if not history:
@@ -448,33 +456,33 @@ class RaftCore:
 
     @property
     def snapshot(self) -> SnapshotMeta | None:
-        """The newest snapshot; right after stepping an `InstallSnapshot`, its own if accepted."""
+        """The latest snapshot. After an accepted `InstallSnapshot`, it is that one."""
         return self._replica.snapshot
 
     @property
     def snapshot_due(self) -> bool:
-        """Whether enough was applied since the last snapshot for a new one."""
+        """Whether enough has been applied since the last snapshot to take another."""
         return self._replica.snapshot_due
 
     @property
     def snapshot_overdue(self) -> bool:
-        """Whether so many bytes were applied since the last snapshot that none may wait."""
+        """Whether the bytes applied since the last snapshot require one without delay."""
         return self._replica.snapshot_overdue
 
     @property
     def failed(self) -> bool:
-        """Whether a write has failed; only a restart from the disk helps."""
+        """Whether a write has failed, after which the node must restart from its storage."""
         return self._replica.failed
 
     def has_lease(self, now_ms: int) -> bool:
-        """Whether this node may answer reads by itself at this time."""
+        """Return whether this node may serve lease reads at `now_ms`."""
         return self._requests.has_lease(self._role, now_ms)
 
     @property
     def reach_until_ms(self) -> int | None:
-        """Until when a leader leads if it hears nobody any more; None: it is none, or for ever.
+        """When this leader steps down if it hears nothing more, or None if that cannot happen.
 
-        It looks at each heartbeat, and when this time is over.
+        The leader checks this on each heartbeat and at that time.
         """
         role, replica = self._role, self._replica
         if not isinstance(role, Leader) or not replica.options.check_quorum:
@@ -483,30 +491,30 @@ class RaftCore:
 
     @property
     def is_suspect(self) -> bool:
-        """Whether this node may have lost what it has promised, and so neither votes nor leads."""
+        """Whether this node may have lost acknowledged data, and so neither votes nor leads."""
         return self._replica.is_suspect
 
     @property
     def transfer_target(self) -> NodeId | None:
-        """To whom this leader is handing its leadership over, while it is."""
+        """The target of the leadership transfer in progress, if there is one."""
         transfer = self._requests.transfer
         return None if transfer is None else transfer.target
 
     @property
     def progress(self) -> Mapping[NodeId, Progress]:
-        """What a leader knows about its followers; empty on others. Not to be changed."""
+        """The followers' progress on a leader, and empty otherwise. Do not modify it."""
         return self._role.progress if isinstance(self._role, Leader) else {}
 
     def frames(self, first: LogIndex, last: LogIndex) -> list[Frame]:
-        """Return the retained entries of the range, frame by frame; the ends are cut to fit."""
+        """Return the frames for a range of retained entries, sliced at both ends."""
         return self._replica.log.frames(first, last)
 
     def term_at(self, index: LogIndex) -> Term | None:
-        """Return the term of a retained entry, of the one before it, or None."""
+        """Return the term of a retained entry or of the one before the log, or else None."""
         return self._replica.log.term_at(index)
 
     def statistics(self) -> Mapping[str, int]:
-        """Return counters since the start, and the sizes of what is bounded."""
+        """Return the counters and the sizes of the bounded queues."""
         replica = self._replica
         sizes = {
             "log_entries": replica.log.last_index - replica.log.base.index,
@@ -519,11 +527,11 @@ class RaftCore:
     # ------------------------------------------------------------------ output
 
     def take(self, *, write: bool = True) -> Output:
-        """Fire due timers and return everything that is to be done.
+        """Fire the due timers and return all pending effects.
 
-        With `write=False` a pending write stays here and grows: call it so while a flush is in
-        flight, and everything that arrives meanwhile becomes one group commit. `messages_after`
-        may then name a write that has not been handed out yet.
+        With `write=False`, the pending write is kept and continues to grow. Use that while a flush
+        is in flight, so that everything that arrives meanwhile becomes one group commit.
+        `messages_after` may then refer to a write that has not been issued yet.
         """
         replica, requests = self._replica, self._requests
         out = Output()
@@ -557,9 +565,9 @@ class RaftCore:
         return out
 
     def _stands_as_before(self) -> bool:
-        """Whether nothing can have changed what this node is to its cluster; else note what has.
+        """Return whether the membership status cannot have changed since the last call.
 
-        While there is one configuration, that alone says it, and what this node was told of it.
+        With a single configuration, the status depends only on it and on any `NotMember` notice.
         """
         replica = self._replica
         entries = replica.configurations.entries
@@ -599,8 +607,8 @@ class RaftCore:
         replica = self._replica
         if isinstance(self._role, Leader) or self._role.leader_id not in {None, message.sender}:
             raise InvariantViolation(
-                f"node {message.sender} leads term {message.term}, which has the leader"
-                f" {self._role.leader_id}"
+                f"node {message.sender} claims to lead term {message.term}, but its leader is "
+                f"{self._role.leader_id}"
             )
         role = self._role
         if not isinstance(role, Follower):
@@ -612,16 +620,16 @@ class RaftCore:
     def _on_follower_message(self, message: Message, body: FollowerAnswer) -> None:
         if isinstance(self._role, Leader):
             self._role.on_answer(self._replica, message, body)
-        else:  # it led this term before it was restarted
+        else:  # This node led the term before it was restarted.
             self._replica.counters["stale"] += 1
 
     def _on_not_member(self, notice: NotMember) -> None:
-        """Wait for nobody any more, and let nobody wait; a leader would have been deposed."""
+        """Stop following if this node was removed. A leader would have been deposed first."""
         if standing.is_dismissed_by(self._replica, notice) and not isinstance(self._role, Leader):
             self._follow(self._replica.term, None).stop_following()
 
     def _on_timeout_now(self, message: Message, request: TimeoutNow) -> None:
-        """Campaign at once, if this node can lead; if not yet, the leader will ask again."""
+        """Start an election now if this node can lead. Otherwise the leader asks again."""
         replica, role = self._replica, self._role
         if (
             isinstance(role, Follower)
@@ -670,7 +678,7 @@ class RaftCore:
             self._role = PreCandidate(replica) if ask else Candidate(replica)
 
     def _lead(self, role: Leader, out: Output) -> None:
-        """Go on with what a leader does by itself."""
+        """Advance the leader's replication, membership change and leadership transfer."""
         replica = self._replica
         stays = role.config_is_stable(replica)
         if not stays:

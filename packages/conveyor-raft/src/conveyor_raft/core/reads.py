@@ -1,22 +1,21 @@
-"""Reads that see everything that was acknowledged before they began (Ongaro's thesis §6.4).
+"""Linearizable reads with the ReadIndex protocol (Ongaro's thesis, §6.4).
 
-How it goes: the leader notes its commit index, proves by one round of heartbeats that it was still
-the leader after that, and lets the read pass when everything up to the index is applied. One round
-is under way at a time and all reads that come meanwhile share the next, so a thousand reads cost
-what one does. A follower has its leader do this and waits for the index itself; it too sends one
-batch at a time.
+The leader records its commit index, confirms its leadership with a round of heartbeats, and
+releases the read once that index is applied. One round is in flight at a time and all reads that
+arrive meanwhile share the next, so many reads cost the same as one. A follower asks the leader for
+the index, one batch at a time, and waits until it has applied it.
 
-Rules kept:
+Invariants:
 
-* A new leader answers no read before an entry of its own term is committed: until then it may not
-  know what is.
-* The index is noted before the round begins, and only answers to this round or a later one of the
-  same leader confirm it; a round, a batch or its answer is good for one use.
-* Batches are numbered from a random start, so an answer to an earlier life of this node is none to
-  this one.
-* Reads that wait for a leader's round end with its leadership, or when a follower has heard nobody
-  for longer than its election timeout, even if it may not campaign; those that wait for the own
-  state machine need no leader any more, unless entries are missing here.
+* A new leader serves no read until an entry of its own term is committed, because its commit index
+may be outdated until then.
+* The index is recorded before the round starts, and only replies to that round or a later one of
+the same leader confirm it. Rounds, batches and replies are each used once.
+* Batch numbers start at a random value, so a reply sent before a restart is not mistaken for a
+current one.
+* Reads that wait for a round fail when the leader steps down, or when a follower's election timeout
+expires, even if it may not campaign. Reads that wait only for the state machine need no leader,
+unless entries are missing locally.
 """
 
 from __future__ import annotations
@@ -48,12 +47,12 @@ class _Round(NamedTuple):
 
 
 class ReadRounds:
-    """The reads that wait for a leader's proof that it leads. A peer has one batch at a time."""
+    """The reads that wait for the leader's confirmation. Each peer has at most one batch."""
 
     __slots__ = ("_batches", "_round", "_tokens")
 
     def __init__(self) -> None:
-        """Begin with nobody waiting."""
+        """Start with no pending reads."""
         self._tokens: list[int] = []
         self._batches: dict[NodeId, int] = {}
         self._round: _Round | None = None
@@ -62,29 +61,29 @@ class ReadRounds:
         return len(self._tokens) + (0 if self._round is None else len(self._round.tokens))
 
     def add(self, token: int) -> None:
-        """Have a read of this node take part in the next round."""
+        """Add a local read to the next round."""
         self._tokens.append(token)
 
     def add_batch(self, peer: NodeId, batch: int) -> None:
-        """Have a follower's batch take part in the next round."""
+        """Add a follower's batch to the next round."""
         self._batches[peer] = batch
 
     @property
     def idle(self) -> bool:
-        """Whether nobody waits, and no round is under way."""
+        """Whether no read is waiting and no round is in flight."""
         return self._round is None and not self._tokens and not self._batches
 
     def is_due(self) -> bool:
-        """Whether a round should begin."""
+        """Return whether a round should start."""
         return self._round is None and bool(self._tokens or self._batches)
 
     def begin(self, beat: int, index: LogIndex) -> None:
-        """The heartbeat `beat` leaves now; everybody who waits shares its round."""
+        """Start a round with heartbeat `beat` for all waiting reads."""
         self._round = _Round(beat, index, self._tokens, self._batches)
         self._tokens, self._batches = [], {}
 
     def end(self, replica: Replica, contact: Contact) -> tuple[LogIndex, list[int]] | None:
-        """End the round if it is confirmed: answer the peers, return the own tokens."""
+        """If the round is confirmed, reply to the peers and return the index and local tokens."""
         finished = self._round
         if finished is None or contact.confirmed(replica) < finished.beat:
             return None
@@ -94,7 +93,7 @@ class ReadRounds:
         return finished.index, finished.tokens
 
     def give_up(self) -> list[int]:
-        """Return the tokens of this node; followers ask the next leader by themselves."""
+        """Drop all reads and return the local tokens. Followers retry with the next leader."""
         tokens = ([] if self._round is None else self._round.tokens) + self._tokens
         self._tokens, self._round = [], None
         self._batches = {}
@@ -102,12 +101,12 @@ class ReadRounds:
 
 
 class ForwardedReads:
-    """The reads of a follower, on their way to its leader and back."""
+    """A follower's reads that wait for a read index from the leader."""
 
     __slots__ = ("_asked", "_asked_ms", "_batch", "_leader", "_next_batch", "_tokens")
 
     def __init__(self) -> None:
-        """Begin with nobody waiting."""
+        """Start with no pending reads."""
         self._tokens: list[int] = []
         self._asked: list[int] = []
         self._batch: int | None = None
@@ -119,11 +118,11 @@ class ForwardedReads:
         return len(self._tokens) + len(self._asked)
 
     def add(self, token: int) -> None:
-        """Have a read take part in the next batch."""
+        """Add a read to the next batch."""
         self._tokens.append(token)
 
     def ask(self, replica: Replica, leader_id: NodeId) -> None:
-        """Send the next batch if none is out; the last one again, or anew to another leader."""
+        """Send the next batch, retransmit the current one, or resend it to a new leader."""
         leader = leader_id, replica.term
         if leader != self._leader:
             self._leader = leader
@@ -139,20 +138,20 @@ class ForwardedReads:
         replica.reveal_term(leader_id, ReadRequest(self._batch))
 
     def on_reply(self, reply: ReadReply) -> list[int]:
-        """Return the tokens of the batch, if it is the one that is out."""
+        """Return the batch's tokens, if the reply is for the batch in flight."""
         if reply.batch != self._batch:
             return []
         tokens, self._asked, self._batch = self._asked, [], None
         return tokens
 
     def give_up(self) -> list[int]:
-        """Return all tokens."""
+        """Drop all reads and return their tokens."""
         tokens = self._asked + self._tokens
         self._asked, self._tokens, self._batch = [], [], None
         return tokens
 
     def next_batch(self, replica: Replica) -> int:
-        """Return a number that no life of this node has used."""
+        """Return a batch number that this node has not used, even before a restart."""
         if self._next_batch is None:
             self._next_batch = replica.random.randint(0, _BATCH_START_MAX)
         self._next_batch += 1
@@ -160,12 +159,12 @@ class ForwardedReads:
 
 
 class Reads:
-    """All reads of one node. `finished` gathers how tokens ended."""
+    """All reads of one node. `finished` collects their outcomes."""
 
     __slots__ = ("_passing", "finished", "forwarded")
 
     def __init__(self) -> None:
-        """Begin with nobody waiting."""
+        """Start with no pending reads."""
         self._passing: list[tuple[LogIndex, int]] = []
         self.forwarded = ForwardedReads()
         self.finished: list[tuple[int, ReadOutcome]] = []
@@ -173,16 +172,16 @@ class Reads:
     def __len__(self) -> int:
         return len(self._passing) + len(self.forwarded)
 
-    def __bool__(self) -> bool:  # asked at every turn
+    def __bool__(self) -> bool:  # Called in every turn, so kept cheap.
         forwarded = self.forwarded
         return bool(self._passing or forwarded._tokens or forwarded._asked)
 
     def let_pass(self, index: LogIndex, tokens: list[int]) -> None:
-        """These reads may run as soon as the state machine has reached the index."""
+        """Release these reads once the state machine has reached `index`."""
         self._passing += [(index, token) for token in tokens]
 
     def applied(self, applied: LogIndex) -> None:
-        """Let the reads run that the state machine has caught up with."""
+        """Complete the reads whose index has been applied."""
         if not self._passing:
             return
         self.finished += [
@@ -191,23 +190,23 @@ class Reads:
         self._passing = [(index, token) for index, token in self._passing if index > applied]
 
     def fail(self, tokens: list[int], reason: str) -> None:
-        """End reads that nobody can confirm any more."""
+        """Fail reads that can no longer be confirmed."""
         self.finished += [(token, ReadFailed(reason)) for token in tokens]
 
     def lose_leader(self, replica: Replica) -> None:
-        """Nobody is followed: nobody will confirm a read, nor send entries that one waits for."""
+        """Fail the reads that need a leader, for confirmation or for missing entries."""
         if not self:
             return
         if standing_of(replica) is MembershipStatus.REMOVED:
-            reason = "this node is no member of the cluster any more"
+            reason = "this node is no longer a member of the cluster"
         else:
-            reason = "the leader is not heard any more"
+            reason = "contact with the leader was lost"
         here = replica.commit_index
         self.fail(self.forwarded.give_up(), reason)
         self.fail([token for index, token in self._passing if index > here], reason)
         self._passing = [(index, token) for index, token in self._passing if index <= here]
 
     def fail_all(self, reason: str) -> None:
-        """End every read of this node that is not in a leader's hands."""
+        """Fail every local read, except those in a leader's round."""
         self.fail(self.forwarded.give_up() + [token for _, token in self._passing], reason)
         self._passing = []

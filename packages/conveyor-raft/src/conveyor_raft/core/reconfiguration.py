@@ -1,17 +1,17 @@
-"""A leader's part in changes of the membership: one at a time, step by step (Raft §6).
+"""The leader's side of membership changes, which run one at a time (Raft §6).
 
-Rules kept:
+Invariants:
 
-* Nothing is changed before an entry of the leader's own term is committed, nor while the
-  configuration in force is not: otherwise two leaders could work with configurations whose
-  majorities do not meet (the bug of the single-server change, raft-dev, 2015).
-* A learner is promoted when it was brought up to the end of the log in rounds, the last one shorter
-  than an election takes; after ten rounds, or a long silence, the wish is withdrawn, so that a dead
-  or slow node never becomes a voter on whom commits depend (Ongaro 2014, §4.2.1).
-* Whoever becomes a voter is named with the incarnation that has caught up, even if nobody knew it
-  when the node was added: one that loses its disk later is then not taken for it.
-* A joint configuration is left as soon as it is committed, by whoever leads then.
-* Who was removed is told so: replication to it goes on until it has its removal, or for a while.
+* No change starts until an entry of the leader's term and the active configuration are committed.
+Otherwise two leaders could use configurations with disjoint majorities (the single-server change
+bug, raft-dev, 2015).
+* A learner is promoted after it has caught up in rounds, the last of which is shorter than an
+election timeout. After too many rounds or a long stall, the change is withdrawn, so that commits
+never depend on a dead or slow voter (Ongaro 2014, §4.2.1).
+* A new voter is recorded with the incarnation that caught up, even if that was unknown when it was
+added. If it loses its disk later, it is not mistaken for that voter.
+* Whichever node leads leaves a joint configuration as soon as it is committed.
+* Replication to a removed member continues until it has its removal, or until a timeout.
 """
 
 from __future__ import annotations
@@ -37,19 +37,19 @@ from conveyor_raft.errors import InvariantViolation
 
 
 class CatchUp:
-    """The rounds of one learner; in each it is sent what the log held when the round began."""
+    """One learner's catch-up rounds. Each targets the end of the log at its start."""
 
     __slots__ = ("_answers", "_match", "_moved_ms", "_round", "_started_ms", "_target")
 
     def __init__(self, replica: Replica, progress: Progress) -> None:
-        """Begin the first round."""
+        """Start the first round."""
         self._round = 0
         self._match = progress.match
         self._moved_ms = replica.now_ms
         self._begin(replica, progress)
 
     def check(self, replica: Replica, progress: Progress) -> bool | None:
-        """Tell whether the learner has caught up (True), has not made it (False), or neither."""
+        """Return True if the learner has caught up, False if it failed, or None if undecided."""
         now, options = replica.now_ms, replica.options
         if progress.match > self._match:
             self._match, self._moved_ms = progress.match, now
@@ -69,31 +69,31 @@ class CatchUp:
 
 
 class Reconfiguration:
-    """What one leader does about the membership. `proposed` and `withdrawn` are for the core."""
+    """One leader's membership change. The core drains `proposed` and `withdrawn`."""
 
     __slots__ = ("_change", "_final", "_rounds", "_token", "proposed", "withdrawn")
 
     def __init__(self) -> None:
-        """Begin with no wish."""
+        """Start with no change in progress."""
         self._change: MembershipChange | None = None
         self._token = 0
         self._rounds: dict[NodeId, CatchUp] | None = None
-        self._final = False  # the wish itself is in the log, and not only its preparation
+        self._final = False  # Whether the change itself, not only its staging, is in the log.
         self.proposed: list[tuple[int, Proposed]] = []
         self.withdrawn: list[tuple[int, Outcome]] = []
 
     @property
     def is_idle(self) -> bool:
-        """Whether nobody has asked for a change that is not in the log yet."""
+        """Whether no requested change is still waiting to be appended."""
         return self._change is None
 
     def refusal(
         self, replica: Replica, change: MembershipChange, first: LogIndex
     ) -> RefusedReason | None:
-        """Tell why a change cannot begin now; `first` is the entry that began the term.
+        """Return why a change cannot start now, or None. `first` is the term's first index.
 
         Raises:
-            InvalidChange: it could never begin.
+            InvalidChange: The change is not valid for the current membership.
         """
         membership = active_membership(replica)
         if replica.commit_index < first:
@@ -110,14 +110,14 @@ class Reconfiguration:
         return None
 
     def begin(self, change: MembershipChange, token: int) -> None:
-        """Take up a change that `refusal` has nothing against."""
+        """Start a change that `refusal` has accepted."""
         self._change, self._token = change, token
         self._rounds, self._final = None, False
 
     def next(
         self, replica: Replica, progress: Mapping[NodeId, Progress], first: LogIndex
     ) -> Membership | None:
-        """Return the configuration that is to be appended now, if any."""
+        """Return the configuration to append now, if any."""
         change = self._change
         membership = active_membership(replica)
         if change is None and not membership.joint:
@@ -144,7 +144,7 @@ class Reconfiguration:
         return final
 
     def give_up(self, replica: Replica, reason: str) -> None:
-        """The leader loses its leadership: what becomes of the change is not up to it any more."""
+        """Complete the change as unknown or withdrawn, because leadership was lost."""
         if self._change is None:
             return
         self._change = None
@@ -166,7 +166,7 @@ class Reconfiguration:
             if verdict is False:
                 replica.counters["catch_ups_failed"] += 1
                 self._change = None
-                reason = f"node {node_id} does not catch up; it stays a learner"
+                reason = f"node {node_id} did not catch up and remains a learner"
                 self.withdrawn.append((self._token, Withdrawn(reason)))
                 return False
             if verdict is None:
@@ -174,15 +174,15 @@ class Reconfiguration:
         return True
 
     def _end(self, index: LogIndex, term: Term) -> None:
-        """The last entry of the change is being appended; its token ends with the entry."""
+        """Tie the change's token to its last entry, which is being appended."""
         self.proposed.append((self._token, Proposed(index, index, term)))
         self._change = None
         self._final = False
 
 
 def active_membership(replica: Replica) -> Membership:
-    """Return the configuration in force on a node that has one."""
+    """Return the active configuration of a node that must have one."""
     membership = replica.membership
     if membership is None:
-        raise InvariantViolation("a node without configuration leads")
+        raise InvariantViolation("the leader has no configuration")
     return membership

@@ -1,8 +1,8 @@
-"""What a node is in any role: its term and vote, its log, what is committed, what goes out.
+"""The state that a node has in every role: term, vote, log, commit index and outbox.
 
-The role objects (`follower`, `candidate`, `leader`) hold only what their role needs and work on the
-one `Replica` of their node. Everything that changes the hard state or the log passes through here,
-so memory and the pending write cannot drift apart.
+The role objects (`follower`, `candidate`, `leader`) hold only role-specific state and operate on
+their node's `Replica`. Every change to the hard state or the log goes through here, so memory and
+the pending write cannot diverge.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ from conveyor_raft.core.types import (
 from conveyor_raft.errors import InvariantViolation
 
 PROMISES_MAX = 1_024
-"""How many messages may wait for the disk."""
+"""The maximum number of messages that wait for a write."""
 
 
 class Need(NamedTuple):
-    """A follower needs the log behind the entry `after`.
+    """A follower's need for the log entries after `after`.
 
-    `restores`: it was sent a snapshot that ends there. However many entries come meanwhile, only
-    their bytes are bounded.
+    `restores` means that the follower was sent a snapshot that ends there. The retained entries are
+    then limited only by size, not by number.
     """
 
     after: LogIndex
@@ -49,7 +49,7 @@ class Need(NamedTuple):
 
 
 class Replica:
-    """The part of a node that outlives its roles. `now_ms` is the time of the current batch."""
+    """The state that outlives role changes. `now_ms` is the time of the current batch."""
 
     __slots__ = (
         "_install_write",
@@ -92,7 +92,7 @@ class Replica:
         loaded: LoadedState,
         now_ms: int,
     ) -> None:
-        """Continue from what the disk remembers."""
+        """Resume from the stored state."""
         self.identity = identity
         self.options = options
         self.random = random
@@ -105,10 +105,10 @@ class Replica:
         self.ledger = PendingWrites(self.log.last_index)
         self.configurations = MembershipHistory()
         self.has_belonged = False
-        self.outside_through: LogId | None = None  # up to where a log knows nothing of this node
+        self.outside_through: LogId | None = None  # The log end in the latest `NotMember`.
         self.notified_nonmembers: dict[
             NodeId, tuple[Member, int]
-        ] = {}  # strangers who were told, until when
+        ] = {}  # Notified non-members, and until when to stay connected.
         if self.snapshot is not None:
             self._put_into_force(self.snapshot.index, self.snapshot.membership)
         start = LogIndex(0) if self.snapshot is None else self.snapshot.index
@@ -120,43 +120,43 @@ class Replica:
         self.sticky_leader: NodeId | None = None
         self.sticky_leader_life = Incarnation(b"")
         self.sticky_until_ms = now_ms
-        if options.lease_reads:  # for whom this node was loyal in an earlier life is not known
+        if options.lease_reads:  # A lease from before the restart may still be running.
             self.sticky_until_ms += options.election_timeout_min_ms
-        self.departing: dict[NodeId, Member] = {}  # removed, and still spoken to by this leader
+        self.departing: dict[NodeId, Member] = {}  # Removed, but still replicated to.
         self.installing: SnapshotMeta | None = None
         self._install_write: int | None = None
         self.messages: list[Message] = []
         self.messages_after: list[tuple[int, Message]] = []
-        self._promised: deque[int] = deque()  # the writes that messages wait for, here or outside
+        self._promised: deque[int] = deque()  # The writes that held-back messages wait for.
         self.counters: Counter[str] = Counter()
-        self.failed = False  # a write has failed: what is on disk is not known
-        self.strained = False  # the driver is too slow at the moment to lead well
+        self.failed = False  # A write failed, so the storage's contents are unknown.
+        self.strained = False  # The driver is currently too slow to lead well.
 
     @property
     def membership(self) -> Membership | None:
-        """The configuration in force."""
+        """The active configuration."""
         return self.configurations.active
 
     @property
     def is_voter(self) -> bool:
-        """Whether this node counts."""
+        """Whether this node is a voter."""
         return self.identity.node_id in self.voters
 
     @property
     def may_campaign(self) -> bool:
-        """Whether this node may ask for votes.
+        """Whether this node may request votes.
 
-        A voter that appended its own removal, and does not know it committed, is still needed: the
-        others may not be able to elect anybody without its log (Ongaro 2014, §4.2.2).
+        A voter whose own removal is appended but not known to be committed may still campaign,
+        because the others may be unable to elect a leader without its log (Ongaro 2014, §4.2.2).
         """
         own = self.identity.node_id
         return any(own in membership.electors for membership in self.possible_configurations())
 
     def possible_configurations(self) -> Iterator[Membership]:
-        """The configurations one of which is or will be committed, newest first.
+        """Yield the configurations that are or may become committed, newest first.
 
-        Older than a committed one is none of them, whether the own log says so or somebody who
-        tells this node that it is no member.
+        Configurations older than a committed one are excluded, whether the local log or a
+        `NotMember` notice shows that.
         """
         told = self.outside_through
         for index, membership in reversed(self.configurations.entries):
@@ -168,19 +168,19 @@ class Replica:
 
     @property
     def voters(self) -> Sequence[NodeId]:
-        """Whose votes count, in either half, in the order of their ids; none on an empty node."""
+        """The voters of both halves, ordered by ID. Empty on an empty node."""
         membership = self.configurations.active
         return () if membership is None else membership.electors
 
     @property
     def halves(self) -> Sequence[Sequence[NodeId]]:
-        """The voters as they are counted: one group, or two while the configuration is joint."""
+        """The groups of voters that each need a majority: one, or two if joint."""
         membership = self.configurations.active
         return () if membership is None else membership.halves
 
     @property
     def peers(self) -> Sequence[NodeId]:
-        """The other members, learners as well, in the order of their ids."""
+        """The other members, including learners, ordered by ID."""
         membership = self.configurations.active
         if membership is None:
             return ()
@@ -189,10 +189,11 @@ class Replica:
 
     @property
     def is_busy(self) -> bool:
-        """Whether this node has better things to do than to lead.
+        """Whether this node is currently unfit to lead.
 
-        Its driver says so, it is suspect, its disk is still writing entries, a snapshot is being
-        installed, or so much is committed and not applied that as a leader it would accept nothing.
+        That is the case if the driver is strained, the node is suspect, entries are still being
+        written, a snapshot is being installed, or the apply backlog is so large that it would
+        reject all proposals as leader.
         """
         return (
             self.strained
@@ -203,21 +204,22 @@ class Replica:
         )
 
     def heard_leader(self, leader_id: NodeId, life: Incarnation) -> None:
-        """Be loyal to this leader for the shortest time in which it could be replaced.
+        """Stick to this leader for the minimum election timeout.
 
-        Loyalty outlives the role and the term: a leader that counts on it learns of neither. While
-        it lasts, answers are for the life that was heard, whatever an old membership says.
+        Stickiness outlasts changes of role and term, because the leader that relies on it does not
+        learn of those. While it lasts, replies are addressed to the incarnation that was heard,
+        even if the local membership has another.
         """
         self.heard_ms = self.now_ms
         self.sticky_leader, self.sticky_leader_life = leader_id, life
         self.sticky_until_ms = self.now_ms + self.options.election_timeout_min_ms
 
     def sticks_to_leader_against(self, node_id: NodeId) -> bool:
-        """Whether a leader was heard so lately that nobody but itself should be elected."""
+        """Return whether recent contact with a leader forbids voting for `node_id`."""
         return self.now_ms < self.sticky_until_ms and node_id != self.sticky_leader
 
     def adopt(self, term: Term, voted_for: NodeId | None) -> None:
-        """Enter a term, or vote in the current one; both become durable in one write."""
+        """Set the term and the vote, which become durable in one write."""
         if term < self.term or (term == self.term and self.voted_for not in {None, voted_for}):
             raise InvariantViolation(
                 f"term {term} with vote {voted_for} must not replace term {self.term} with vote"
@@ -234,11 +236,11 @@ class Replica:
         self._activate(frame)
 
     def truncate_from(self, index: LogIndex) -> None:
-        """Cut off entries that a leader has replaced; a committed one never is."""
+        """Truncate entries that conflict with the leader's. They must not be committed."""
         if index <= self.commit_index:
             raise InvariantViolation(
-                f"a leader of term {self.term} replaces entry {index}, committed up to"
-                f" {self.commit_index}"
+                f"a leader of term {self.term} replaces entry {index}, but entries up to "
+                f"{self.commit_index} are committed"
             )
         self.log.truncate_from(index)
         self.ledger.truncate_from(index)
@@ -246,7 +248,7 @@ class Replica:
         self.counters["truncations"] += 1
 
     def install(self, meta: SnapshotMeta) -> None:
-        """Let a snapshot take the place of the whole log."""
+        """Replace the whole log with a snapshot."""
         self.ledger.install(meta)
         self.log = RaftLog(meta.last_id)
         self.configurations.replace(meta.index, meta.membership)
@@ -257,21 +259,21 @@ class Replica:
         self.counters["snapshots_installed"] += 1
 
     def next_install(self) -> SnapshotMeta | None:
-        """Return, once, the accepted snapshot after it has become durable."""
+        """Return the accepted snapshot once, after it has become durable."""
         if self._install_write is None or not self.ledger.is_durable(self._install_write):
             return None
         self._install_write = None
         return self.installing
 
     def installed(self, meta: SnapshotMeta) -> None:
-        """The state machine has been restored from an accepted snapshot."""
+        """Record that the state machine was restored from an accepted snapshot."""
         self.applied_index = meta.index
         if self.installing == meta:
             self.installing = None
 
     @property
     def snapshot_due(self) -> bool:
-        """Whether enough was applied since the last snapshot for a new one."""
+        """Whether enough has been applied since the last snapshot to take another."""
         start = LogIndex(0) if self.snapshot is None else self.snapshot.index
         entries = self.applied_index - start
         return entries > 0 and (
@@ -280,7 +282,7 @@ class Replica:
 
     @property
     def snapshot_overdue(self) -> bool:
-        """Whether so many bytes were applied since the last snapshot that none may wait."""
+        """Whether the bytes applied since the last snapshot require one without delay."""
         if self.log.size < self.options.snapshot_interval_bytes:
             return False
         start = LogIndex(0) if self.snapshot is None else self.snapshot.index
@@ -288,16 +290,16 @@ class Replica:
         return applied_bytes >= self.options.snapshot_interval_bytes
 
     def adopt_snapshot(self, meta: SnapshotMeta, needs: Sequence[Need]) -> LogIndex | None:
-        """Forget the log behind a new snapshot, but for the trail; return how far, if at all.
+        """Adopt a new snapshot, compact the log, and return the new base index if it moved.
 
-        The trail is longer if somebody needs the log from further back, and can still be served.
+        More than the trailing entries are kept if a follower needs them within the limits.
         """
         self.snapshot = meta
         self.configurations.compact(meta.index)
         return self.trim_log(self.options.snapshot_trailing_entries, needs)
 
     def trim_log(self, trail_entries: int, needs: Sequence[Need]) -> LogIndex | None:
-        """Forget the log behind the snapshot, but for such a trail; return how far, if at all."""
+        """Compact the log up to the trailing entries, and return the new base if it moved."""
         if self.snapshot is None:
             return None
         end, options = self.snapshot.index, self.options
@@ -322,7 +324,7 @@ class Replica:
         )
 
     def commit_to(self, index: LogIndex) -> None:
-        """Everything up to the index is committed."""
+        """Advance the commit index."""
         if not self.commit_index <= index <= self.log.last_index:
             raise InvariantViolation(
                 f"commit index {index} does not follow {self.commit_index} in a log that is"
@@ -331,14 +333,14 @@ class Replica:
         self.commit_index = index
 
     def send(self, to: NodeId, body: Body) -> None:
-        """Have a message leave at once."""
+        """Queue a message to be sent immediately."""
         self.messages.append(self.envelope(to, body))
 
     def send_after(self, write_id: int, to: NodeId, body: Body) -> None:
-        """Have a message leave when the write is durable; at once if there is none (0).
+        """Queue a message to be sent once a write is durable, or immediately if the ID is 0.
 
-        Behind a disk that stands still no more than `PROMISES_MAX` gather; the rest is lost, as
-        messages may be.
+        If the disk stalls, at most `PROMISES_MAX` messages accumulate. The rest are dropped, which
+        Raft tolerates.
         """
         if not write_id:
             self.send(to, body)
@@ -353,13 +355,13 @@ class Replica:
         self.messages_after.append((write_id, self.envelope(to, body)))
 
     def promise(self, to: NodeId, body: Body) -> None:
-        """Have a message leave when everything that this node knows now is durable."""
+        """Queue a message to be sent once all current state is durable."""
         self.send_after(self.ledger.barrier(), to, body)
 
     def acknowledge(self, to: NodeId, session: int, match: LogIndex) -> None:
-        """Promise a leader that this log equals its own up to `match`.
+        """Queue an acknowledgement that this log matches the leader's up to `match`.
 
-        Of several such promises in one batch, the furthest says all.
+        Acknowledgements in the same batch are merged into the highest.
         """
         write_id = self.ledger.barrier()
         if write_id and self.messages_after:
@@ -376,34 +378,34 @@ class Replica:
         self.send_after(write_id, to, AppendAck(session, match))
 
     def reveal_term(self, to: NodeId, body: Body) -> None:
-        """Have a message leave that promises nothing but the term of its envelope."""
+        """Queue a message that needs only its term to be durable."""
         self.send_after(self.ledger.term_barrier(), to, body)
 
     def draw_election_timeout(self) -> int:
-        """Draw until when to wait for a leader."""
+        """Return a random election deadline, including the priority delay."""
         return self.election_deadline() + self.options.priority_delay_ms
 
     def election_deadline(self) -> int:
-        """Draw the end of an election, or of the election timeout that comes before it."""
+        """Return a random deadline within the election timeout range."""
         options = self.options
         return self.now_ms + self.random.randint(
             options.election_timeout_min_ms, options.election_timeout_max_ms
         )
 
     def timestamp_ms(self, wall_ms: int = 0) -> int:
-        """Return a timestamp for a new entry, never before the last entry's; see `LogTime`."""
+        """Return a timestamp for a new entry, never before the last one. See `LogTime`."""
         last = self.log.last_timestamp_ms
         if last is None:
             last = self.snapshot.timestamp_ms if self.snapshot is not None else 0
         return self.log_time.stamp(last, self.now_ms, wall_ms)
 
     def envelope(self, to: NodeId, body: Body) -> Message:
-        """Address a body to another node, in this term; a term is news for any life of it."""
+        """Wrap a body in an envelope of this term. A `TermNotice` is for any incarnation."""
         life = Incarnation(b"") if isinstance(body, TermNotice) else self._life_of(to)
         return Message(*self.identity, to, self.term, body, life)
 
     def _life_of(self, node_id: NodeId) -> Incarnation:
-        """Return which life of a node is meant; empty: any."""
+        """Return the incarnation to address for a node, or empty for any."""
         if node_id == self.sticky_leader and self.now_ms < self.sticky_until_ms:
             return self.sticky_leader_life
         membership = self.configurations.active

@@ -1,15 +1,15 @@
-"""What callers have asked of a node and what has not ended yet, whatever its role is by then.
+"""A node's pending requests, across role changes.
 
-What for: a command, a change of the membership, a read and a transfer of leadership are asked for
-with a token, and may outlive leadership in which they were accepted. Each kind has its own module
-(`proposals`, `reconfiguration`, `reads`, `transfer`); here is when a node accepts one, and what
-becomes of the open ones when the role changes or the disk fails.
+Commands, membership changes, reads and leadership transfers each carry a token, and may outlive the
+leadership that accepted them. Each kind has its own module (`proposals`, `reconfiguration`,
+`reads`, `transfer`). This module decides when a request is accepted, and what happens to pending
+ones when the role changes or the disk fails.
 
-Rules kept:
+Invariants:
 
-* A refusal changes nothing. Whatever was accepted ends exactly once, in the `Output`.
-* While leadership is being handed over nothing new is accepted, and the refusal names the target.
-* The role is an argument, and nothing here changes it.
+* A refusal changes nothing. Every accepted request completes exactly once, in the `Output`.
+* During a leadership transfer nothing new is accepted, and the refusal names the target.
+* The role is an argument and is never changed here.
 """
 
 from __future__ import annotations
@@ -41,24 +41,24 @@ from conveyor_raft.errors import PayloadTooLarge
 
 
 class Requests:
-    """The open requests of one node."""
+    """The pending requests of one node."""
 
     __slots__ = ("_replica", "_transferred", "proposals", "reads", "transfer")
 
     def __init__(self, replica: Replica) -> None:
-        """Begin with nobody waiting."""
+        """Start with no pending requests."""
         self._replica = replica
         self.proposals = Proposals()
         self.reads = Reads()
         self.transfer: Transfer | None = None
         self._transferred: list[tuple[int, TransferOutcome]] = []
 
-    # ------------------------------------------------------------------ asked by callers
+    # ------------------------------------------------------------------ local requests
 
     def propose(
         self, role: Role, payloads: Sequence[bytes], *, wall_ms: int, token: int
     ) -> ProposeResult:
-        """Append commands; see `RaftCore.propose`."""
+        """Append commands. See `RaftCore.propose`."""
         replica = self._replica
         if not payloads:
             raise ValueError("a proposal needs at least one payload")
@@ -80,7 +80,7 @@ class Requests:
     def change_membership(
         self, role: Role, change: MembershipChange, *, token: int
     ) -> ProposeResult:
-        """Begin to change who belongs to the cluster; see `RaftCore.change_membership`."""
+        """Start a membership change. See `RaftCore.change_membership`."""
         replica = self._replica
         leader = self._in_office(role)
         if isinstance(leader, Refused):
@@ -93,7 +93,7 @@ class Requests:
         return Proposed(first, replica.log.last_index, replica.term)
 
     def read(self, role: Role, *, token: int, lease: bool) -> Refused | None:
-        """Ask when a read may run here; see `RaftCore.read`."""
+        """Request a read. See `RaftCore.read`."""
         replica = self._replica
         if replica.failed:
             return Refused(RefusedReason.FAILED, None, replica.term)
@@ -114,7 +114,7 @@ class Requests:
         return None
 
     def hand_over(self, role: Role, to: NodeId | None, *, token: int) -> NodeId | Refused:
-        """Begin to hand leadership over; see `RaftCore.transfer`."""
+        """Start a leadership transfer. See `RaftCore.transfer`."""
         replica = self._replica
         leader = self._in_office(role)
         if isinstance(leader, Refused):
@@ -126,9 +126,9 @@ class Requests:
         return target
 
     def _in_office(self, role: Role) -> Leader | Refused:
-        """Return the leader that takes the request, or why this node takes none.
+        """Return the leader role if it can accept a request, or else the refusal.
 
-        A leader whose removal is committed is about to go; nothing can be brought to its end by it.
+        A leader whose removal is committed is about to step down and could not complete one.
         """
         replica = self._replica
         if replica.failed:
@@ -142,7 +142,7 @@ class Requests:
         return role
 
     def has_lease(self, role: Role, now_ms: int) -> bool:
-        """Whether this node may answer reads by itself at this time."""
+        """Return whether this node may serve lease reads at `now_ms`."""
         return (
             isinstance(role, Leader)
             and self.transfer is None
@@ -151,17 +151,17 @@ class Requests:
         )
 
     def open_reads(self, role: Role) -> int:
-        """Return how many reads wait."""
+        """Return the number of pending reads."""
         return len(self.reads) + (len(role.reads) if isinstance(role, Leader) else 0)
 
     def has_reads(self, role: Role) -> bool:
-        """Whether a read waits, or as a leader one of another node."""
+        """Return whether any read is pending, including a follower's on the leader."""
         return bool(self.reads) or (isinstance(role, Leader) and not role.reads.idle)
 
-    # ------------------------------------------------------------------ asked by other nodes
+    # ------------------------------------------------------------------ peer requests
 
     def on_read_request(self, role: Role, message: Message, request: ReadRequest) -> None:
-        """A follower's batch takes part in the next round, if this node leads."""
+        """Add a follower's batch to the next round, if this node is the leader."""
         if not isinstance(role, Leader) or message.sender not in role.progress or self.transfer:
             self._replica.counters["stale"] += 1
             return
@@ -170,30 +170,30 @@ class Requests:
         role.reads.add_batch(message.sender, request.batch)
 
     def on_read_reply(self, role: Role, reply: ReadReply) -> None:
-        """The leader has confirmed a batch, and said what is committed."""
+        """Handle the leader's read index for a batch."""
         if isinstance(role, Follower):
             role.learn_commit(self._replica, reply.index)
         self.reads.let_pass(reply.index, self.reads.forwarded.on_reply(reply))
 
-    # ------------------------------------------------------------------ going on
+    # ------------------------------------------------------------------ progress
 
     def reconfigure(self, leader: Leader) -> None:
-        """Go on with a change of the membership, but not while leadership is handed over."""
+        """Advance a membership change, unless leadership is being transferred."""
         if self.transfer is None:
             leader.reconfigure(self._replica)
             self._note_changes(leader)
 
     def advance_transfer(self, leader: Leader) -> None:
-        """Go on with handing leadership over."""
+        """Advance a leadership transfer."""
         if self.transfer is not None:
             self.transfer.advance(self._replica, leader.progress)
             if self.transfer.asked:
                 leader.contact.void_lease(for_good=True)
 
     def steps_down_when_removed(self, leader: Leader) -> bool:
-        """A leader is no voter for good: have the best follower take over; tell when to go.
+        """Transfer leadership away from a non-voter, and return whether to step down now.
 
-        It goes at the latest when that has not taken over within an election timeout.
+        The leader steps down anyway if the target has not taken over within an election timeout.
         """
         replica = self._replica
         if self.transfer is None and not leader.is_stepping_down:
@@ -205,7 +205,7 @@ class Requests:
         return self.transfer is None
 
     def end_transfer(self, role: Role) -> None:
-        """Tell who waits for a transfer how it has ended, once it has."""
+        """Complete the leadership transfer if its outcome is known."""
         transfer = self.transfer
         if transfer is None:
             return
@@ -215,7 +215,7 @@ class Requests:
             self._end_transfer(outcome)
 
     def serve_reads(self, role: Role) -> None:
-        """Have reads confirmed, and let those pass that are."""
+        """Request confirmation for reads, and release those that are ready."""
         replica, reads = self._replica, self.reads
         if isinstance(role, Leader):
             role.confirm_reads(replica, reads)
@@ -225,10 +225,10 @@ class Requests:
             reads.forwarded.ask(replica, role.leader_id)
         reads.applied(replica.applied_index)
 
-    # ------------------------------------------------------------------ ending
+    # ------------------------------------------------------------------ completion
 
     def lose_leadership(self, role: Role, reason: str, committed: LogIndex) -> None:
-        """End what only a leader can bring to its end."""
+        """Complete the requests that only a leader could finish."""
         if isinstance(role, Leader):
             self.reads.fail(role.reads.give_up(), reason)
             role.reconfiguration.give_up(self._replica, reason)
@@ -236,19 +236,19 @@ class Requests:
         self.proposals.abandon(committed, reason)
 
     def end_all(self, role: Role, write_id: int) -> None:
-        """The write has failed, and nothing can be brought to its end here."""
+        """Complete all requests after a failed write."""
         self.lose_leadership(role, f"write {write_id} failed on the leader's disk", LogIndex(0))
         self.reads.fail_all("this node's disk has failed")
         if self.transfer is not None:
             self._end_transfer(NotTransferred("this node's disk has failed"))
 
     def take_finished(self) -> list[tuple[int, Outcome]]:
-        """Say, once, how commands and changes of the membership have ended."""
+        """Drain the outcomes of commands and membership changes."""
         finished, self.proposals.finished = self.proposals.finished, []
         return finished
 
     def report(self, out: Output) -> None:
-        """Say how requests have ended since the last time."""
+        """Move all new outcomes into the output."""
         if self.proposals.finished:
             out.finished = self.take_finished()
         if self.reads.finished:
@@ -258,18 +258,18 @@ class Requests:
 
     def _begin_transfer(self, leader: Leader, target: NodeId, token: int | None) -> None:
         leader.contact.void_lease()
-        self.reads.fail(leader.reads.give_up(), "the leader hands its leadership over")
+        self.reads.fail(leader.reads.give_up(), "the leader is transferring leadership")
         self.transfer = Transfer(self._replica, target, token)
 
     def _end_transfer(self, outcome: TransferOutcome) -> None:
-        """Tell who waits for it, unless the leader hands over by itself."""
+        """Report the outcome, unless the leader started the transfer itself."""
         assert self.transfer is not None
         if self.transfer.token is not None:
             self._transferred.append((self.transfer.token, outcome))
         self.transfer = None
 
     def _note_changes(self, leader: Leader) -> None:
-        """Follow the entries that end a change of the membership, and end what was given up."""
+        """Track the final entries of membership changes, and complete withdrawn ones."""
         changes = leader.reconfiguration
         if not changes.proposed and not changes.withdrawn:
             return

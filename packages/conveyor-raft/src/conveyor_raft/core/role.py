@@ -1,4 +1,4 @@
-"""The four roles of a node. They do not know each other; `raft_core` alone puts one for another."""
+"""The four roles. They are independent of each other, and only `raft_core` switches them."""
 
 from __future__ import annotations
 

@@ -1,15 +1,15 @@
-"""A node that may have lost entries which it has acknowledged, and how it is trusted again.
+"""Recovery of a suspect node, which may have lost entries that it acknowledged.
 
-What for: a disk that forgets is worse than one that is gone. Others have counted on the lost
-entries; a vote of this node could elect a leader that never had them. The storage finds it out and
-says so when the node starts (`LoadedState.suspect`); the term must still be the newest that this
-node knew, for what it promised by entering it holds.
+A disk that silently loses data is more dangerous than a dead one. Other nodes counted the lost
+entries, and this node's vote could elect a leader that lacks them. The storage detects the loss at
+startup (`LoadedState.suspect`). The term must still be the latest that the node knew, because the
+promises that came with it remain binding.
 
-Rules kept: such a node takes entries and acknowledges truthfully, but votes for nobody and never
-campaigns. It tells the leader, which forgets what this node once acknowledged and begins a new
-stream, so that late acknowledgements of the time before count no more. It is trusted again when it
-has stored everything up to a commit index that a live leader, confirmed by a majority, noted after
-that; it then counts as having voted for that leader, because it may have forgotten a vote as well.
+A suspect node accepts and acknowledges entries, but neither votes nor campaigns. It notifies the
+leader, which resets its progress and starts a new session, so that delayed old acknowledgements are
+ignored. The leader then returns a commit index that a majority confirmed after the request. Once
+the node has stored the log up to that index, it is trusted again. It records a vote for that
+leader, because it may also have lost a vote.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from conveyor_raft.core.types import LogIndex, NodeId, Term
 
 
 class Suspicion:
-    """What a suspect node has asked its leader, and what it heard."""
+    """A suspect node's recovery request and the leader's reply."""
 
     __slots__ = ("_asked_ms", "_batch", "_leader", "_recovery_write", "_target")
 
     def __init__(self) -> None:
-        """Begin with nobody asked."""
+        """Start with no request sent."""
         self._leader: tuple[NodeId, Term] | None = None
         self._batch = 0
         self._asked_ms = 0
@@ -34,7 +34,7 @@ class Suspicion:
         self._recovery_write: int | None = None
 
     def lift(self, replica: Replica, numbers: ForwardedReads, leader_id: NodeId | None) -> bool:
-        """Trust this node again when it has caught up with a live leader, and that is durable."""
+        """Clear the suspicion once the node has durably caught up with a live leader."""
         if self._recovery_write is None and leader_id is not None:
             self._ask(replica, numbers, leader_id)
             if self._is_over(replica):
@@ -48,7 +48,7 @@ class Suspicion:
         return True
 
     def _ask(self, replica: Replica, numbers: ForwardedReads, leader_id: NodeId) -> None:
-        """Ask a new leader, or the same one again after a while."""
+        """Send the request to a new leader, or retransmit it after a heartbeat interval."""
         leader = leader_id, replica.term
         if leader != self._leader:
             self._leader, self._target = leader, None
@@ -62,12 +62,12 @@ class Suspicion:
         replica.reveal_term(leader_id, ReadRequest(self._batch, suspect=True))
 
     def on_reply(self, reply: ReadReply) -> None:
-        """The leader has said how far to go."""
+        """Record the index that the node must reach."""
         if reply.batch == self._batch:
             self._target = reply.index
 
     def _is_over(self, replica: Replica) -> bool:
-        """Whether everything up to there is proved equal to the leader's log, and durable."""
+        """Return whether the log is verified and durable up to the target index."""
         target = self._target
         return (
             target is not None

@@ -1,15 +1,19 @@
-"""Handing leadership over to a chosen voter (Ongaro's thesis §3.10).
+"""Leadership transfer (Ongaro's thesis, §3.10).
 
-How it goes: the leader accepts no more proposals and no more reads, brings the target's log up to
-its own, and then asks it to campaign at once (`TimeoutNow`); the target needs no pre-vote, and
-nobody refuses it out of loyalty, because the leader itself wants it. After one election timeout
-without success the leader goes on as before.
+The leader stops accepting proposals and reads, brings the target's log up to date, and then sends
+it `TimeoutNow`. The target skips the pre-vote, and voters ignore leader stickiness because the
+leader requested the election. If the target has not won after one election timeout, the leader
+resumes.
 
-Rules kept: the target is asked only when the entries that the leader has are durable there, so it
-can win, and nothing is appended between that and the end of the attempt; the request is bound to
-the leader's term, and the exception from pre-vote and loyalty to the one term that follows; the
-lease is dropped first, and after a request to campaign there is none for the rest of the term, for
-the request may arrive late; the caller is told how it ended, whatever happens.
+Invariants:
+
+* `TimeoutNow` is sent only once the target has durably stored all of the leader's entries, so it
+can win. Nothing is appended until the attempt ends.
+* The request is bound to the leader's term, and the exemption from pre-vote and stickiness to the
+next term only.
+* The lease is dropped first. After `TimeoutNow` there is no lease for the rest of the term, because
+the message may arrive late.
+* The caller always gets an outcome.
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ from conveyor_raft.core.types import NodeId, NotTransferred, TransferOutcome, Tr
 def choose_target(
     replica: Replica, progress: Mapping[NodeId, Progress], wish: NodeId | None
 ) -> NodeId | None:
-    """Return the wished voter, or the one whose log is the furthest; None if there is none."""
+    """Return the requested voter, or else the most up-to-date one. None if there is none."""
     voters = [node for node in replica.voters if node in progress]
     if wish is not None:
         return wish if wish in voters else None
@@ -33,16 +37,16 @@ def choose_target(
 
 
 class Transfer:
-    """One attempt, from the leader's side; it outlives leadership until its end is known.
+    """One transfer attempt, which outlives the leadership until its outcome is known.
 
-    At `deadline_ms` the leader takes its leadership up again, if it still has it; at `end_ms`
-    whoever waits is told that nobody is known to lead.
+    At `deadline_ms`, a node that is still the leader resumes. At `end_ms`, the caller is told that
+    no leader is known.
     """
 
     __slots__ = ("_ask_again_ms", "asked", "deadline_ms", "end_ms", "target", "term", "token")
 
     def __init__(self, replica: Replica, target: NodeId, token: int | None) -> None:
-        """Begin; without a token nobody waits for the end."""
+        """Start an attempt. Without a token, no caller is waiting for the outcome."""
         timeout_ms = replica.options.election_timeout_max_ms
         self.target = target
         self.token = token
@@ -54,7 +58,7 @@ class Transfer:
         replica.counters["transfers"] += 1
 
     def advance(self, replica: Replica, progress: Mapping[NodeId, Progress]) -> None:
-        """Ask the target to campaign as soon as it has everything; again if that seems lost."""
+        """Send `TimeoutNow` once the target is up to date, and retransmit it periodically."""
         target = progress.get(self.target)
         if (
             target is not None
@@ -68,16 +72,16 @@ class Transfer:
     def outcome(
         self, replica: Replica, leader_id: NodeId | None, *, leads: bool
     ) -> TransferOutcome | None:
-        """Say how it has ended; None while it has not."""
+        """Return the outcome, or None while the attempt is in progress."""
         if replica.term > self.term and leader_id is not None:
             if leader_id == self.target:
                 return Transferred(leader_id, replica.term)
             return NotTransferred(f"node {leader_id} was elected instead of node {self.target}")
         if leads and replica.now_ms >= self.deadline_ms:
             return NotTransferred(
-                f"node {self.target} has not taken over within an election timeout; node"
-                f" {leader_id} leads on"
+                f"node {self.target} did not take over within an election timeout; node "
+                f"{leader_id} remains the leader"
             )
         if replica.now_ms >= self.end_ms:
-            return NotTransferred("nobody is known to lead after it")
+            return NotTransferred("no leader is known after the attempt")
         return None

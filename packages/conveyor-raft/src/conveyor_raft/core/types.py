@@ -1,7 +1,7 @@
-"""The words of the algorithm: ids, terms, indexes, roles, members, and the outcomes of a proposal.
+"""The basic types of the algorithm: IDs, terms, indexes, roles, members and outcomes.
 
-Everything here is a value: immutable, comparable, free of behaviour. Numbers that must not be
-mixed up are `NewType`s, so a term never passes for an index.
+All are immutable, comparable values. Numbers that must not be confused are `NewType`s, so a term
+cannot be passed as an index.
 """
 
 from __future__ import annotations
@@ -10,81 +10,81 @@ import enum
 from typing import NamedTuple, NewType, Protocol
 
 NodeId = NewType("NodeId", int)
-"""Names one member; unique within its cluster, positive."""
+"""The positive ID of a member, unique within its cluster."""
 
 Term = NewType("Term", int)
-"""Raft's logical clock: at most one leader for each; 0 before the first election."""
+"""Raft's logical clock. Each term has at most one leader, and 0 precedes the first election."""
 
 LogIndex = NewType("LogIndex", int)
-"""The position of an entry, counted from 1; 0 means "before the first entry"."""
+"""The position of an entry, starting at 1. Index 0 precedes the first entry."""
 
 ClusterId = NewType("ClusterId", bytes)
-"""Names one cluster for ever; messages of another are dropped."""
+"""The permanent ID of a cluster. Messages from other clusters are dropped."""
 
 Incarnation = NewType("Incarnation", bytes)
-"""Drawn once for each data directory: a node that lost its disk is not the one that it was."""
+"""A random ID per data directory, which distinguishes a node that has lost its disk."""
 
 
 class RaftRole(enum.Enum):
-    """What a node is at the moment."""
+    """The role of a node."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
-    """Asks whether it would be elected; its term is still the old one."""
+    """Running a pre-vote, still in its old term."""
     CANDIDATE = "candidate"
     LEADER = "leader"
 
 
 class MembershipStatus(enum.Enum):
-    """What a node is to its cluster, as far as it knows itself."""
+    """A node's own view of its membership in the cluster."""
 
     STRANGER = "stranger"
-    """No configuration that it has names it: it is new, or has not heard yet."""
+    """The node is in none of its configurations: it is new, or has not received one yet."""
     LEARNER = "learner"
     VOTER = "voter"
     REMOVED = "removed"
-    """It was a member, and a committed configuration does not name it any more."""
+    """The node was a member, but a committed configuration no longer includes it."""
 
 
 Standing = MembershipStatus
-"""Another name of `MembershipStatus`."""
+"""An alias of `MembershipStatus`."""
 
 
 class EntryKind(enum.IntEnum):
-    """What the payload of an entry means. The numbers are on disk and on the wire."""
+    """The type of an entry's payload. The numbers are stored on disk and sent on the wire."""
 
     NOOP = 0
-    """Empty; a new leader appends one, to have an entry of its own term to count (Raft §5.4.2)."""
+    """Empty. A new leader appends one to commit an entry of its own term (Raft §5.4.2)."""
     COMMAND = 1
     """Opaque bytes for the state machine."""
     CONFIG = 2
-    """A `Membership`; in force from the moment it is appended, on every node that appends it."""
+    """A `Membership`, which takes effect on each node as soon as it is appended."""
 
 
 class LogId(NamedTuple):
-    """One entry of one leader: two entries with equal ids are the same entry."""
+    """The index and term of an entry. Entries with equal IDs are identical."""
 
     index: LogIndex  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
     term: Term
 
     def is_newer(self, other: LogId) -> bool:
-        """Whether a log that ends here is more complete than one that ends there (Raft §5.4.1)."""
+        """Return whether a log that ends here is more up to date than `other` (Raft §5.4.1)."""
         return (self.term, self.index) > (other.term, other.index)
 
 
 ZERO_ID = LogId(LogIndex(0), Term(0))
-"""The id "before the first entry"."""
+"""The ID that precedes the first entry."""
 
 
 class HardState(NamedTuple):
-    """What a node must never forget: the newest term it has seen, and its vote in that term."""
+    """The persistent state: the latest term that a node has seen, and its vote in it."""
 
     term: Term
     voted_for: NodeId | None
 
 
 class Identity(NamedTuple):
-    """Who a node is; it stands in every message that the node sends."""
+    """A node's full identity, which is part of every message that it sends."""
 
     cluster_id: ClusterId
     node_id: NodeId
@@ -92,9 +92,13 @@ class Identity(NamedTuple):
 
 
 class Member(NamedTuple):
-    """One node as the log knows it.
+    """A member of a cluster, as recorded in the log.
 
-    An empty `incarnation` accepts messages of any incarnation of the node.
+    Attributes:
+        node_id: The member's ID.
+        raft_address: The address that peers connect to.
+        client_address: The address that `NotLeader` reports to clients.
+        incarnation: The ID of the member's data directory. If empty, any incarnation is accepted.
     """
 
     node_id: NodeId
@@ -104,7 +108,7 @@ class Member(NamedTuple):
 
 
 class LogEntry(NamedTuple):
-    """One entry, taken out of its frame. `timestamp_ms` never decreases along the log."""
+    """One entry of a frame. `timestamp_ms` never decreases along the log."""
 
     index: LogIndex  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
     term: Term
@@ -114,25 +118,25 @@ class LogEntry(NamedTuple):
 
 
 class RefusedReason(enum.Enum):
-    """Why a proposal was not appended."""
+    """The reason why the core refused a request."""
 
     NOT_LEADER = "not leader"
     BUSY = "busy"
-    TRANSFERRING = "leadership is being handed over"
-    """`Refused.leader_id` is who is to take it."""
+    TRANSFERRING = "leadership is being transferred"
+    """`Refused.leader_id` is the target of the transfer."""
     NO_TARGET = "no such other voter"
     NO_LEASE = "no lease"
     FAILED = "failed"
     NOT_READY = "no entry of this term is committed yet"
-    CHANGE_IN_PROGRESS = "another change of the membership is on its way"
+    CHANGE_IN_PROGRESS = "another membership change is in progress"
     CONFIGURATION_MOVED = "the membership is not the expected one"
 
 
 class Proposed(NamedTuple):
-    """The payloads are in the leader's log; the token will end as `Applied` or `Unknown`.
+    """The payloads were appended. The token will complete as `Applied` or `Unknown`.
 
-    A change of the membership that must wait for learners first has no entry at this moment:
-    `last_index` is below `first_index`. It may also end as `Withdrawn`.
+    A membership change that must wait for learners has no entry yet, so `last_index` is below
+    `first_index`. It can also complete as `Withdrawn`.
     """
 
     first_index: LogIndex
@@ -141,7 +145,7 @@ class Proposed(NamedTuple):
 
 
 class Refused(NamedTuple):
-    """Nothing was appended, the commands surely have no effect; the token is not used again."""
+    """Nothing was appended, the request has no effect, and its token is never reported."""
 
     reason: RefusedReason
     leader_id: NodeId | None
@@ -152,47 +156,47 @@ ProposeResult = Proposed | Refused
 
 
 class Transferred(NamedTuple):
-    """Leadership was handed over as wished."""
+    """Leadership was transferred to the target."""
 
     leader_id: NodeId
     term: Term
 
 
 class NotTransferred(NamedTuple):
-    """It was not, or not to the wished node; `reason` is a sentence."""
+    """Leadership was not transferred, or went to another node."""
 
     reason: str
 
 
 TransferOutcome = Transferred | NotTransferred
-"""How the token of a transfer ends."""
+"""The outcome of a leadership transfer."""
 
 
 class ReadReady(NamedTuple):
-    """The state machine of this node holds everything up to `index`: the read may run."""
+    """The state machine has applied the log up to `index`, so the read may run."""
 
     index: LogIndex  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
 
 
 class ReadFailed(NamedTuple):
-    """Nobody could confirm the read; trying again is harmless."""
+    """The read could not be confirmed. Retrying is safe."""
 
     reason: str
 
 
 ReadOutcome = ReadReady | ReadFailed
-"""How the token of a read ends."""
+"""The outcome of a read."""
 
 
 class Applied(NamedTuple):
-    """Every entry of the proposal is committed, and applied on this node."""
+    """Every entry of the proposal is committed and applied on this node."""
 
     first_index: LogIndex
     last_index: LogIndex
 
 
 class Unknown(NamedTuple):
-    """The entries may or may not be committed, now or later; nobody here can say."""
+    """This node cannot know whether the entries are or will be committed."""
 
     first_index: LogIndex
     last_index: LogIndex
@@ -201,18 +205,18 @@ class Unknown(NamedTuple):
 
 
 class Withdrawn(NamedTuple):
-    """A change of the membership surely does not take place; learners that it added may stay."""
+    """A membership change did not take effect. Learners that it added may remain."""
 
     reason: str
 
 
 Outcome = Applied | Unknown | Withdrawn
-"""How a token that was `Proposed` ends; each one ends exactly once."""
+"""The outcome of a `Proposed` token, which is reported exactly once."""
 
 
 class RandomSource(Protocol):
-    """Where chance comes from; `random.Random` is one."""
+    """A source of randomness, such as `random.Random`."""
 
     def randint(self, a: int, b: int, /) -> int:
-        """Return a number from `a` to `b`, both included."""
+        """Return an integer from `a` to `b`, inclusive."""
         ...

@@ -1,7 +1,7 @@
-"""A node whose consensus runs in a process of its own, beside a busy application.
+"""A node that runs Raft in a separate process, so that a busy application cannot stall it.
 
-`node.IsolatedRaftNode` is what a user holds. There are two processes and one `link`. `process` is
-Raft's: a whole `RaftNode` that lacks only its state machine (`handover`). `life`, `driver` and
-`application` are the application's, with the state machine. `reports` is what the two tell each
-other.
+`node.IsolatedRaftNode` is the public class. The two processes are connected by a `link` and
+exchange the messages in `reports`. The Raft process (`process`) runs a whole `RaftNode` whose state
+machine is a proxy (`handover`). The application process holds the real state machine and uses
+`lifecycle`, `driver` and `application`.
 """

@@ -1,8 +1,8 @@
-"""The application's side of applying: the state machine, and the futures of those who propose.
+"""The application side of applying: the state machine and the proposers' futures.
 
-Rules kept: the state changes on the application's event loop alone, piece by piece, and with each
-entry its proposer gets the result there; whoever waits for what will never be applied here is told;
-what Raft's process hands over is taken in its order.
+The state changes only on the application's event loop, in the order in which the Raft process sends
+the entries. Each proposer gets its result as its entry is applied, or an error if the entry will
+never be applied here.
 """
 
 from __future__ import annotations
@@ -33,29 +33,29 @@ _LOOKS = 10
 
 
 class HandedSnapshots:
-    """The snapshots that Raft's process has opened for this one; the part of a store that reads."""
+    """A read-only snapshot store for files that the Raft process provides."""
 
     def __init__(self) -> None:
         self._paths: dict[LogIndex, tuple[Path, int]] = {}
 
     def add(self, meta: SnapshotMeta, path: Path, size: int) -> None:
-        """A snapshot lies at this path until it is restored."""
+        """Register the path of a snapshot that is about to be restored."""
         self._paths[meta.index] = path, size
 
     async def open(self, meta: SnapshotMeta) -> OpenSnapshot:
-        """Return the snapshot; Raft's process has checked it."""
+        """Open a snapshot, which the Raft process has already verified."""
         path, size = self._paths.pop(meta.index)
         return OpenSnapshot(await asyncio.to_thread(path.open, "rb"), size, b"")
 
 
 class Application(Generic[C, R, S]):
-    """Owns the state machine; `applied` is called whenever the state has moved."""
+    """Owns the state machine, and calls `applied` whenever the state has advanced."""
 
     def __init__(
         self, state_machine: SessionLayer[C, R, S], node_id: NodeId, applied: Callable[[], None]
     ) -> None:
         self.open: dict[int, ResultFuture] = {}
-        """Who waits for the result of a command, by the number of its ticket."""
+        """The futures of pending commands, by ticket number."""
         self.applier = Applier[C, R, S](
             state_machine, cast("Waiters", self), TraceMarks(node_id), self._done
         )
@@ -66,15 +66,15 @@ class Application(Generic[C, R, S]):
         self._numbers: list[int] = []
         self._asking: list[tuple[int, ResultFuture]] = []
         self.lateness_ms: deque[int] = deque([0], maxlen=_LOOKS)
-        """How late the last turns of the application's loop were."""
+        """The lag of the application's event loop in the most recent checks."""
         self._answer: asyncio.Future[AppliedPiece] | None = None
 
     async def run(self) -> None:
-        """Apply until cancelled, or until the state machine fails."""
+        """Apply entries until canceled or until the state machine fails."""
         await self.applier.run(cast("SnapshotStore", self._snapshots))
 
     def apply(self, last: LogIndex, handed: Sequence[Handed]) -> asyncio.Future[AppliedPiece]:
-        """Apply a piece, up to and including the entry `last`; return the word for Raft."""
+        """Apply a batch that ends at `last`, and return the reply for the Raft process."""
         for _, numbers in handed:
             if numbers is None:
                 self._futures.append(None)
@@ -85,31 +85,31 @@ class Application(Generic[C, R, S]):
         return self._begin((LogIndex(self.applier.index + 1), last, [one.frame for one in handed]))
 
     def restore(self, meta: SnapshotMeta, path: Path, size: int) -> asyncio.Future[AppliedPiece]:
-        """Replace the state by a snapshot."""
+        """Replace the state with a snapshot."""
         self._snapshots.add(meta, path, size)
         return self._begin(meta)
 
     def capture(self, path: Path) -> Awaitable[None]:
-        """Capture the state as it is; the answer comes when it is written to the path."""
+        """Capture the current state. The result completes once it is written to `path`."""
         return _write(path, capture_state(self._machine, self.applier.index))
 
     def futures_for(self, frame: Frame) -> Sequence[ResultFuture | None] | None:
-        """Return who waits for the entries of the next frame; as `Waiters` does."""
+        """Return the futures for the next frame, like `Waiters.futures_for`."""
         return self._futures.popleft()
 
     def refuse(self, refused: Sequence[tuple[int, Exception]]) -> None:
-        """These commands get no result here."""
+        """Fail the futures of commands that will get no result."""
         for number, error in refused:
             if (future := self.open.pop(number, None)) is not None:
                 fail([future], error)
 
     def abandon(self, error: Exception) -> None:
-        """Nothing more will be applied here."""
+        """Fail all pending futures because the node is stopping."""
         fail(tuple(self.open.values()), error)
         self.open.clear()
 
     def _future(self, number: int) -> ResultFuture | None:
-        """Return the future of a ticket, or one whose result Raft's process has asked for."""
+        """Return a ticket's future, or a new one for a result that the Raft process wants."""
         if number >= 0:
             return self.open.get(number)
         future: ResultFuture = asyncio.get_running_loop().create_future()
@@ -139,10 +139,10 @@ def _outcome(number: int, future: ResultFuture) -> tuple[int, bool, Any]:
 
 
 async def _write(path: Path, captured: Captured) -> None:
-    """Write a captured state beside the loop.
+    """Write a captured state in a thread.
 
     Raises:
-        Failed: the disk refused, or the state machine could not write it.
+        Failed: The write or the state machine's writer failed.
     """
 
     def write() -> None:

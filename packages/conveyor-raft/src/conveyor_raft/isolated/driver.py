@@ -1,8 +1,8 @@
-"""The driver as the application's process sees it: what `RaftNode` asks of one, over the link.
+"""A proxy for the `Driver`, which `RaftNode` uses in the application process.
 
-Rules kept: commands that are proposed in one turn of the loop travel together; what can be seen is
-the newest report, and never behind what this process has applied itself; who asks is answered, or
-fails with the link.
+Commands proposed in one iteration of the event loop are sent together. Status comes from the latest
+report, but never lags behind what this process has applied. Every request gets a response, or fails
+when the link closes.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from conveyor_raft.status import LeadershipChanged, NodeHealth
 from conveyor_raft.storage.snapshots import OpenSnapshot
 
 _COMMANDS_MAX = 1_000
-"""So many commands go in one message, lest a long one holds up Raft's loop."""
+"""The maximum number of commands per message, so that none blocks the Raft process's loop."""
 
 
 class IsolatedDriver:
-    """Stands for the `Driver` in Raft's process, from its first report on."""
+    """Represents the Raft process's `Driver`, starting with its first report."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class IsolatedDriver:
         self.see(seen)
 
     def see(self, seen: ClusterReport) -> None:
-        """Take a newer report."""
+        """Update the status from a newer report."""
         self.identity = seen.identity
         self.core = seen.core
         self.connected = seen.connected
@@ -63,7 +63,7 @@ class IsolatedDriver:
         self.applied(self.applier.index)
 
     def applied(self, index: LogIndex) -> None:
-        """Everything up to the index is in the state here, so it is in the log, and agreed."""
+        """Advance the indexes, since an applied entry is also in the log and committed."""
         self.core.applied_index = index
         if index > self.core.last_id.index:
             self.core.last_id = self.core.last_id._replace(index=index)
@@ -71,33 +71,33 @@ class IsolatedDriver:
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The membership in force."""
+        """The current members."""
         membership = self.core.membership
         return () if membership is None else membership.members
 
     def member(self, node_id: NodeId | None) -> Member | None:
-        """Return a member by its id."""
+        """Return the member with the given ID, or None."""
         membership = self.core.membership
         return None if node_id is None or membership is None else membership.get(node_id)
 
     @property
     def leader(self) -> Member | None:
-        """The leader with its addresses, if the node knows both."""
+        """The leader and its addresses, if both are known."""
         return self.member(self.core.leader_id)
 
     def leadership(self) -> LeadershipChanged:
-        """Return the level that watchers see."""
+        """Return the current role, term and leader for watchers."""
         return LeadershipChanged(self.core.role, self.core.term, self.core.leader_id)
 
     def statistics(self) -> dict[str, int]:
-        """Return the counters of the newest report, and how late the application was of late."""
+        """Return the counters of the latest report and the application's recent lag."""
         return {**self._statistics, "application_lag_ms": max(self._application.lateness_ms)}
 
     # ------------------------------------------------------------------ inputs
 
     def propose(self, payload: bytes, traceparent: str | None = None) -> ResultFuture:
-        """Queue one command; whether this node leads is for Raft's process to say."""
-        if not self._payloads:  # Once in a turn is enough.
+        """Queue one command. The Raft process checks whether this node is the leader."""
+        if not self._payloads:  # Once per loop iteration is enough.
             self.check_room()
             self._loop.call_soon(self._hand_over)
         if len(self._open) >= self._config.max_uncommitted_entries:
@@ -110,7 +110,7 @@ class IsolatedDriver:
         return future
 
     def propose_many(self, payloads: Sequence[bytes]) -> list[ResultFuture]:
-        """Queue commands in order; those that find no room have failed already."""
+        """Queue commands in order. The futures of those that do not fit have already failed."""
         accepted = payloads[: self._room()]
         if payloads and not accepted:
             raise self._busy()
@@ -118,37 +118,37 @@ class IsolatedDriver:
         if missing := len(payloads) - len(accepted):
             refused: ResultFuture = asyncio.get_running_loop().create_future()
             refused.set_exception(self._busy())
-            refused.exception()  # whether anybody looks at it is the caller's affair
+            refused.exception()  # Mark it as retrieved, since the caller may ignore it.
             futures += [refused] * missing
         return futures
 
     def check_room(self) -> None:
-        """Raise `Busy` if nothing more can be asked of this node at the moment."""
+        """Raise `Busy` if the link's backlog is too large."""
         if self._link.backlog_bytes > self._config.max_uncommitted_bytes:
             raise self._busy()
 
     def change_membership(self, change: MembershipChange) -> asyncio.Future[None]:
-        """Ask for a change of the membership; it ends when it is in force for good."""
+        """Request a membership change. The future completes when it is committed."""
         return self._link.ask("change_membership", change, changes=True)
 
     def reconfigure(self, config: RaftConfig) -> None:
-        """Go on with other settings."""
+        """Apply new settings."""
         self._config = config
         self._link.tell("reconfigure", config)
 
     def _room(self) -> int:
-        """Return how many more commands may be on their way."""
+        """Return how many more commands may be in flight."""
         self.check_room()
         return max(0, self._config.max_uncommitted_entries - len(self._open))
 
     def _busy(self) -> Busy:
         return Busy(
-            f"{len(self._open)} commands of this node have no outcome yet"
-            " (RaftConfig.max_uncommitted_entries, max_uncommitted_bytes); try again after a pause"
+            f"{len(self._open)} commands of this node are still pending "
+            "(RaftConfig.max_uncommitted_entries, max_uncommitted_bytes); retry after a delay"
         )
 
     def _add(self, payloads: Sequence[bytes]) -> list[ResultFuture]:
-        """Give the commands tickets, and have them leave at the end of this turn."""
+        """Assign tickets to commands, and send them at the end of this loop iteration."""
         futures: list[ResultFuture] = [self._loop.create_future() for _ in payloads]
         first = self._next_ticket
         self._next_ticket += len(futures)
@@ -169,41 +169,41 @@ class IsolatedDriver:
 
 
 class _PendingRequests:
-    """Reads and transfers, as `PendingRequests` has them."""
+    """A proxy for `PendingRequests`."""
 
     def __init__(self, driver: IsolatedDriver, link: Link) -> None:
         self._driver = driver
         self._link = link
 
     def read(self, *, lease: bool) -> ResultFuture:
-        """Return a future that is done when a read may run on this node's state."""
+        """Return a future that completes when this node's state is current enough to read."""
         return self._link.ask("read", lease)
 
     def transfer(self, to: NodeId | None) -> ResultFuture:
-        """Return a future of the leader to whom leadership was handed over."""
+        """Start a leadership transfer and return a future for the new leader's ID."""
         return self._link.ask("transfer", to)
 
     def check_staleness(self, seconds: float) -> None:
-        """Refuse a read of a state that may be older than this."""
+        """Raise `TooStale` if the state may be more than `seconds` old."""
         check_staleness(self._driver.core, seconds)
 
 
 class _Snapshots:
-    """What an operator asks of a `SnapshotManager`."""
+    """A proxy for `SnapshotManager`."""
 
     def __init__(self, link: Link) -> None:
         self._link = link
 
     def ask(self) -> asyncio.Future[SnapshotMeta]:
-        """Take a snapshot as soon as possible; the future has its meta when it is kept."""
+        """Request a snapshot. The future has its metadata once it is durable."""
         return self._link.ask("snapshot")
 
     def compact(self, keep: int) -> asyncio.Future[LogIndex]:
-        """Free the log behind the snapshot, but for so many entries; say where it begins then."""
+        """Compact the log, keeping `keep` entries. The future has the new first index."""
         return self._link.ask("compact", keep)
 
     async def newest(self, meta: SnapshotMeta) -> tuple[SnapshotMeta, OpenSnapshot]:
-        """Open the node's snapshot: a copy of it that has no name any more."""
+        """Open an unlinked copy of the node's latest snapshot."""
         path: Path
         meta, path, size, digest = await self._link.ask("copy_snapshot", meta)
         file = await asyncio.to_thread(path.open, "rb")

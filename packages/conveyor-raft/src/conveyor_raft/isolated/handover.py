@@ -1,8 +1,8 @@
-"""Raft's side of applying: committed entries go to the application, and word comes back.
+"""The Raft process's side of applying: it forwards committed entries to the application.
 
-Rules kept: one piece of a bounded size is on its way at a time, and the next leaves when that one
-is in the state, so a busy application delays applying and nothing else; a snapshot is captured in
-the order of the pieces, between two entries; a state machine that fails ends the node.
+One batch of bounded size is in flight at a time, and the next is sent once it is applied. A busy
+application therefore delays only applying. Snapshots are captured between two batches. A failure of
+the state machine stops the node.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _numbers = itertools.count(1)
 
 
 class Ticket:
-    """Stands in Raft's process for a future in the application's, where the result is made."""
+    """Represents, in the Raft process, a future that lives in the application process."""
 
     __slots__ = ("_refuse", "number")
 
@@ -40,18 +40,19 @@ class Ticket:
         self._refuse = refuse
 
     def done(self) -> bool:
-        """Say that it waits; the application knows better, and ignores what comes too late."""
+        """Return False. The application ignores outcomes that arrive too late."""
         return False
 
     def set_exception(self, error: Exception) -> None:
-        """Tell the application that there will be no result."""
+        """Tell the application that the command failed."""
         self._refuse(self.number, error)
 
 
 class Handed(NamedTuple):
-    """Commands of one frame: `numbers` says who waits for each.
+    """One frame of commands, with the recipient of each result in `numbers`.
 
-    A positive number is a ticket, 0 nobody, and a negative one asks for the result.
+    A positive number is a ticket, 0 means no recipient, and a negative number asks for the result
+    to be sent back.
     """
 
     frame: Frame
@@ -59,29 +60,29 @@ class Handed(NamedTuple):
 
 
 class AppliedPiece(NamedTuple):
-    """What the application says when a piece is in the state."""
+    """The application's reply once a batch is applied."""
 
     generation: int
     shift: int
     results: Sequence[tuple[int, bool, Any]]
-    """Number, whether it is a result or an exception, and which: for those that asked."""
+    """The requested results, as (number, succeeded, result or exception)."""
 
 
 class StateMachineProxy:
-    """The state machine as Raft's process knows it: by its name alone."""
+    """A placeholder in the Raft process that has only the machine's name and version."""
 
     state = None
 
     def apply(self, entry: object) -> None:
-        """Never called: entries are applied in the application's process."""
+        """Never called, because entries are applied in the application process."""
         raise NotImplementedError
 
     def snapshot(self) -> bytes:
-        """Never called, as `apply`."""
+        """Never called. See `apply`."""
         raise NotImplementedError
 
     def restore(self, data: bytes) -> None:
-        """Never called, as `apply`."""
+        """Never called. See `apply`."""
         raise NotImplementedError
 
 
@@ -91,9 +92,9 @@ class ForwardingApplier(Applier[Any, Any, Any]):
     def __init__(
         self, link: Link, directory: Path | None, report: Callable[[], None], *lane: Any
     ) -> None:
-        """Hand over by the link; snapshots are on their way in the directory, if there is one.
+        """Create an applier that passes snapshots through files in `directory`, if given.
 
-        `report` tells the application the levels of this moment.
+        `report` sends the current status to the application.
         """
         super().__init__(*lane)
         self.link = link
@@ -101,7 +102,7 @@ class ForwardingApplier(Applier[Any, Any, Any]):
         self._report = report
 
     async def restore(self, meta: SnapshotMeta, snapshots: SnapshotStore) -> None:
-        """Have the application put the state where the snapshot was taken, and know of it first."""
+        """Send the current status, then have the application restore the snapshot."""
         self._report()
         with await snapshots.open(meta) as snapshot:
             async with as_file(snapshot, self.directory) as path:
@@ -109,7 +110,7 @@ class ForwardingApplier(Applier[Any, Any, Any]):
         self.index = meta.index
 
     def capture(self) -> Awaitable[Captured]:
-        """Have the application capture its state after the piece that it was given last."""
+        """Have the application capture its state after the last batch that it was sent."""
         path = new_path(self.directory)
         return self._captured(path, self.link.ask("capture", path))
 
@@ -126,7 +127,7 @@ class ForwardingApplier(Applier[Any, Any, Any]):
         return copy
 
     def add(self, work: Work) -> None:
-        """Queue what the core has handed out."""
+        """Queue work from the core."""
         self._work.append(work)
         self._wake.set()
 
@@ -140,13 +141,13 @@ class ForwardingApplier(Applier[Any, Any, Any]):
             self._follow(await self.link.ask("apply", last[-1].last_index, handed), local)
 
     def _numbers(self, frame: Frame, local: dict[int, ResultFuture]) -> list[int] | None:
-        """Say who waits for the entries; remember the futures of this process."""
+        """Return the recipient numbers for a frame, adding this process's futures to `local`."""
         futures = self._waiters.futures_for(frame)
         if futures is None:
             return None
         try:
             return [cast("Ticket", future).number for future in futures]
-        except AttributeError:  # Somebody in this process waits as well.
+        except AttributeError:  # A caller in this process is waiting too.
             pass
         numbers = []
         for future in futures:
@@ -171,7 +172,7 @@ class ForwardingApplier(Applier[Any, Any, Any]):
 
 
 def _pieces(frames: Sequence[Frame]) -> list[list[Frame]]:
-    """Divide the frames with commands into runs of a bounded size; at least one, perhaps empty."""
+    """Split the command frames into batches of bounded size. There is always at least one."""
     pieces: list[list[Frame]] = [[]]
     size = 0
     for frame in frames:
@@ -186,14 +187,14 @@ def _pieces(frames: Sequence[Frame]) -> list[list[Frame]]:
 
 
 def new_path(directory: Path | None) -> Path:
-    """Return a name that nobody uses; what a crash leaves in a data directory is swept at start."""
+    """Return an unused path. Leftovers in a data directory are deleted at startup."""
     name = f"handed-{os.getpid()}-{next(_numbers)}.tmp"
     return (directory or Path(tempfile.gettempdir())) / name
 
 
 @asynccontextmanager
 async def as_file(snapshot: OpenSnapshot, directory: Path | None) -> AsyncIterator[Path]:
-    """Yield a path under which another process can read the snapshot."""
+    """Yield a path from which another process can read the snapshot."""
     name = getattr(snapshot.file, "name", None)
     if isinstance(name, str) and Path(name).is_absolute():
         yield Path(name)
@@ -213,7 +214,7 @@ def _write(path: Path, source: BinaryIO) -> None:
 
 
 async def as_copy(snapshot: OpenSnapshot, directory: Path | None) -> Path:
-    """Return the path of a copy of the snapshot; whoever opens it deletes it."""
+    """Copy a snapshot and return the path. The reader must delete the file."""
     path = new_path(directory)
     await asyncio.to_thread(_write, path, snapshot.file)
     return path

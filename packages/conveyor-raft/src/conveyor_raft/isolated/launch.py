@@ -1,11 +1,10 @@
-"""How Raft's process begins: as a new interpreter, or as a fork of a program that has just begun.
+"""Starts the Raft process, as a new interpreter or as an early fork.
 
-What for: a new interpreter always works, and has to import everything once more, which takes one to
-two seconds of a processor. A program that forks before it has done anything saves that, and the
-memory.
+A new interpreter always works, but imports everything again, which takes one to two seconds of CPU
+time. A program that forks before it has started anything saves that time and the memory.
 
-Rules kept: nothing is forked that has a thread; signals for the application's process group do not
-reach Raft's process, which ends with the socket that it is given.
+A process with threads is never forked. Signals for the application's process group do not reach the
+Raft process, which exits when its socket closes.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ _PROGRAM = "from conveyor_raft.isolated.process import main; main()"
 
 
 class Launched:
-    """A process that waits for its beginning at the other end of `connection`."""
+    """A Raft process that waits for its startup message on `connection`."""
 
     def __init__(self, pid: int, connection: socket.socket, wait: Callable[[], object]) -> None:
         self.pid = pid
@@ -37,11 +36,11 @@ class Launched:
         self._wait = wait
 
     async def wait(self) -> None:
-        """Return when it has ended."""
+        """Wait until the process has exited."""
         await asyncio.to_thread(self._wait)
 
     def kill(self) -> None:
-        """End it at once."""
+        """Kill the process."""
         with suppress(ProcessLookupError):
             os.kill(self.pid, signal.SIGKILL)
 
@@ -50,7 +49,7 @@ _forked: list[Launched] = []
 
 
 def launch() -> Launched:
-    """Return the process that was forked for the next node, or start an interpreter."""
+    """Return the pre-forked process if there is one, or else start an interpreter."""
     if _forked:
         return _forked.pop()
     ours, theirs = socket.socketpair()
@@ -66,17 +65,22 @@ def launch() -> Launched:
 
 
 def _own_variables() -> dict[str, str]:
-    """The variables of this process without the application's secrets: Raft needs none."""
+    """Return the environment without the application's secrets, which Raft does not need."""
     return {name: text for name, text in os.environ.items() if not _SECRET.search(name)}
 
 
 @contextmanager
 def forked_raft_process() -> Iterator[None]:
-    """Fork the process for the first `IsolatedRaftNode` that starts in this context.
+    """Pre-fork the Raft process for the first `IsolatedRaftNode` started in this block.
 
-    Enter it around `asyncio.run`, when everything is imported and nothing has begun: no thread, no
-    event loop, no gRPC. In a process that has threads it does nothing, and the node starts an
-    interpreter.
+    This saves the startup time of a new interpreter. Enter it around `asyncio.run`, after your
+    imports and before any thread, event loop or gRPC channel exists. In a process that already has
+    threads, it does nothing and the node starts an interpreter.
+
+    ```python
+    with forked_raft_process():
+        asyncio.run(main())
+    ```
     """
     if threading.active_count() > 1:
         yield
@@ -92,14 +96,14 @@ def forked_raft_process() -> Iterator[None]:
     try:
         yield
     finally:
-        if process in _forked:  # No node has started.
+        if process in _forked:  # No node was started.
             _forked.remove(process)
             ours.close()
             os.waitpid(pid, 0)
 
 
 def _become_raft(connection: socket.socket) -> None:
-    """Serve the application, and never return into its code."""
+    """Serve the application from the forked child, which never returns to its code."""
     try:
         os.setsid()
         serve(connection)

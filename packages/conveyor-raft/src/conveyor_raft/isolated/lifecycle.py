@@ -1,8 +1,8 @@
-"""The life of a node whose Raft runs in another process, as the application's process sees it.
+"""The lifecycle of an isolated node, in the application process.
 
-Rules kept: those of `life`. Whichever process ends first, the other one follows: a node that has
-failed there is told here with its reason, a state machine that fails here ends the node there, and
-whoever waits is told by whom it may know best.
+The guarantees are those of `runtime.lifecycle`. If either process stops, the other follows. A
+failure in the Raft process is reported here with its reason, and a failure of the state machine
+here stops the node there.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ R = TypeVar("R")
 S = TypeVar("S")
 
 _END_SECONDS = 10.0
-"""How long Raft's process may take to let go of port and disk before it is killed."""
+"""How long the Raft process may take to release its port and storage before it is killed."""
 
 
 class IsolatedLifecycle(NodeLifecycle[C, R, S]):
@@ -53,7 +53,7 @@ class IsolatedLifecycle(NodeLifecycle[C, R, S]):
         storage: LogStorage | None,
         transport: RaftTransport | None,
     ) -> None:
-        """Check what can be checked here; nothing of it is opened in this process."""
+        """Validate the arguments. The storage and transport are not opened in this process."""
         super().__init__(config, state_machine, network, storage=storage, transport=transport)
         self._peers = peers
         self._given = storage, transport
@@ -75,26 +75,26 @@ class IsolatedLifecycle(NodeLifecycle[C, R, S]):
 
     @property
     def process_id(self) -> int | None:
-        """The process in which Raft runs; None before there is one."""
+        """The ID of the Raft process, or None before it has started."""
         return None if self._process is None else self._process.pid
 
     def list_peers(self, peers: Peers, *, joining: bool = False) -> None:
-        """Name the peers, before the start and instead of the constructor."""
+        """Set the peers before the start, if the constructor got none."""
         super().list_peers(peers, joining=joining)
         self._peers = peers
 
     async def resign(self) -> None:
-        """Hand leadership over if this node leads, as long as somebody can take it."""
+        """Transfer leadership if this node is the leader and a quorum is connected."""
         if self.started and not self.closing:
             with suppress(RaftError):
                 await self._link.ask("resign")
 
-    # ------------------------------------------------------------------ inside
+    # ------------------------------------------------------------------ internals
 
     async def _live(self, group: asyncio.TaskGroup, started: asyncio.Future[None]) -> None:
-        """Start Raft's process and the node in it, and apply what it hands over."""
+        """Start the Raft process and its node, and apply the entries that it sends."""
         look_for_tracing()
-        group.create_task(self._application.run(), name="raft apply lane")
+        group.create_task(self._application.run(), name="raft applier")
         group.create_task(self._watch_loop(), name="raft application watch")
         await self._spawn()
         storage, transport = self._given
@@ -113,13 +113,13 @@ class IsolatedLifecycle(NodeLifecycle[C, R, S]):
         started.set_result(None)
 
     async def _spawn(self) -> None:
-        """Start the process, and connect with it."""
+        """Start the process and connect to it."""
         process = self._process = await asyncio.to_thread(launch)
         loop = asyncio.get_running_loop()
         await loop.create_unix_connection(lambda: self._link, sock=process.connection)
 
     async def _watch_loop(self) -> None:
-        """Tell when the application has held its loop for so long that applying had to wait."""
+        """Record an event whenever the application blocks its loop for too long."""
         loop = asyncio.get_running_loop()
         interval = self.config.heartbeat_interval_ms / 1000
         late_max_ms = self.config.loop_lag_max_ms or self.config.election_timeout_min_ms
@@ -133,7 +133,7 @@ class IsolatedLifecycle(NodeLifecycle[C, R, S]):
                     self.events.tell(
                         RaftEvent.APPLICATION_STALLED,
                         late_ms=late_ms,
-                        where=where or "code that was not seen",
+                        where=where or "the blocking code was not observed",
                     )
 
     def _applied(self) -> None:
@@ -143,7 +143,7 @@ class IsolatedLifecycle(NodeLifecycle[C, R, S]):
         self.watchers.notify(Applied(index))
 
     def _take(self, report: Report) -> None:
-        """Take what Raft's process reports."""
+        """Handle a report from the Raft process."""
         self._link.tell("seen", logging.getLogger("conveyor_raft").getEffectiveLevel())
         self.own = report.own
         self._network.waiting_for = report.waiting_for
@@ -159,13 +159,14 @@ class IsolatedLifecycle(NodeLifecycle[C, R, S]):
             self._see(report.clustered)
 
     def _see(self, seen: ClusterReport) -> None:
-        """Show the newest levels, and tell watchers of a change.
+        """Update the status and notify watchers of a change.
 
-        The leader may be known before the log says who that is, so its address counts, too.
+        The leader's ID can be known before the log has its addresses, so learning those also counts
+        as a change.
         """
         if self._seen is None:
             self._seen = IsolatedDriver(self.config, self._link, self._application, seen)
-            # It has what `RaftNode` uses of a driver, and nothing else looks at this one.
+            # The proxy has everything that `RaftNode` uses, and no other code sees it.
             self.driver = cast("Driver[C, R, S]", self._seen)
             self._measures = NodeMetrics(seen.identity)
             self._measures.show(cast("Observed", self._seen))
@@ -178,12 +179,12 @@ class IsolatedLifecycle(NodeLifecycle[C, R, S]):
             self.watchers.notify(now)
 
     def _lost(self) -> None:
-        """Raft's process has gone."""
+        """Stop the node because the Raft process has exited."""
         if not self.closing:
-            self.transport_failed(RaftError("the process in which its Raft runs has ended"))
+            self.transport_failed(RaftError("its Raft process has exited"))
 
     async def _release(self) -> None:
-        """End the node there, tell everybody who waits here, and let go of the state machine."""
+        """Stop the Raft process, fail all pending calls and close the state machine."""
         reason = "the node was shut down" if self.failure is None else in_words(self.failure)
         await self._end_process()
         if self._measures is not None and self._seen is not None:
@@ -196,7 +197,7 @@ class IsolatedLifecycle(NodeLifecycle[C, R, S]):
         self.state_machine.close()
 
     async def _end_process(self) -> None:
-        """Have the node end in order; insist if it does not."""
+        """Stop the Raft process gracefully, and kill it after a timeout."""
         if self._process is None:
             return
         try:

@@ -1,10 +1,9 @@
-"""The link between the two processes of a node: messages in order, with answers, over a socket.
+"""An ordered request-response channel between the two processes of a node.
 
-Rules kept: messages arrive in the order in which they were sent; every question gets one answer, or
-fails with the link; a question that nobody waits for any more is cancelled on the other side. Both
-ends are this program under the same user, so messages are pickled.
+Every request gets one response, or fails when the link closes. Canceling a request also cancels it
+on the other side. Both ends are the same program under the same user, so messages are pickled.
 
-For one event loop at each end; nothing here blocks.
+Each end belongs to one event loop and never blocks.
 """
 
 from __future__ import annotations
@@ -24,11 +23,11 @@ _CANCEL = ""
 _STOPPING = "this node is stopping; try another one"
 
 Handler = Callable[..., Any]
-"""Takes a message. What it returns is the answer, if one was asked for; it may be awaitable."""
+"""Handles a message and returns the response, which may be awaitable."""
 
 
 class Link(asyncio.Protocol):
-    """One end; `handlers` by the names of messages, `lost` is called when the other end is gone."""
+    """One end of the link. `handlers` is keyed by message name; `lost` is called on close."""
 
     def __init__(self, handlers: Mapping[str, Handler], lost: Callable[[], None]) -> None:
         self._handlers = handlers
@@ -43,18 +42,19 @@ class Link(asyncio.Protocol):
 
     @property
     def backlog_bytes(self) -> int:
-        """What was sent and the other end has not taken yet."""
+        """The number of bytes that are buffered for sending."""
         return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
     def tell(self, name: str, *args: object) -> None:
-        """Send a message; it is lost with the link."""
+        """Send a one-way message. It is lost if the link closes."""
         self._send((0, name, args))
 
     def ask(self, name: str, *args: object, changes: bool = False) -> ResultFuture:
-        """Send a message, and return the future of its answer.
+        """Send a request and return a future for its response.
 
-        Its exception is the one that the other end raised, or `ShuttingDown` if the link is lost.
-        `changes`: it may take effect without an answer, and is then an `UnknownOutcome`.
+        The future fails with the other end's exception, or with `ShuttingDown` if the link closes.
+        With `changes`, the request may take effect without a response, so a closed link gives
+        `UnknownOutcome` instead.
         """
         future: ResultFuture = asyncio.get_running_loop().create_future()
         if self._transport is None or self._transport.is_closing():
@@ -62,7 +62,7 @@ class Link(asyncio.Protocol):
             return future
         self._last += 1
         number = self._last
-        self._send((number, name, args))  # First, for what cannot be pickled is never answered.
+        self._send((number, name, args))  # First, because pickling can fail.
         self._asked[number] = future
         if changes:
             self._changing.add(future)
@@ -71,21 +71,21 @@ class Link(asyncio.Protocol):
         return future
 
     def close(self) -> None:
-        """Send what waits, and end."""
+        """Flush the buffer and close the link."""
         if self._transport is not None:
             self._transport.close()
 
-    # ------------------------------------------------------------------ of asyncio
+    # ------------------------------------------------------------------ asyncio callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin."""
+        """Store the transport and hide its socket from forks."""
         assert isinstance(transport, asyncio.WriteTransport)
         self._transport = transport
         self._descriptor = transport.get_extra_info("socket").fileno()
         own_descriptor(self._descriptor)
 
     def data_received(self, data: bytes) -> None:
-        """Take all messages that are whole."""
+        """Dispatch all complete messages."""
         buffer = self._buffer
         buffer += data
         start = 0
@@ -101,15 +101,15 @@ class Link(asyncio.Protocol):
         del buffer[:start]
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The other end is gone: nobody will answer, and nobody waits for answers."""
+        """Fail all pending requests and cancel those being served."""
         disown_descriptor(self._descriptor)
-        fail(tuple(self._changing), UnknownOutcome("the node has ended without an answer"))
+        fail(tuple(self._changing), UnknownOutcome("the node stopped before it responded"))
         fail(tuple(self._asked.values()), ShuttingDown(_STOPPING))
         for served in tuple(self._serving.values()):
             served.cancel()
         self._lost()
 
-    # ------------------------------------------------------------------ inside
+    # ------------------------------------------------------------------ internals
 
     def _send(self, message: tuple[int, str | bool, object]) -> None:
         if self._transport is not None and not self._transport.is_closing():
@@ -162,7 +162,7 @@ class Link(asyncio.Protocol):
 
 
 def _portable(error: BaseException) -> BaseException:
-    """Return the error, or its words if it cannot travel."""
+    """Return the error, or a `RaftError` with its text if it cannot be pickled."""
     try:
         pickle.loads(pickle.dumps(error))  # noqa: S301 - made here
     except Exception:

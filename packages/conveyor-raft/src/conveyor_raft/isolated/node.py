@@ -1,9 +1,9 @@
-"""`IsolatedRaftNode`: a `RaftNode` beside which the application may be as busy as it likes.
+"""`IsolatedRaftNode`: a `RaftNode` that a busy application cannot stall.
 
-What for: a `RaftNode` shares the event loop with the application, and a thread would still share
-the interpreter's lock: while the application computes, or encodes a large message, heartbeats wait
-and the cluster looks for another leader. Here Raft has a process. The state machine stays with the
-application, on its event loop, where nobody sees a state that is being changed.
+A `RaftNode` shares the application's event loop, and a thread would still share its GIL. While the
+application computes or encodes a large message, heartbeats are delayed and the cluster elects
+another leader. This node runs Raft in its own process. The state machine stays on the application's
+event loop, so readers never see a partly applied entry.
 """
 
 from __future__ import annotations
@@ -25,29 +25,33 @@ S = TypeVar("S")
 
 
 class IsolatedRaftNode(RaftNode[C, R, S]):
-    """One member of a cluster, with a process of its own for everything but the state machine.
+    """A `RaftNode` that runs everything except the state machine in a separate process.
 
-    It is used as `RaftNode` is. What differs:
+    Use it if your application can block its event loop for longer than an election timeout. The API
+    is that of `RaftNode`, with these differences:
 
-    * While the application is busy, agreed entries wait to be applied, and nothing else waits. A
-      leader whose application is silent for `RaftConfig.application_stall_timeout_ms` hands over.
-    * What can be seen of Raft (`status`, `term`, ...) is one heartbeat interval old at most, or as
-      old as the last turn of the application's loop.
-    * `storage` and `transport` are handed over before they are opened, so they must be picklable.
-    * A command is refused by its future, also where `RaftNode.propose_nowait` refuses at once.
+    * While the application is blocked, committed entries wait to be applied, but Raft continues. A
+    leader whose application is blocked for `RaftConfig.application_stall_timeout_ms` transfers
+    leadership.
+    * `status`, `term` and similar properties can be one heartbeat interval old, or as old as the
+    last iteration of the application's event loop.
+    * `storage` and `transport` are sent to the Raft process before they are opened, so they must be
+    picklable.
+    * Rejections such as `NotLeader` arrive through the command's future, even where
+    `RaftNode.propose_nowait` raises immediately.
     """
 
     _life: IsolatedLifecycle[C, R, S]
 
     @property
     def process_id(self) -> int | None:
-        """The process in which Raft runs; None before the start."""
+        """The ID of the Raft process, or None before the node has started."""
         return self._life.process_id
 
     async def propose_many(
         self, commands: Sequence[C], *, timeout: float | None = None
     ) -> list[R | RaftError]:
-        """Propose commands in order; return one outcome for each, as `RaftNode` does."""
+        """Propose several commands in order. See `RaftNode.propose_many`."""
         outcomes = await super().propose_many(commands, timeout=timeout)
         refusals = [one for one in outcomes if isinstance(one, RejectedError)]
         if refusals and len(refusals) == len(outcomes):

@@ -1,12 +1,12 @@
-"""Raft's process: a whole `RaftNode`, but for its state machine, on an event loop of its own.
+"""The Raft process: a `RaftNode` without its state machine, on its own event loop.
 
-What for: heartbeats, votes and flushes wait for no code of the application, and not for the lock of
-its interpreter. The application starts this process, and is the only one who speaks with it.
+Heartbeats, votes and flushes here never wait for application code or for its GIL. The application
+starts this process and is its only client.
 
-Rules kept: the loop does nothing but Raft; the application is told the levels as often as it takes
-them, one report at a time, and at once where an answer refers to them; when the application's
-process is gone, this one ends as if it had been killed with it, which the disk is made for; signals
-that reach both are the application's to answer.
+Status reports are sent one at a time, as fast as the application accepts them, and immediately when
+a response depends on them. If the application process dies, this one exits at once as if it had
+been killed too, which the storage is designed to survive. Signals are ignored here and left to the
+application.
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ from conveyor_raft.runtime.driver import Driver
 from conveyor_raft.status import LeadershipChanged
 
 _KEPT_MAX = 10_000
-"""Lines, spans and samples that wait for the application; the oldest are dropped."""
+"""The maximum number of buffered log lines, spans and samples. The oldest are dropped."""
 _TOLD_THERE = {RaftEvent.NODE_FAILED, RaftEvent.NODE_STOPPED}
 
 
 class RaftProcess:
-    """Serves one application at the other end of the link."""
+    """Serves the application at the other end of the link."""
 
     def __init__(self) -> None:
         self.link = Link(
@@ -69,9 +69,9 @@ class RaftProcess:
         self._node: RaftNode[Any, Any, Any] | None = None
         self._refused: list[tuple[int, Exception]] = []
         self._reported_at: float | None = None
-        """When the report left that the application has not taken yet."""
+        """When the unacknowledged report was sent, if there is one."""
         self._news = False
-        """Whether something has changed since that must not wait for the next look."""
+        """Whether leadership has changed since then, which must be reported promptly."""
         self._event = 0
         self._lines: deque[Line] = deque(maxlen=_KEPT_MAX)
         self._spans: deque[FinishedSpan] = deque(maxlen=_KEPT_MAX)
@@ -80,19 +80,19 @@ class RaftProcess:
 
     @property
     def node(self) -> RaftNode[Any, Any, Any]:
-        """The node; there is one as soon as the application has said which."""
+        """The node, which exists once the startup message has arrived."""
         assert self._node is not None
         return self._node
 
     @property
     def driver(self) -> Driver[Any, Any, Any]:
-        """Its driver; raise what `RaftNode` raises if there is none."""
+        """The node's driver. Raises like `RaftNode` if there is none."""
         return self.node._life.running()
 
-    # ------------------------------------------------------------------ life
+    # ------------------------------------------------------------------ lifecycle
 
     async def _start(self, beginning: StartupMessage) -> None:
-        """Start the node as it was told; what that raises is the answer."""
+        """Create and start the node. An exception becomes the response."""
         _relay_lines(self._lines, beginning.log_level)
         telemetry.relay_spans(self._spans.append)
         metrics.relay_samples(self._samples.append)
@@ -121,7 +121,7 @@ class RaftProcess:
         self._report()
 
     def _check(self, task: asyncio.Task[None]) -> None:
-        """End the node if what reports on it has failed."""
+        """Stop the node if a reporting task has failed."""
         if not task.cancelled() and (error := task.exception()) is not None:
             self.node._life.transport_failed(error)
 
@@ -129,7 +129,7 @@ class RaftProcess:
         await self.node._life.resign()
 
     async def _end(self, failure: BaseException | None) -> None:
-        """End the node, as it was told or because the application's part has failed."""
+        """Stop the node, on request or because the application side has failed."""
         if self._node is None:
             return
         life = self.node._life
@@ -141,7 +141,7 @@ class RaftProcess:
         self._report()
 
     async def _tell_end(self) -> None:
-        """Tell the application when the node has ended by itself."""
+        """Tell the application if the node stops because of an error."""
         life = self.node._life
         await life.wait_ended()
         if life.failure is not None:
@@ -149,7 +149,7 @@ class RaftProcess:
             self._report()
             self.link.tell("failed", life.failure)
 
-    # ------------------------------------------------------------------ what is asked
+    # ------------------------------------------------------------------ requests
 
     def _propose(
         self, first: int, payloads: Sequence[bytes], traceparents: Sequence[str | None]
@@ -163,7 +163,7 @@ class RaftProcess:
                 self._refuse(ticket.number, error)
 
     def _refuse(self, number: int, error: Exception) -> None:
-        """Note that a command gets no result; those of one turn are told together."""
+        """Record a failed command. Failures from one loop iteration are sent together."""
         if not self._refused:
             asyncio.get_running_loop().call_soon(self._tell_refused)
         self._refused.append((number, error))
@@ -199,17 +199,17 @@ class RaftProcess:
         self.node._life.reconfigure(config)
         self.node.config = config
 
-    # ------------------------------------------------------------------ what is told
+    # ------------------------------------------------------------------ reports
 
     def _seen(self, log_level: int) -> None:
-        """The application has taken the last report; it logs lines of this level and above."""
+        """Handle the application's acknowledgement of a report, and adopt its log level."""
         logging.getLogger("conveyor_raft").setLevel(log_level)
         self._reported_at = None
         if self._news:
             self._report()
 
     async def _with_report(self, future: asyncio.Future[Any]) -> Any:
-        """Wait for an answer, and report the levels that it refers to before it."""
+        """Await a result, and send the status that it depends on before the response."""
         try:
             return await future
         finally:
@@ -223,7 +223,7 @@ class RaftProcess:
                     self._report()
 
     async def _report_often(self) -> None:
-        """Report again and again, and have the watchdog judge an application that is silent."""
+        """Report periodically, and tell the watchdog if the application stops responding."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(self.node.config.heartbeat_interval_ms / 1000)
@@ -238,7 +238,7 @@ class RaftProcess:
                 driver.watchdog.judge_application(stalled=stalled, now_ms=int(loop.time() * 1000))
 
     def _report(self) -> None:
-        """Send one picture of the node, and what has happened since the one before."""
+        """Send the node's status and everything that has happened since the last report."""
         self._news = False
         node = self.node
         life = node._life
@@ -279,14 +279,14 @@ def _emptied(waiting: deque[Any]) -> list[Any]:
 
 
 class _Relay(logging.Handler):
-    """Keeps lines for the application's log; events travel as events."""
+    """Buffers log lines for the application. Events are sent separately."""
 
     def __init__(self, lines: deque[Line]) -> None:
         super().__init__()
         self._lines = lines
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Keep a line."""
+        """Buffer a log record, unless it is an event."""
         if not hasattr(record, "raft_event"):
             names = audit_log.FIELDS if record.name == audit_log.LOGGER else ()
             fields = {name: getattr(record, name) for name in names}
@@ -302,7 +302,7 @@ def _relay_lines(lines: deque[Line], level: int) -> None:
 
 
 def _leave() -> NoReturn:
-    """End at once: the application's process is gone, or has everything that it asked for."""
+    """Exit immediately, because the application has closed the link or died."""
     os._exit(0)
 
 
@@ -314,7 +314,7 @@ async def _serve(connection: socket.socket) -> None:
 
 
 def serve(connection: socket.socket) -> None:
-    """Serve the application at the other end, and end with it."""
+    """Serve the application on a socket, and exit when the socket closes."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     asyncio.run(_serve(connection))

@@ -1,8 +1,8 @@
-"""What the two processes tell each other: how to begin, and what can be seen of Raft since.
+"""The messages between the two processes: the startup message and status reports.
 
-Rules kept: a report is a snapshot, never an object that goes on changing; what is in it is bounded,
-whatever the application does meanwhile: levels are the newest ones, and of events, lines, spans and
-samples the oldest are dropped.
+A report is a copy, never a live object. Its size is bounded however long the application is
+blocked: it has only the latest status, and the oldest events, log lines, spans and samples are
+dropped.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from conveyor_raft.transport.base import RaftTransport
 
 
 class StartupMessage(NamedTuple):
-    """What Raft's process is told first; `storage` and `transport` were not opened yet."""
+    """The first message to the Raft process. `storage` and `transport` are unopened."""
 
     config: RaftConfig
     peers: Peers
@@ -50,7 +50,7 @@ class StartupMessage(NamedTuple):
 
 @dataclass(slots=True)
 class CoreView:
-    """What can be seen of a `RaftCore`, under the same names."""
+    """A copy of the observable attributes of a `RaftCore`, under the same names."""
 
     role: RaftRole
     term: Term
@@ -67,7 +67,7 @@ class CoreView:
 
     @classmethod
     def of(cls, core: RaftCore) -> Self:
-        """Return the levels of this moment."""
+        """Copy the current values from a core."""
         return cls(
             core.role,
             core.term,
@@ -85,7 +85,7 @@ class CoreView:
 
 
 class ClusterReport(NamedTuple):
-    """The part of a report that there is when the node has a cluster."""
+    """The part of a report that exists only once the node has a cluster."""
 
     identity: Identity
     core: CoreView
@@ -96,17 +96,17 @@ class ClusterReport(NamedTuple):
 
 
 class Line(NamedTuple):
-    """A line of the log that is no event."""
+    """A log line that is not an event."""
 
     logger: str
     level: int
     message: str
     fields: Mapping[str, str]
-    """Of a line of the audit log."""
+    """The structured fields, for a line of the audit log."""
 
 
 class Report(NamedTuple):
-    """One picture of the node, and what has happened since the one before."""
+    """The node's status and everything that has happened since the last report."""
 
     own: Member
     waiting_for: tuple[str, ...]

@@ -1,1 +1,1 @@
-"""Generated protobuf modules of the raft protocol; regenerate with `nox -s proto`."""
+"""Generated protobuf modules of the Raft protocol. Regenerate them with `nox -s proto`."""
