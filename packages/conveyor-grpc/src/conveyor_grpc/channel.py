@@ -19,7 +19,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import random
 import sys
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
@@ -28,6 +27,7 @@ from typing import TYPE_CHECKING, Self, TypeVar
 
 import grpc
 
+from conveyor_grpc.backoff import backoff_delays
 from conveyor_grpc.errors import (
     BusyError,
     ControlError,
@@ -482,7 +482,7 @@ class _Route:
         self._channel = channel
         self._hops = 0
         self._failures = 0
-        self._pause_s = PAUSE_MIN_S
+        self._delays = backoff_delays(PAUSE_MIN_S, PAUSE_MAX_S, jitter=0.5)
         self.address = address
 
     def after(self, error: ControlError) -> float:
@@ -503,8 +503,7 @@ class _Route:
         if elsewhere and isinstance(error, NotLeaderError | UnreachableError):
             return 0.0
         # The routers are busy or holding an election. Jitter keeps clients from retrying in step.
-        pause_s, self._pause_s = self._pause_s, min(self._pause_s * 2, PAUSE_MAX_S)
-        return pause_s * random.uniform(0.5, 1.5)
+        return next(self._delays)
 
 
 _TRANSIENT = (

@@ -21,9 +21,9 @@ import socket
 from collections.abc import Iterable, Sequence
 
 from conveyor_config import SidecarSettings, is_loopback, is_wildcard
+from conveyor_grpc.backoff import backoff_delays
 from conveyor_grpc.clients import SidecarClient
 from conveyor_grpc.errors import ControlError
-from conveyor_sidecar.backoff import backoff_delays
 
 logger = logging.getLogger(__name__)
 

@@ -11,10 +11,10 @@ import asyncio
 import logging
 from collections.abc import Iterable
 
+from conveyor_grpc.backoff import backoff_delays
 from conveyor_grpc.clients import SidecarClient
 from conveyor_grpc.errors import ConflictError, ControlError, InvalidRequestError, NotFoundError
 from conveyor_grpc.wire.table_pb2 import QuarantinedRecord
-from conveyor_sidecar.backoff import backoff_delays
 from conveyor_sidecar.core.effects import QuarantineRecord
 from conveyor_sidecar.owned_tasks import OwnedTasks
 

@@ -14,11 +14,11 @@ import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 
+from conveyor_grpc.backoff import backoff_delays
 from conveyor_grpc.clients import SidecarClient
 from conveyor_grpc.errors import ControlError, NotFoundError
 from conveyor_grpc.wire import sidecar_pb2 as wire
 from conveyor_grpc.wire import table_pb2
-from conveyor_sidecar.backoff import backoff_delays
 from conveyor_sidecar.cluster_client.assignments import (
     Action,
     Assignments,

@@ -19,10 +19,10 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 import grpc
 import grpc.aio
 
+from conveyor_grpc.backoff import backoff_delays
 from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_grpc.wire.dead_letters_pb2_grpc import DeadLettersStub
 from conveyor_sdk.carrier import record_field
-from conveyor_sidecar.backoff import backoff_delays
 from conveyor_sidecar.core.stage.quarantine import fingerprints
 from conveyor_sidecar.dead_letters.dead_letter import DeadLetter
 from conveyor_sidecar.dead_letters.selection import Selection

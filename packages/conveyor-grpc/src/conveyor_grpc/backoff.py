@@ -1,4 +1,4 @@
-"""Exponential backoff for the retry loops outside the engine."""
+"""Exponential backoff for the retry loops of clients, routers and sidecars."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 from itertools import islice
 
-from conveyor_sidecar.backoff import backoff_delays
+from conveyor_grpc.backoff import backoff_delays
 
 
 def test_delays_double_up_to_the_limit() -> None:
