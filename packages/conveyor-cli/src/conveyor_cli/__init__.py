@@ -1,3 +1,3 @@
-"""The conveyor command: apply, get, describe, status and more."""
+"""The `conveyor` command."""
 
 __version__ = "0.3.0"

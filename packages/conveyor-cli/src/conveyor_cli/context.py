@@ -1,4 +1,4 @@
-"""What commands that talk to routers need: where they are, how to print, how long to wait."""
+"""The shared settings of commands that contact the routers: addresses, format and timeout."""
 
 import asyncio
 import functools
@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class CommandContext:
-    """The shared options, resolved."""
+    """The shared options, with all defaults resolved."""
 
     endpoints: tuple[str, ...]
     output: OutputFormat
@@ -35,10 +35,10 @@ class CommandContext:
 
     @classmethod
     def of(cls, ctx: click.Context, given: Shared) -> "CommandContext":
-        """From the command's options over the group's over the environment over the defaults.
+        """Resolve each option from the command, then the group, the environment and the default.
 
         Raises:
-            click.BadParameter: an endpoint is not ``host:port``.
+            click.BadParameter: An endpoint is not `host:port`.
         """
         shared = given.over(ctx.obj if isinstance(ctx.obj, Shared) else Shared())
         text = shared.endpoint or default_endpoints()
@@ -55,24 +55,25 @@ class CommandContext:
         )
 
     def with_extra_time(self, seconds: float) -> "CommandContext":
-        """The same with more time for the cluster, unless the user has said how much."""
+        """Return a copy with a longer timeout, unless the user has set `--timeout`."""
         if self.timeout_given:
             return self
         return replace(self, timeout_s=self.timeout_s + seconds)
 
     def run(self, work: Callable[[RouterAdminClient], Awaitable[T]]) -> T:
-        """Do asynchronous work with a client of the routers, under a root span.
+        """Run `work` with a client for the routers, in a new event loop and a root trace span.
 
         Raises:
-            CommandFailed: with the exit code and next move of what went wrong.
+            CommandFailed: The work raised a library error.
         """
         return self.run_with(RouterAdminClient, work)
 
     def run_with(self, client: Callable[..., C], work: Callable[[C], Awaitable[T]]) -> T:
-        """Do the same with a client of another of the routers' services."""
+        """Like `run`, with a client for another of the routers' services."""
         found: list[T] = []
 
-        # It returns nothing: asyncio makes a text of the result on its way out, and throws it away.
+        # The result goes into a list because asyncio.run would compute the repr of a returned
+        # value, which is slow for large responses.
         async def connected() -> None:
             async with router_channel(self.endpoints) as channel:
                 found.append(await work(client(channel, timeout_s=self.timeout_s)))
@@ -88,7 +89,7 @@ class CommandContext:
 
 
 def connected_command(function: Callable[..., None]) -> Callable[..., None]:
-    """Add the shared options to a command and hand it the resolved `CommandContext` first."""
+    """Add the shared options to a command, and pass a `CommandContext` as its first argument."""
 
     @shared_options
     @click.pass_context

@@ -1,7 +1,7 @@
-"""The ``conveyor`` command.
+"""The `conveyor` command.
 
-Commands are imported when they are called, so that ``--help`` and completion answer at once; their
-one-line helps stand here, and a test holds them equal to what the commands say themselves.
+Subcommands are imported on use, so that `--help` and completion respond quickly. Their one-line
+summaries are therefore repeated here, and a test checks that the two copies match.
 """
 
 import sys
@@ -97,7 +97,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "ddl": ("ddl", "Print the SQL that creates Conveyor's tables in PostgreSQL."),
     "completion": ("schema", "Print the completion script of a shell."),
 }
-"""Name of each command: the module in ``commands`` that has it, and its help in one line."""
+"""For each command, its module in `commands` and its one-line summary."""
 
 
 class Commands(LazyGroup):
@@ -114,18 +114,18 @@ class Commands(LazyGroup):
             raise failure_of(error) from error
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return the command; if it needs pyarrow, which is an extra, say how to install that."""
+        """Return the command, or explain how to install pyarrow if the command needs it."""
         try:
             return super().get_command(ctx, cmd_name)
         except ModuleNotFoundError as error:
             if error.name != "pyarrow":
                 raise
-            if ctx.resilient_parsing:  # a shell completes; it has no place for errors
+            if ctx.resilient_parsing:  # Shell completion cannot show errors.
                 return None
             raise CommandFailed(
                 f"conveyor {cmd_name} needs pyarrow, which is not installed",
                 ExitCode.USAGE,
-                "pip install 'conveyor-cli[scan]'",
+                "install conveyor-cli with its `scan` extra, or run `pip install pyarrow`",
             ) from None
 
 
@@ -133,29 +133,29 @@ class Commands(LazyGroup):
     cls=Commands,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog="""\b
-Begin with:
-  conveyor new shop                    write a project that works
-  conveyor dev shop                    run it here, and see it change as you do
+Get started:
+  conveyor new shop                    create an example project
+  conveyor dev shop                    run it locally, and reload it on changes
 
 \b
 With a cluster:
-  conveyor status                      is there a cluster, who leads it?
-  conveyor validate -f flights.yaml    is the manifest right?
-  conveyor plan -f flights.yaml        what would it change?
-  conveyor apply -f flights.yaml       declare it
-  conveyor status flights --watch      see it run
-  conveyor why flights                 why is it slow, or stuck?
+  conveyor status                      show the routers and their leader
+  conveyor validate -f flights.yaml    check a manifest
+  conveyor plan -f flights.yaml        preview the changes
+  conveyor apply -f flights.yaml       create or update the pipeline
+  conveyor status flights --watch      watch it run
+  conveyor why flights                 find out why it is slow or stuck
 
 \b
 Exit codes:
-  0    done
-  1    refused: something is not valid; nothing was changed
-  2    the command line is wrong
-  3    what was asked for does not exist
-  4    a router, leader, sidecar or store cannot be used now; nothing was changed
-  5    the outcome is unknown: look, then repeat
+  0    success
+  1    rejected: the input is invalid; nothing was changed
+  2    invalid command line
+  3    the resource does not exist
+  4    a router, leader, sidecar or store is unavailable; nothing was changed
+  5    the outcome is unknown: check, then retry
   6    conveyor plan: an apply would change something
-  70   a mistake in Conveyor
+  70   internal error in Conveyor
   130  interrupted""",
 )
 @shared_options
@@ -167,19 +167,19 @@ def cli(
     output: OutputFormat | None,
     timeout: float | None,
 ) -> None:
-    """Declare pipelines and watch them run.
+    """Deploy and operate Conveyor pipelines.
 
-    Any router will do as --endpoint: the leader is found through it. Results go to standard
-    output, everything else to standard error.
+    --endpoint can name any router, because the command finds the leader through it. Results go to
+    standard output, and everything else goes to standard error.
     """
     ctx.obj = Shared(endpoint, output, timeout)
 
 
 def main() -> None:
-    """The entry point of the console script."""
+    """Run the `conveyor` console script."""
     try:
         cli(prog_name="conveyor")
-    except Exception:  # the last resort of a process: say what it is, and with which code
+    except Exception:  # Report any unexpected error with the documented exit code.
         traceback.print_exc()
-        click.echo("error: this is a mistake in Conveyor, please report it", err=True)
+        click.echo("error: this is a bug in Conveyor; please report it", err=True)
         sys.exit(70)

@@ -1,7 +1,8 @@
-"""The options that stand on the group and on each command alike.
+"""Options that are accepted both before and after the command name.
 
-``conveyor -o json get pipelines`` and ``conveyor get pipelines -o json`` mean the same; where both
-are given, the command's wins. Nothing heavy is imported here: help and completion stay quick.
+`conveyor -o json get pipelines` and `conveyor get pipelines -o json` are equivalent. If an option
+is given twice, the one after the command name wins. This module imports nothing heavy, so that help
+and completion stay fast.
 """
 
 from collections.abc import Callable
@@ -19,14 +20,14 @@ OutputFormat = Literal["table", "json", "yaml"]
 
 @dataclass(frozen=True, slots=True)
 class Shared:
-    """The shared options as given at one place; None where they were not."""
+    """The shared options given to the group or to a command. Omitted options are None."""
 
     endpoint: str | None = None
     output: OutputFormat | None = None
     timeout: float | None = None
 
     def over(self, base: "Shared") -> "Shared":
-        """These options, with the gaps filled from a base."""
+        """Return these options, with omitted ones taken from `base`."""
         return Shared(
             endpoint=base.endpoint if self.endpoint is None else self.endpoint,
             output=base.output if self.output is None else self.output,
@@ -38,20 +39,22 @@ _ENDPOINT = click.option(
     "-e",
     "--endpoint",
     metavar="HOST:PORT[,…]",
-    help="Routers, any of them, as a comma list."
-    f" [env {ENDPOINT_VARIABLE}; default {DEFAULT_ENDPOINT}]",
+    help=(
+        f"Comma-separated addresses of one or more routers. [env: {ENDPOINT_VARIABLE}; default: "
+        f"{DEFAULT_ENDPOINT}]"
+    ),
 )
 _OUTPUT = click.option(
     "-o",
     "--output",
     type=click.Choice(["table", "json", "yaml"]),
-    help="Form of the output. [default table]",
+    help="Output format. [default: table]",
 )
 _TIMEOUT = click.option(
     "--timeout",
     type=click.FloatRange(0.1, 60),
     metavar="SECONDS",
-    help=f"How long to wait for the routers. [default {DEFAULT_TIMEOUT_S:g}]",
+    help=f"How long to wait for the routers. [default: {DEFAULT_TIMEOUT_S:g}]",
 )
 
 
@@ -61,5 +64,5 @@ def shared_options(function: F) -> F:
 
 
 def connection_options(function: F) -> F:
-    """Add the shared options without the form of the output, to a command that has its own."""
+    """Add the shared options except `--output`, for a command that defines its own."""
     return _ENDPOINT(_TIMEOUT(function))

@@ -1,15 +1,14 @@
-"""Local processes under one roof: routers, sidecars and services on loopback.
+"""Run routers, sidecars and services as local processes on loopback.
 
-For demonstrations, tests and development, where a person would otherwise open a dozen terminals.
-Each process writes its own log file, runs in a process group of its own (so that Ctrl-C reaches
-only whoever started the cluster, who then stops the others in order) and is known by name. Nothing
-is left behind: `LocalCluster` is a context manager, and leaving it stops everything it started.
+Use this module for demonstrations, tests and development. Each process has a name and its own log
+file. It runs in its own process group, so Ctrl-C reaches only the parent, which can then stop the
+processes in order. `LocalCluster` is a context manager that stops everything on exit.
 
-What the processes are is decided here once (`add_routers`, `add_sidecar`, `add_service`); how they
-fail is up to the caller: `kill` is SIGKILL, `stop` is SIGTERM with a deadline, `pause` and `resume`
-are SIGSTOP and SIGCONT, `start` starts the same process again on the same ports and data.
+Define processes with `add_routers`, `add_sidecar` and `add_service`. To inject failures, use `kill`
+(SIGKILL), `stop` (SIGTERM with a timeout), `pause` and `resume` (SIGSTOP and SIGCONT). `start`
+restarts a process with the same ports and data.
 
-All calls are meant for one thread; `wait_until` leaves the event loop free while it waits.
+The classes are not thread-safe. `wait_until` does not block the event loop.
 """
 
 from __future__ import annotations
@@ -40,11 +39,11 @@ CLOSE_SECONDS = 10.0
 
 
 class ProcessFailedError(RuntimeError):
-    """A process ended, or did not do in time what was waited for; the message shows its log."""
+    """A process exited, or a wait timed out. The message includes the end of the process's log."""
 
 
 def free_ports(count: int) -> list[int]:
-    """Return `count` different loopback ports that nobody listens on now.
+    """Return `count` distinct loopback ports that are currently free.
 
     Each port is left in TIME_WAIT. For about a minute the kernel assigns it to no other socket,
     while a server that sets SO_REUSEADDR, as gRPC and asyncio do, can bind it.
@@ -60,7 +59,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def usual_or_free_port(usual: int) -> int:
-    """Return the usual port if nobody listens on it now, else a free one."""
+    """Return the port `usual` if it is free, or else another free port."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -73,13 +72,13 @@ def usual_or_free_port(usual: int) -> int:
 
 @dataclass
 class LocalProcess:
-    """One process that can be started, killed and started again.
+    """A process that can be started, killed and restarted.
 
     Attributes:
-        name: Unique in its cluster; also the name of the log file.
-        command: Program and arguments.
-        environment: Variables set on top of the caller's own.
-        log: The file that takes both of its outputs, appended to over restarts.
+        name: A name that is unique in the cluster. It is also the name of the log file.
+        command: The program and its arguments.
+        environment: Variables to set in addition to the caller's.
+        log: The file to which standard output and standard error are appended.
     """
 
     name: str
@@ -89,7 +88,7 @@ class LocalProcess:
     _process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Start the process; an already running one is an error."""
+        """Start the process. Raise `ProcessFailedError` if it is already running."""
         if self.running:
             raise ProcessFailedError(f"{self.name} is already running as process {self.pid}")
         self.log.parent.mkdir(parents=True, exist_ok=True)
@@ -105,25 +104,25 @@ class LocalProcess:
 
     @property
     def pid(self) -> int:
-        """The process id of the latest start."""
+        """The process ID of the latest start."""
         if self._process is None:
             raise ProcessFailedError(f"{self.name} was never started")
         return self._process.pid
 
     @property
     def running(self) -> bool:
-        """Whether the process lives (a paused one does)."""
+        """Whether the process is alive. A paused process counts as alive."""
         return self._process is not None and self._process.poll() is None
 
     @property
     def exit_code(self) -> int | None:
-        """The exit code, negative for a signal; None while it runs."""
+        """The exit code, which is negative for a signal, or None while the process runs."""
         return self._process.poll() if self._process else None
 
     def kill(self) -> int:
-        """End it with SIGKILL, at once and without its consent; return the process id it had.
+        """Kill the process with SIGKILL, and return its process ID.
 
-        Its children live on, even if it was paused with them: they see that it is gone.
+        Its children survive and are resumed if they were paused, so that they notice its death.
         """
         pid, children = self.pid, children_of(self.pid) if self.running else []
         self._signal(signal.SIGKILL)
@@ -134,34 +133,36 @@ class LocalProcess:
         return pid
 
     def terminate(self) -> None:
-        """Ask it to end (SIGTERM) without waiting; a paused one is resumed first."""
+        """Send SIGTERM without waiting. A paused process is resumed first."""
         self.resume()
         self._signal(signal.SIGTERM)
 
     def stop(self, timeout_seconds: float = 30.0) -> int:
-        """Ask it to end, insist with SIGKILL after the time-out; return the exit code."""
+        """Send SIGTERM, then SIGKILL after the timeout, and return the exit code."""
         self.terminate()
         return self.join(timeout_seconds)
 
     def join(self, timeout_seconds: float) -> int:
-        """Wait for the end, insist with SIGKILL after the time-out; return the exit code."""
+        """Wait for the process to exit, send SIGKILL after the timeout, and return the exit
+        code.
+        """
         if not self._wait(timeout_seconds):
             self._signal(signal.SIGKILL)
             self._wait(None)
         return self.exit_code or 0
 
     def pause(self) -> None:
-        """Freeze it and its children (SIGSTOP): it holds its ports and answers nobody."""
+        """Freeze the process and its children with SIGSTOP. Their ports stay open but silent."""
         self._signal(signal.SIGSTOP)
         self._signal_children(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Let a frozen process and its children go on (SIGCONT)."""
+        """Resume the process and its children with SIGCONT."""
         self._signal_children(signal.SIGCONT)
         self._signal(signal.SIGCONT)
 
     def tail(self, lines: int = LOG_TAIL_LINES) -> str:
-        """Return the last lines of its log."""
+        """Return the last lines of the log."""
         if not self.log.exists():
             return ""
         return "\n".join(self.log.read_text(errors="replace").splitlines()[-lines:])
@@ -175,7 +176,7 @@ class LocalProcess:
             os.kill(self.pid, number)
 
     def _wait(self, timeout_seconds: float | None) -> bool:
-        """Wait for the end; False when the time-out came first."""
+        """Wait for the process to exit, and return False on timeout."""
         if self._process is None:
             return True
         try:
@@ -186,9 +187,9 @@ class LocalProcess:
 
 
 def children_of(pid: int) -> list[int]:
-    """Return the processes that a living one has started, where the system tells them (Linux)."""
+    """Return the IDs of a running process's children. This works only on Linux."""
     found: list[int] = []
-    gone = contextlib.suppress(FileNotFoundError, ProcessLookupError)  # ends while it is asked
+    gone = contextlib.suppress(FileNotFoundError, ProcessLookupError)  # It may exit meanwhile.
     with gone:
         for thread in list(Path(f"/proc/{pid}/task").iterdir()):
             with gone:
@@ -203,16 +204,16 @@ async def wait_until(
     timeout_seconds: float = 30.0,
     needs: Sequence[LocalProcess] = (),
 ) -> None:
-    """Poll until the condition holds.
+    """Poll until the condition is true.
 
     Args:
-        condition: Called every 20 ms; a plain function or a coroutine function.
-        what: What is waited for, for the error.
-        timeout_seconds: How long at most.
-        needs: Processes without which it cannot come true.
+        condition: A function or coroutine function, called every 20 ms.
+        what: A description of the condition, for the error message.
+        timeout_seconds: How long to wait.
+        needs: Processes that must stay alive for the condition to become true.
 
     Raises:
-        ProcessFailedError: The time is over, or a needed process ended; with the end of its log.
+        ProcessFailedError: The wait timed out, or a needed process exited.
     """
     deadline = time.monotonic() + timeout_seconds
     while True:
@@ -222,20 +223,22 @@ async def wait_until(
         for process in needs:
             if not process.running:
                 raise ProcessFailedError(
-                    f"{process.name} ended with code {process.exit_code} while waiting for {what}; "
-                    f"its log {process.log} ends with:\n{process.tail()}"
+                    f"{process.name} exited with code {process.exit_code} while waiting for "
+                    f"{what}; its log {process.log} ends with:\n{process.tail()}"
                 )
         if time.monotonic() > deadline:
             tails = "\n".join(f"── {each.name}\n{each.tail()}" for each in needs)
-            raise ProcessFailedError(f"waited {timeout_seconds:g} s in vain for {what}\n{tails}")
+            raise ProcessFailedError(
+                f"timed out after {timeout_seconds:g} s waiting for {what}\n{tails}"
+            )
         await asyncio.sleep(0.02)
 
 
 class LocalCluster:
-    """Processes of one cluster below one directory; leaving the context stops them all.
+    """The processes of one local cluster. Leaving the context stops them all.
 
     Args:
-        directory: Gets `logs/` and the processes' data directories.
+        directory: The parent of `logs/` and of the processes' data directories.
         environment: Variables for every process, for example an OTLP endpoint.
     """
 
@@ -253,7 +256,7 @@ class LocalCluster:
 
     @property
     def endpoints(self) -> str:
-        """The routers' client addresses, comma separated, as `CLUSTER_ENDPOINT` takes them."""
+        """The routers' client addresses, separated by commas as in `CLUSTER_ENDPOINT`."""
         return ",".join(self.router_addresses)
 
     def add(
@@ -279,7 +282,7 @@ class LocalCluster:
         heartbeat_interval_ms: int = 200,
         environment: Mapping[str, str] | None = None,
     ) -> list[LocalProcess]:
-        """Define `count` routers `router-1` … on free ports, started by the documented flags."""
+        """Define `count` routers on free ports, named `router-1`, `router-2` and so on."""
         ports = free_ports(2 * count)
         self.router_addresses = [f"127.0.0.1:{port}" for port in ports[:count]]
         raft_addresses = [f"127.0.0.1:{port}" for port in ports[count:]]
@@ -305,7 +308,7 @@ class LocalCluster:
     def add_service(
         self, name: str, command: Sequence[str], environment: Mapping[str, str] | None = None
     ) -> tuple[LocalProcess, LocalProcess]:
-        """Define a user's service on a free port and the sidecar beside it, which sees it alone."""
+        """Define a service on a free port, and a sidecar that discovers only that service."""
         port, sidecar_port = free_ports(2)
         beside = {"PORT": str(port), "SIDECAR_ENDPOINT": f"127.0.0.1:{sidecar_port}"}
         service = self.add(name, command, {**beside, **(environment or {})})
@@ -318,7 +321,7 @@ class LocalCluster:
         service_ports: Sequence[int],
         environment: Mapping[str, str] | None = None,
     ) -> LocalProcess:
-        """Define a sidecar on `port` that scans from the first to the last of the given ports."""
+        """Define a sidecar on `port` that scans from the lowest to the highest service port."""
         return self.add(
             name,
             [program("conveyor-sidecar")],
@@ -335,13 +338,13 @@ class LocalCluster:
         )
 
     def start(self) -> None:
-        """Start every process that does not run."""
+        """Start every process that is not running."""
         for process in self.processes.values():
             if not process.running:
                 process.start()
 
     def close(self) -> None:
-        """Stop everything: services and sidecars before routers, all of a kind at once."""
+        """Stop all services and sidecars concurrently, and then all routers."""
         routers = [each for name, each in self.processes.items() if name.startswith("router-")]
         others = [each for each in self.processes.values() if each not in routers]
         for group in (others, routers):
@@ -353,10 +356,10 @@ class LocalCluster:
 
 
 def program(name: str) -> str:
-    """Return the path of one of our programs, installed beside this interpreter."""
+    """Return the path of a Conveyor program in the current Python environment."""
     path = Path(sys.executable).with_name(name)
     if not path.exists():
         raise ProcessFailedError(
-            f"{name} is not installed beside {sys.executable}: pip install {name}"
+            f"{name} is not installed in the environment of {sys.executable}; see docs/install.md"
         )
     return str(path)

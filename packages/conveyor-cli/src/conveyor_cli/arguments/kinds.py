@@ -1,4 +1,4 @@
-"""Kinds as arguments of commands: plural or singular, in any case."""
+"""Resource kinds as command arguments: singular or plural, and case-insensitive."""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
@@ -15,7 +15,7 @@ else:
 
 
 class KindParam(Parameter):
-    """One of some kinds, given by their plurals; completion offers these."""
+    """A choice among resource kinds, which are given and completed in the plural."""
 
     name = "kind"
 
@@ -23,7 +23,7 @@ class KindParam(Parameter):
         self.kinds = tuple(kinds)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """The plural, or a usage error that names the nearest."""
+        """Return the plural, or raise a usage error that suggests the closest kind."""
         word = str(value).lower()
         for kind in self.kinds:
             if word in (kind, kind.removesuffix("s")):
@@ -36,5 +36,5 @@ class KindParam(Parameter):
     def shell_complete(
         self, ctx: click.Context, param: click.Parameter, incomplete: str
     ) -> list[CompletionItem]:
-        """The kinds that begin so."""
+        """Return the kinds that start with the typed prefix."""
         return [CompletionItem(kind) for kind in self.kinds if kind.startswith(incomplete)]

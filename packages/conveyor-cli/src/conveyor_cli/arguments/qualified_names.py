@@ -1,4 +1,4 @@
-"""Names on the command line as Conveyor prints them: ``clicks`` or ``shop/clicks``."""
+"""Parse names as Conveyor prints them: `clicks` or `shop/clicks`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How commands put the certificate authority into a backup, and take it out again."""
+"""Store the certificate authority in a backup, and extract it again."""
 
 import os
 import sys
@@ -23,7 +23,7 @@ from conveyor_raft.backup.format import BackupHeader
 from conveyor_raft.cli.options import PathParam
 
 VARIABLE = "CONVEYOR_BACKUP__PASSPHRASE"
-"""Routers read it, too, so a command in a router's pod needs no option."""
+"""Routers read this variable too, so a command in a router's pod needs no option."""
 MISSING = (
     "does not include the certificate authority. If all routers of a secured cluster are lost, its"
     " sidecars and users need new tokens, unless you have a copy of the authority"
@@ -48,14 +48,14 @@ def given_passphrase(file: Path | None) -> str | None:
 def explicit_passphrase(file: Path | None) -> str | None:
     """Return the passphrase only if the command line names its file.
 
-    A router's environment has the current passphrase, which older backups may not have.
+    A router's environment holds the current passphrase, which may not match an older backup.
     """
     source = click.get_current_context().get_parameter_source("passphrase_file")
     return given_passphrase(file) if source is ParameterSource.COMMANDLINE else None
 
 
 def prompt_passphrase(*, new: bool) -> str:
-    """Ask for the passphrase without echoing it; a new one twice."""
+    """Prompt for the passphrase without echoing it. A new passphrase must be confirmed."""
     return str(click.prompt("Passphrase", hide_input=True, confirmation_prompt=new, err=True))
 
 
@@ -74,8 +74,8 @@ def encrypted(identity: Path, passphrase: str) -> dict[str, str]:
             raise CommandFailed(
                 f"cannot read the certificate authority: {error.filename}: {error.strerror}",
                 ExitCode.REFUSED,
-                "--identity names the directory `identity` in a router's data directory; with an"
-                " external authority, give no passphrase",
+                "--identity must be the `identity` directory in a router's data directory; with "
+                "an external authority, give no passphrase",
             ) from error
         return {ATTACHMENT: authority.encrypt(passphrase)}
 
@@ -96,7 +96,7 @@ def decrypted(header: BackupHeader, passphrase: str | None) -> AuthorityBackup |
 
 
 def running_restore_warning(header: BackupHeader, identity: Path | None) -> str:
-    """Return what restoring into running routers means for access; empty if all is well."""
+    """Return a warning if a restore into running routers affects access, or an empty string."""
     if ATTACHMENT not in header.attachments:
         return "" if identity is None else f"the backup {MISSING}"
     if identity is not None:
@@ -116,7 +116,10 @@ def _reported() -> Iterator[None]:
     try:
         yield
     except WrongPassphraseError as error:
-        move = f"give the one that the backup was taken with, by --passphrase-file or {VARIABLE}"
+        move = (
+            "give the passphrase that the backup was taken with, in --passphrase-file or "
+            f"{VARIABLE}"
+        )
         raise CommandFailed(f"{error}; nothing was changed", ExitCode.REFUSED, move) from None
     except ValueError as error:
         raise CommandFailed(str(error), ExitCode.REFUSED) from None

@@ -25,17 +25,17 @@ _DEFAULT_TRUST_DOMAIN = "conveyor"
 
 @dataclass(frozen=True, slots=True)
 class NewRouter:
-    """A router of the restored cluster; without `members`, these are the saved cluster's voters."""
+    """A router of the restored cluster. If `members` is empty, the saved voters are used."""
 
     data_dir: Path
     node_id: int
     members: Sequence[Member]
     cluster_word: str = ""
-    """Gives the cluster another ID than other restores of the same backup and members."""
+    """Gives the cluster a different ID from other restores of the same backup and members."""
     with_authority: bool = True
 
     def restore(self, file: Path, passphrase: str | None, *, check: bool) -> "Restored":
-        """Fill the empty data directory, once everything is verified; with `check`, only verify."""
+        """Verify the backup and then fill the empty data directory. With `check`, only verify."""
         from conveyor_raft.offline.recovery import check_free, seed  # noqa: PLC0415 - slow import
 
         try:

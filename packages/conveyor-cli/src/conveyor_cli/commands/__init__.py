@@ -1,1 +1,1 @@
-"""One module per command (or pair of kin)."""
+"""One module for each command or pair of related commands."""

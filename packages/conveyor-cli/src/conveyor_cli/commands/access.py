@@ -58,7 +58,7 @@ def logged_in_as() -> Principal:
     """Return the user's identity.
 
     Raises:
-        CommandFailed: the user is not logged in.
+        CommandFailed: The user is not logged in.
     """
     known = login()
     if known is None:
@@ -72,7 +72,7 @@ def logged_in_as() -> Principal:
 
 
 def access_data(one: Access) -> dict[str, Any]:
-    """Return an identity as JSON output has it."""
+    """Return an identity in the form used for JSON output."""
     revoked = one.HasField("revoked")
     return {
         "role": one.role,

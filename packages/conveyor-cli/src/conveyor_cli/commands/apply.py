@@ -1,4 +1,4 @@
-"""``conveyor apply`` and ``conveyor validate``: documents from files into the cluster."""
+"""`conveyor apply` and `conveyor validate`: check manifests and send them to the cluster."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -42,7 +42,10 @@ files_option = click.option(
     required=True,
     metavar="PATH",
     type=click.Path(allow_dash=True),
-    help="A file, a folder (its .yaml, .yml and .json files), or - for standard input. Repeatable.",
+    help=(
+        "A file, a directory (its .yaml, .yml and .json files), or - for standard input. "
+        "Repeatable."
+    ),
 )
 
 
@@ -54,19 +57,20 @@ files_option = click.option(
     ),
 )
 @files_option
-@click.option("--dry-run", is_flag=True, help="Ask the cluster what would happen; change nothing.")
+@click.option("--dry-run", is_flag=True, help="Report what would happen without changing anything.")
 @allow_reset_option
 @connected_command
 def apply(
     context: CommandContext, *, paths: Sequence[str], dry_run: bool, allow_reset: bool
 ) -> None:
-    """Make the cluster hold the documents in files: all of them, or none.
+    """Create or update pipelines and other documents from manifests.
 
-    Applying twice changes nothing the second time. What changes is shown key by key. A pipeline
-    that names a service which is not there yet is taken, and waits. `${NAME}` in a value is filled
-    in from your environment; `$$` is a dollar.
+    An apply is atomic and idempotent: either all documents take effect or none does, and repeating
+    it changes nothing. The output lists each changed key. A pipeline that refers to a service which
+    is not registered yet is accepted, and waits for that service. `${NAME}` in a value is replaced
+    from your environment; write `$$` for a literal dollar sign.
 
-    A stage's state and positions belong to its id. A change that would lose them is rejected,
+    A stage's state and positions are tied to its ID. A change that would lose them is rejected,
     unless the stage has `renamedFrom: OLD-ID`, or you confirm the reset at the prompt or with
     --allow-reset.
     """
@@ -81,7 +85,7 @@ def apply(
 
     response = send(ALL_STAGES if allow_reset else (), dry_run=dry_run)
     losses = unconfirmed(response)
-    # Ask only if confirming is all that the documents need.
+    # Prompt only if the missing confirmation is the sole reason for the rejection.
     if losses and not dry_run and can_ask() and not rejected(send(losses, dry_run=True)):
         for line in problem_lines(manifests, response):
             click.echo(line, err=True)
@@ -112,10 +116,10 @@ def apply(
 @files_option
 @connected_command
 def validate(context: CommandContext, *, paths: Sequence[str]) -> None:
-    """Check documents in files without asking any cluster.
+    """Check manifests without contacting a cluster.
 
-    Says everything that is wrong with each file, with line and path. What only a cluster knows
-    (which services exist, what they promise) is checked by `conveyor apply --dry-run`.
+    Reports every problem with its file, line and key. To also check that the services exist and
+    have the required capabilities, use `conveyor apply --dry-run`.
     """
     form = context.output
     try:

@@ -1,4 +1,4 @@
-"""``conveyor audit``: whether everything that was sent was received, edge by edge."""
+"""`conveyor audit`: check on each edge that every record sent was received."""
 
 import time
 from collections.abc import Sequence
@@ -27,26 +27,27 @@ from conveyor_raft.cli.lazy_group import examples
     ),
 )
 @click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
-@click.option("-n", "--namespace", default="", help="Where it is. [default: default]")
+@click.option("-n", "--namespace", default="", help="The pipeline's namespace. [default: default]")
 @click.option(
     "--since",
     type=DurationParam(),
     metavar="DURATION",
-    help="How far back, like 30m or 1h. [default as far as the leader remembers]",
+    help="How far back to report, such as 30m or 1h. [default: all history that the leader keeps]",
 )
-@click.option("--json", "as_json", is_flag=True, help="The same as -o json.")
+@click.option("--json", "as_json", is_flag=True, help="Same as -o json.")
 @connected_command
 @qualified_pipeline
 def audit(
     context: CommandContext, *, pipeline: str, namespace: str, since: float | None, as_json: bool
 ) -> None:
-    """Show whether all that was sent on a pipeline's edges was received.
+    """Check that every record sent on a pipeline's edges was received.
 
-    Both ends of each edge keep an account of the records that pass, and compare them as they flow.
-    A time is balanced when the accounts agree, unbalanced when they do not (the records are then
-    sent again), and unverified when nobody can say, for the reason that is given.
+    Both ends of each edge keep a ledger of the records that pass, and compare the ledgers
+    continuously. A period is balanced if the ledgers agree, and unbalanced if they do not, in which
+    case the records are redelivered. It is unverified if they could not be compared; the output
+    says why.
 
-    Exits with 0 if every time is balanced, with 1 if any is unbalanced, else with 5.
+    Exits with 0 if every period is balanced, with 1 if any is unbalanced, and with 5 otherwise.
     """
 
     async def fetch(client: RouterAdminClient) -> wire.AuditResponse:
@@ -65,7 +66,7 @@ def audit(
 
 
 def exit_code(spans: Sequence[wire.AuditSpan]) -> ExitCode:
-    """What the spans come to."""
+    """Return the exit code for the verdicts of all periods."""
     verdicts = {span.verdict for span in spans}
     if wire.AUDIT_VERDICT_UNBALANCED in verdicts:
         return ExitCode.REFUSED
@@ -73,11 +74,11 @@ def exit_code(spans: Sequence[wire.AuditSpan]) -> ExitCode:
 
 
 def rendered(answer: wire.AuditResponse, now: float) -> Printable:
-    """The history for people."""
+    """Render the audit history as a table."""
     head = Text(f"pipeline {answer.pipeline}  ", style="bold")
     head.append(f"since {age_of(answer.begin, now)} ago", style="")
     if not answer.spans:
-        return Group(head, Text("it does not run, and sent nothing in this time"))
+        return Group(head, Text("the pipeline is not running and sent no records in this period"))
     rows = [
         (
             span.edge,
@@ -109,7 +110,7 @@ _COLUMNS = (
 
 
 def structured(answer: wire.AuditResponse) -> Data:
-    """The history for programs."""
+    """Return the audit history for JSON and YAML output."""
     return {
         "kind": "Audit",
         "pipeline": answer.pipeline,

@@ -1,4 +1,4 @@
-"""``conveyor authority``: the key that makes certificates, for routers that begin together."""
+"""`conveyor authority`: create a certificate authority for routers that start together."""
 
 import time
 from pathlib import Path
@@ -28,21 +28,28 @@ CERTIFICATE, KEY = "ca.pem", "ca-key.pem"
     metavar="SOURCE",
     help="Extract the authority from this backup file, directory or URL instead.",
 )
-@click.option("--number", type=click.IntRange(min=1), help="Which backup of SOURCE, not the last.")
+@click.option(
+    "--number",
+    type=click.IntRange(min=1),
+    help="The number of the backup in SOURCE. [default: the latest]",
+)
 @passphrase_file_option
 def authority(
     folder: Path, source: str | None, number: int | None, passphrase_file: Path | None
 ) -> None:
-    """Make an authority for routers that begin together.
+    """Create a certificate authority for routers that start together.
 
-    FOLDER gets `ca.pem`, whom to believe, and `ca-key.pem`: whoever has that can be anybody in the
-    cluster. Give both to every router, CONVEYOR_SECURITY__CA and CONVEYOR_SECURITY__CA_KEY. A
-    cluster that grows from one router by join tokens needs none of this.
+    Writes the CA certificate `ca.pem` and its private key `ca-key.pem` to DIRECTORY. Protect the
+    key: it can issue a certificate for any identity in the cluster. Give both files to every
+    router, with CONVEYOR_SECURITY__CA and CONVEYOR_SECURITY__CA_KEY. You do not need this command
+    if you start one router and add the others with join tokens.
     """
     key = folder / KEY
     if key.exists():
         raise CommandFailed(
-            f"{folder} has an authority already", ExitCode.REFUSED, "choose another folder"
+            f"{folder} already contains a certificate authority",
+            ExitCode.REFUSED,
+            "choose another directory",
         )
     if source is not None:
         saved = _from_backup(source, number, given_passphrase(passphrase_file))
@@ -54,8 +61,11 @@ def authority(
         write_whole(folder / CERTIFICATE, certificates)
         write_whole(key, key_pem, private=True)
     except OSError as error:
-        raise CommandFailed(f"{folder} cannot be written: {error}", ExitCode.REFUSED) from error
-    click.echo(f"{folder / CERTIFICATE} and {key}: give both to every router, and to nobody else")
+        raise CommandFailed(f"cannot write to {folder}: {error}", ExitCode.REFUSED) from error
+    click.echo(
+        f"created {folder / CERTIFICATE} and {key}; give both to every router, and keep the key "
+        "secret"
+    )
 
 
 def _from_backup(source: str, number: int | None, passphrase: str | None) -> AuthorityBackup:

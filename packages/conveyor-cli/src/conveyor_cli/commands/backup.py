@@ -1,4 +1,4 @@
-"""``conveyor backup`` and ``conveyor restore``: the cluster's state outside of the cluster."""
+"""`conveyor backup` and `conveyor restore`: save and restore the cluster's state."""
 
 import asyncio
 import tempfile
@@ -50,14 +50,14 @@ T = TypeVar("T")
 
 
 class _Place(NamedTuple):
-    """A folder or a bucket with many backups, and the documents that changed since the last."""
+    """A directory or bucket that holds backups, and the documents changed since the latest one."""
 
     backups: ClusterBackups
     documents: "DocumentCatalog"
 
 
 class _Parts(NamedTuple):
-    """What is restored, and of when each part is, in milliseconds since 1970."""
+    """A backup to restore, with the times of its state and documents in Unix milliseconds."""
 
     path: Path
     state_ms: int
@@ -65,37 +65,39 @@ class _Parts(NamedTuple):
     header: BackupHeader
 
     def told(self) -> str:
-        """Say how old they are."""
+        """Describe the age of the state and the documents."""
         now = time.time()
         state = age(now - self.state_ms / 1000)
         if self.documents_ms == self.state_ms:
-            return f"everything in it is {state} old"
+            return f"the backup is {state} old"
         documents = age(now - self.documents_ms / 1000)
         return (
-            f"pipelines and services' documents are as last changed {documents} ago,"
-            f" positions and all else are {state} old"
+            f"pipeline and service documents were last changed {documents} ago; positions and all "
+            f"other state are {state} old"
         )
 
 
 identity_option = click.option(
     "--identity",
     type=PathParam(exists=True, file_okay=False),
-    help="Folder `identity` in the data directory of a router on this machine: needed where routers"
-    " have certificates, because only they may read or replace the whole state.",
+    help=(
+        "The `identity` directory in the data directory of a router on this machine. Required in "
+        "a secured cluster, where only routers may read or replace the whole state."
+    ),
 )
 
 
 @click.command(
     epilog=examples(
         "conveyor backup tonight.backup",
-        "conveyor backup s3://backups/prod        # one more version there",
+        "conveyor backup s3://backups/prod        # add a backup to the bucket",
         "conveyor backup --list s3://backups/prod",
         "conveyor backup tonight.backup --identity data/identity --passphrase-file passphrase",
     ),
 )
 @click.argument("target")
-@click.option("--description", default="", help="A word on what the backup is for.")
-@click.option("--list", "listing", is_flag=True, help="List the backups that are in TARGET.")
+@click.option("--description", default="", help="A description to store with the backup.")
+@click.option("--list", "listing", is_flag=True, help="List the backups in TARGET.")
 @identity_option
 @passphrase_file_option
 @click.option("--ask-passphrase", is_flag=True, help="Prompt for the passphrase.")
@@ -110,11 +112,12 @@ def backup(
     passphrase_file: Path | None,
     ask_passphrase: bool,
 ) -> None:
-    """Save the state of the cluster: documents, assignments and the positions of all sources.
+    """Back up the cluster's documents, assignments and source positions.
 
-    TARGET is a new file, or a place that keeps many backups: a folder, of which a new one ends with
-    a slash, or s3://BUCKET/PREFIX. Routers save there by themselves if their setting `backup.url`
-    names it. The cluster goes on meanwhile; dead letters are on the sidecars' disks and not in it.
+    TARGET is a new file, or a location for many backups: a directory or s3://BUCKET/PREFIX. End the
+    name of a new directory with a slash. Routers back up automatically to the location in their
+    `backup.url` setting. The cluster keeps running during a backup. Dead letters are stored on the
+    sidecars' disks and are not included.
 
     In a secured cluster, give a passphrase to include the certificate authority, encrypted. Without
     the authority, all sidecars and users need new tokens after the routers' disks are lost.
@@ -122,7 +125,7 @@ def backup(
     place = _place(target)
     if listing:
         if place is None:
-            raise click.UsageError(f"{target} is no folder and no URL: there is nothing to list")
+            raise click.UsageError(f"--list needs a directory or a URL, and {target} is neither")
         _show(context, target, *context.run(lambda _: _told(_listed(place))))
         return
 
@@ -143,7 +146,9 @@ def backup(
         included = ", with the encrypted certificate authority" if data["authority"] else ""
         click.echo(f"saved {number}{target} ({size_of(data['size'])}){included}")
         if description and data.get("description", description) != description:
-            click.echo("nothing has changed since it was taken: its description stays", err=True)
+            click.echo(
+                "nothing has changed since that backup, so it keeps its description", err=True
+            )
     else:
         print_data({"kind": "Backup", "target": target, **data}, context.output)
     if identity is not None and not data["authority"]:
@@ -160,9 +165,13 @@ def backup(
     ),
 )
 @click.argument("source")
-@click.option("--number", type=click.IntRange(min=1), help="Which backup of SOURCE, not the last.")
-@click.option("--check", is_flag=True, help="Say what would happen, and change nothing.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option(
+    "--number",
+    type=click.IntRange(min=1),
+    help="The number of the backup in SOURCE. [default: the latest]",
+)
+@click.option("--check", is_flag=True, help="Report what would happen without changing anything.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @identity_option
 @click.option(
     "--data-dir",
@@ -181,8 +190,10 @@ def backup(
 @click.option(
     "--cluster-word",
     default="",
-    help="With --data-dir: any word, the same for all routers, that gives this cluster another ID"
-    " than other restores of the same backup.",
+    help=(
+        "With --data-dir: any word, the same for all routers, that gives this cluster a "
+        "different ID from other restores of the same backup."
+    ),
 )
 @click.option(
     "--without-authority",
@@ -207,16 +218,16 @@ def restore(
     without_authority: bool,
     passphrase_file: Path | None,
 ) -> None:
-    """Make a backup the state of the running cluster, of a new and empty one or of the same.
+    """Restore a backup into the same cluster or into a new, empty one.
 
-    SOURCE is a file, or a place that keeps backups. What was acknowledged after the backup is
-    undone: sources read again from the positions that it holds, so records may arrive twice, and
-    none is lost. Sidecars of a former cluster end, and have to be started again. If that cluster
-    comes back later, it can write to nothing that this one has taken over.
+    SOURCE is a backup file, a directory or s3://BUCKET/PREFIX. Everything committed after the
+    backup is undone. Sources resume from the saved positions, so records may be duplicated, but
+    none is lost. Sidecars of the previous cluster exit and must be restarted. If that cluster comes
+    back later, it cannot write to anything that the restored cluster has taken over.
 
-    Routers that save to SOURCE by themselves save pipelines and services' documents there with each
-    change. Another cluster than the one that was saved gets these, too, unless --number says that
-    all is to be as in one backup.
+    Routers that back up to SOURCE automatically also save pipeline and service documents there
+    after each change. A restore into a different cluster includes these newer documents, unless you
+    select one backup with --number.
 
     To recover a secured cluster whose routers are all lost, run this with --data-dir and --node-id
     for each router, then start them. That also restores the certificate authority, so existing
@@ -234,8 +245,8 @@ def restore(
         return
     if data_dir is not None or node_id is not None or members or cluster_word or without_authority:
         raise click.UsageError(
-            "--data-dir and --node-id need each other; --member, --cluster-word and"
-            " --without-authority need both"
+            "--data-dir and --node-id must be given together; --member, --cluster-word and "
+            "--without-authority need both"
         )
     passphrase = backup_authority.explicit_passphrase(passphrase_file)
     place = _source(source, number)
@@ -245,7 +256,8 @@ def restore(
         reach = await _leader(client, context, identity)
         with tempfile.TemporaryDirectory(prefix="conveyor-restore-") as folder:
             parts = await _fetched(place, source, Path(folder), number, reach)
-            if passphrase is not None:  # not needed here, but a recovery drill should test it
+            # The restore does not need the passphrase, but a recovery drill should test it.
+            if passphrase is not None:
                 backup_authority.decrypted(parts.header, passphrase)
             if warning := backup_authority.running_restore_warning(parts.header, identity):
                 warnings.append(warning)
@@ -293,12 +305,12 @@ def offline_backup(source: str, number: int | None) -> Iterator[_Parts]:
 
 
 def _source(source: str, number: int | None) -> _Place | None:
-    """Return where the backups to restore are kept, or None for a file that exists."""
+    """Return the location of the backups, or None if `source` is an existing file."""
     place = _place(source)
     if place is None and number is not None:
-        raise click.UsageError("--number chooses among the backups of a folder or URL")
+        raise click.UsageError("--number needs a directory or a URL as SOURCE")
     if place is None and not Path(source).exists():
-        raise CommandFailed(f"there is no {source}", ExitCode.NOT_FOUND, "check the name")
+        raise CommandFailed(f"{source} does not exist", ExitCode.NOT_FOUND, "check the name")
     return place
 
 
@@ -317,7 +329,9 @@ def _attachments(identity: Path | None, file: Path | None, *, ask: bool) -> dict
     """Return the encrypted authority if there is a passphrase."""
     if identity is None:
         if file is not None or ask:
-            raise click.UsageError("a passphrase needs --identity, which has the authority")
+            raise click.UsageError(
+                "a passphrase needs --identity, the directory that holds the certificate authority"
+            )
         return {}
     passphrase = (
         backup_authority.prompt_passphrase(new=True)
@@ -339,9 +353,9 @@ async def _take_file(
 
 
 def _place(text: str) -> _Place | None:
-    """Return where many backups are kept, or None if the text names a file."""
+    """Open a directory or bucket of backups, or return None if `text` names a file."""
     if text.strip() in {"", "-"}:
-        raise click.UsageError("name a file, a folder or a URL")
+        raise click.UsageError("give a file, a directory or a URL")
     try:
         if "://" in text or text.lower().startswith(("s3:", "file:")):
             return _opened(text)
@@ -355,7 +369,7 @@ def _place(text: str) -> _Place | None:
 
 
 def _opened(url: str) -> _Place:
-    # It takes longer than all else here, and a backup in a file needs none of it.
+    # This import is slow, and a backup to a single file does not need it.
     from conveyor_control.backups.document_catalog import DocumentCatalog  # noqa: PLC0415
 
     store = open_store(url)
@@ -363,28 +377,30 @@ def _opened(url: str) -> _Place:
 
 
 def _check_new_file(name: str) -> None:
-    """Refuse a file that exists, or whose folder does not, before a router has any work."""
+    """Reject an existing file or a missing directory before a router does any work."""
     folder = Path(name).parent
     if Path(name).exists():
-        raise CommandFailed(f"{name} exists", ExitCode.REFUSED, "choose another name")
+        raise CommandFailed(f"{name} already exists", ExitCode.REFUSED, "choose another name")
     if not folder.is_dir():
-        raise CommandFailed(f"there is no folder {folder}", ExitCode.REFUSED, "make it first")
+        raise CommandFailed(
+            f"directory {folder} does not exist", ExitCode.REFUSED, "create it first"
+        )
 
 
 async def _fetched(
     place: _Place | None, name: str, folder: Path, number: int | None, reach: Reach | None
 ) -> _Parts:
-    """Write a backup of the place into a file; the last one with the documents of after it.
+    """Download a backup to a file. The latest backup also gets any newer documents.
 
-    The cluster that was saved has these itself: whoever restores there wants to go back.
-    Without a place, `name` is the file.
+    Newer documents are left out when restoring into the cluster that was saved, because the purpose
+    of that restore is to go back. If `place` is None, `name` is the backup file.
     """
     if place is None:
         return _all_of(Path(name), read_header(Path(name)))
     try:
         backup = await place.backups.fetch(folder / "state.backup", number)
     except LookupError as error:
-        move = "`conveyor backup --list` shows what is there"
+        move = "run `conveyor backup --list` to see the available backups"
         raise CommandFailed(f"{error} in {name}", ExitCode.NOT_FOUND, move) from error
     if number is None:
         state, same_cluster = backup.header.state, False
@@ -403,12 +419,12 @@ async def _fetched(
 
 
 def _all_of(path: Path, header: BackupHeader) -> _Parts:
-    """Return a backup of which everything is of the same moment."""
+    """Describe a backup whose state and documents date from the same moment."""
     return _Parts(path, header.created_at_ms, header.created_at_ms, header)
 
 
 async def _newer(place: _Place, index: int) -> CatalogManifest | None:
-    """Return the documents that were saved after a backup, which belongs to `index`, if any."""
+    """Return the documents saved after the backup at log position `index`, if any."""
     documents = await place.documents.newest()
     return documents if documents is not None and documents.token > index else None
 
@@ -419,74 +435,83 @@ async def _listed(place: _Place) -> tuple[list[ArchivedFile], CatalogManifest | 
     try:
         return versions, await _newer(place, versions[0].token if versions else 0)
     except CatalogManifestError as error:
-        click.echo(f"the documents of after them cannot be read: {error}", err=True)
+        click.echo(f"cannot read the documents saved after the latest backup: {error}", err=True)
         return versions, None
 
 
 async def _leader(
     client: RouterAdminClient, context: CommandContext, identity: Path | None
 ) -> Reach:
-    """Return how the router that leads is reached at its Raft address."""
+    """Return the connection settings for the leader's Raft address."""
     tls = None if identity is None else _tls(identity)
     status = await client.cluster_status()
     for member in status.members:
         if member.leader:
             return Reach((member.raft_address,), context.timeout_s, tls)
     raise CommandFailed(
-        "the routers have no leader now",
+        "the routers have no leader",
         ExitCode.UNAVAILABLE,
-        "`conveyor status` shows which of them answer",
+        "run `conveyor status` to see which routers respond",
     )
 
 
 def _tls(identity: Path) -> TlsConfig:
-    """Return what a router proves itself with."""
+    """Return the TLS configuration from a router's identity directory."""
     files = IdentityFiles.within(identity)
     try:
         domain = Cluster.read(identity).trust_domain
     except (OSError, ValueError) as error:
-        move = "name the folder `identity` in a router's data directory"
-        raise CommandFailed(f"{identity} is no identity: {error}", ExitCode.REFUSED, move) from None
+        move = "give the `identity` directory in a router's data directory"
+        raise CommandFailed(
+            f"{identity} is not an identity directory: {error}", ExitCode.REFUSED, move
+        ) from None
     return TlsConfig(
         certificate=files.certificate, key=files.key, ca=files.authorities, trust_domain=domain
     )
 
 
 async def _told(work: Awaitable[T]) -> T:
-    """Await it, and tell a failure in the words of a command."""
+    """Await `work`, and convert Raft and storage errors into command failures."""
     try:
         return await work
     except RaftError as error:
         raise failure_of(error) from error
     except Fenced as error:
-        move = "another cluster saves there; take another place for this one"
+        move = "another cluster backs up to that location; choose a different one"
         raise CommandFailed(str(error), ExitCode.REFUSED, move) from error
     except UnknownOutcome as error:
-        raise CommandFailed(str(error), ExitCode.UNKNOWN, "look with --list") from error
+        raise CommandFailed(
+            str(error), ExitCode.UNKNOWN, "check with `conveyor backup --list`"
+        ) from error
     except StoreError as error:
-        move = "mend that, or name another place"
+        move = "fix the problem, or choose another location"
         raise CommandFailed(str(error), ExitCode.UNAVAILABLE, move) from error
     except CatalogManifestError as error:
-        move = "`restore --number` takes a backup as it is, without the documents of after it"
+        move = "`restore --number` restores one backup without the documents saved after it"
         raise CommandFailed(str(error), ExitCode.UNAVAILABLE, move) from error
     except UnreadableObject as error:
-        move = "`conveyor backup --list` shows what is there, `restore --number` takes another"
+        move = (
+            "list the backups with `conveyor backup --list`, and choose another with `restore "
+            "--number`"
+        )
         raise CommandFailed(str(error), ExitCode.NOT_FOUND, move) from error
 
 
 def _ask(parts: _Parts, checked: Any) -> None:
     moment = time_of(checked.snapshot.state.timestamp_ms)
-    click.echo(f"the state of the cluster will be replaced by that of {moment}", err=True)
+    click.echo(f"the cluster's state will be replaced by its state at {moment}", err=True)
     click.echo(f"  {parts.told()}", err=True)
     for line in checked.warnings:
         click.echo(f"  {line}", err=True)
     try:
-        agreed = click.confirm("go on?", err=True)
-    except click.Abort:  # nobody is there to answer
+        agreed = click.confirm("Continue?", err=True)
+    except click.Abort:  # There is no input to read an answer from.
         agreed = False
         click.echo(err=True)
     if not agreed:
-        raise CommandFailed("not confirmed; nothing was changed", ExitCode.REFUSED, "or give --yes")
+        raise CommandFailed(
+            "not confirmed; nothing was changed", ExitCode.REFUSED, "confirm, or give --yes"
+        )
 
 
 def _show(
@@ -502,7 +527,7 @@ def _show(
         print_data(data, context.output)
         return
     if not versions:
-        click.echo(f"there is no backup in {place}", err=True)
+        click.echo(f"no backups in {place}", err=True)
         return
     print_table(
         ["NUMBER", "STATE OF", "SIZE", "GENERATION", "CLUSTER", "AUTHORITY", "DESCRIPTION"],
@@ -521,7 +546,7 @@ def _show(
     )
     if documents is not None:
         moment = time_of(documents.updated_at_ms)
-        click.echo(f"pipelines and services' documents are saved up to their change of {moment}")
+        click.echo(f"pipeline and service documents are saved up to their change at {moment}")
 
 
 def _data(version: ArchivedFile) -> dict[str, Any]:

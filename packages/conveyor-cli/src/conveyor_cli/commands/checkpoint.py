@@ -1,4 +1,4 @@
-"""``conveyor checkpoint``: a pipeline's positions and what its transforms remember, to go back."""
+"""`conveyor checkpoint`: save and restore a pipeline's positions and state."""
 
 import contextlib
 import signal
@@ -34,7 +34,7 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
 
 FOLDER = Path("checkpoints")
 REPORT_S = 30.0
-"""So often routers are told of the last checkpoint: another one may lead by then."""
+"""How often to repeat the checkpoint report, so that a new leader receives it too."""
 
 wait_option = click.option(
     "--wait",
@@ -42,7 +42,7 @@ wait_option = click.option(
     type=DurationParam(),
     default="5m",
     show_default=True,
-    help="How long the pipeline may take until nothing is on its way.",
+    help="How long the pipeline may take to drain its in-flight records.",
 )
 
 
@@ -54,7 +54,7 @@ wait_option = click.option(
     ),
 )
 def checkpoint() -> None:
-    """Save where a pipeline is and what its transforms remember; go back to it."""
+    """Save and restore a pipeline's source positions and transform state."""
 
 
 @checkpoint.command(
@@ -72,15 +72,18 @@ def checkpoint() -> None:
     default=f"{FOLDER}/",
     show_default=True,
     metavar="FILE|FOLDER/|URL",
-    help="A new file, or a place that keeps many: a folder, or s3://BUCKET/PREFIX.",
+    help="A new file, or a directory or s3://BUCKET/PREFIX for incremental checkpoints.",
 )
 @click.option(
-    "--every", "every_s", type=DurationParam(), help="Take one so often, until this is stopped."
+    "--every",
+    "every_s",
+    type=DurationParam(),
+    help="Take a checkpoint at this interval until the command is stopped.",
 )
 @click.option(
     "--keep",
     type=click.IntRange(min=1),
-    help="Remove all but so many of the newest ones of this pipeline from the folder or bucket.",
+    help="Keep only this many of the pipeline's newest checkpoints in the directory or bucket.",
 )
 @wait_option
 @connected_command
@@ -95,12 +98,12 @@ def trigger(
     keep: int | None,
     drain_timeout_s: float,
 ) -> None:
-    """Write a checkpoint of a pipeline.
+    """Take a checkpoint of a pipeline.
 
-    What its transforms remember is read; in a folder or a bucket, what has changed since the
-    checkpoint before. Then it rests for a moment: its sources read nothing until what they have
-    read has ended, and what has changed meanwhile is read, too. Tables that a handler writes by
-    itself are not in it, nor is what sinks have written.
+    The command reads the transforms' state while the pipeline runs. For a directory or bucket, it
+    reads only the changes since the previous checkpoint. It then pauses the pipeline briefly, waits
+    for in-flight records to drain, and reads the remaining changes. A checkpoint does not include
+    tables that a handler writes itself, or the output of sinks.
     """
     saver = Saver(PipelineRef(namespace, pipeline), target, _say, every_s or 0.0)
     if not saver.is_incremental and (every_s or keep):
@@ -125,7 +128,7 @@ def trigger(
 def _repeat(
     taken: Callable[[], None], every_s: float, meanwhile: Callable[[], None] = lambda: None
 ) -> NoReturn:
-    """Take a checkpoint so often, whatever becomes of the one before, until this is stopped."""
+    """Take checkpoints at an interval until interrupted, continuing after failures."""
     try:
         while True:
             next_s = time.monotonic() + every_s
@@ -143,9 +146,9 @@ def _repeat(
 
 
 def end_in_order() -> None:
-    """Have SIGTERM end this process as Ctrl-C does: a pipeline that rests for it goes on."""
+    """Handle SIGTERM like Ctrl-C, so that a pipeline paused by this process is resumed."""
     if threading.current_thread() is threading.main_thread():
-        # A script's `&` has it ignored, and SIGTERM would be, too.
+        # A script's `&` makes the process ignore SIGINT, which would disable SIGTERM below too.
         signal.signal(signal.SIGINT, signal.default_int_handler)
         signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
 
@@ -155,9 +158,9 @@ def _tell(context: CommandContext, saved: Saved) -> None:
     if context.output == "table":
         new = f"{size_of(found.new_bytes)} new of " if found.new_bytes < found.size else ""
         click.echo(
-            f"{name}: {len(found.header.positions)} positions,"
-            f" {sum(found.entries.values())} new entries of state, {new}{size_of(found.size)};"
-            f" the pipeline rested for {paused_s:.1f} s"
+            f"{name}: {len(found.header.positions)} positions, {sum(found.entries.values())} new "
+            f"state entries, {new}{size_of(found.size)}; the pipeline was paused for "
+            f"{paused_s:.1f} s"
         )
         return
     seconds = round(paused_s, 3)
@@ -174,18 +177,18 @@ def _say(line: str) -> None:
 @click.argument("place", default=f"{FOLDER}", metavar="[FOLDER|URL]")
 @connected_command
 def ls(context: CommandContext, *, place: str) -> None:
-    """List the checkpoints in a folder or a bucket, the newest first. No cluster is asked."""
+    """List the checkpoints in a directory or bucket, newest first, without contacting a cluster."""
     found = listed(place)
     if context.output == "table":
         if not found:
-            click.echo(f"there is no checkpoint in {place}", err=True)
+            click.echo(f"no checkpoints in {place}", err=True)
             return
         print_table(
             ["NAME", "PIPELINE", "TAKEN", "NEW", "SIZE"],
             [
                 (
                     one.name,
-                    one.pipeline or "not whole",
+                    one.pipeline or "corrupt",
                     time_of(one.taken_ms),
                     size_of(one.new_bytes),
                     size_of(one.size),
@@ -216,7 +219,7 @@ def ls(context: CommandContext, *, place: str) -> None:
 @click.argument("name", metavar="FILE|NAME")
 @connected_command
 def describe(context: CommandContext, *, name: str) -> None:
-    """Show what a checkpoint has: positions, states, and the pipeline's document (-o yaml)."""
+    """Show a checkpoint's positions and state sizes; with -o yaml, also its pipeline document."""
     with read(name) as found:
         _describe(context, name, found)
 
@@ -249,19 +252,25 @@ def _describe(context: CommandContext, name: str, found: AnyCheckpoint) -> None:
     name="restore",
     epilog=examples(
         "conveyor checkpoint restore checkpoints/default/shop/20261221T160000Z.checkpoint",
-        "conveyor checkpoint restore FILE --document     an older version of the pipeline, too",
+        "conveyor checkpoint restore FILE --document     also restore the pipeline's document",
     ),
 )
 @click.argument("saved", metavar="FILE|NAME")
-@click.option("--pipeline", default="", help="Another one than it was taken of.")
-@click.option("--document", is_flag=True, help="Apply the pipeline's document of that time, too.")
+@click.option(
+    "--pipeline", default="", help="Restore into this pipeline instead of the one that was saved."
+)
+@click.option(
+    "--document",
+    is_flag=True,
+    help="Also apply the pipeline document that the checkpoint contains.",
+)
 @click.option(
     "--without",
     multiple=True,
     metavar="STAGE",
-    help="A stage with a state that the pipeline has no more. Repeatable.",
+    help="Skip a stateful stage that the pipeline no longer has. Repeatable.",
 )
-@click.option("-y", "--yes", is_flag=True, help="Do not ask on a terminal.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @wait_option
 @connected_command
 def restore_command(
@@ -274,17 +283,18 @@ def restore_command(
     yes: bool,
     drain_timeout_s: float,
 ) -> None:
-    """Have a pipeline go on from a checkpoint: with its positions, and what its transforms knew.
+    """Reset a pipeline's source positions and transform state to a checkpoint.
 
-    It rests meanwhile. Records from behind the positions come again, as new ones, also to sinks
-    that write exactly once: what these have written since then is for you to remove.
+    The pipeline is paused during the restore. Records after the saved positions are read again as
+    new records, so even exactly-once sinks write them again. To avoid duplicates, remove what the
+    sinks have written since the checkpoint.
     """
     with read(saved) as found:
         namespace, _, name = found.header.pipeline.partition("/")
         place = PipelineRef(*split_name(pipeline or name, namespace))
         moment = time_of(found.header.taken_ms)
         if not yes and sys.stdin.isatty():
-            click.confirm(f"Have pipeline {place.name} go on from {moment}?", abort=True, err=True)
+            click.confirm(f"Restore pipeline {place.name} to {moment}?", abort=True, err=True)
         progress = Progress(_say)
         runs, rested_s, _ = context.run(
             lambda client: restore(
@@ -298,8 +308,8 @@ def restore_command(
             )
         )
     if context.output == "table":
-        paused = f"stays paused: `conveyor resume {typed_name(str(place))}` has it go on from"
-        click.echo(f"pipeline {place.name} {'goes on from' if runs else paused} {moment}")
+        paused = f"stays paused; `conveyor resume {typed_name(str(place))}` resumes it from"
+        click.echo(f"pipeline {place.name} {'resumes from' if runs else paused} {moment}")
     else:
         data = {
             "kind": "CheckpointRestored",

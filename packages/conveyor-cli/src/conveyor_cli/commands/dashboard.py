@@ -1,4 +1,4 @@
-"""``conveyor dashboard``: where the cluster can be seen in a browser."""
+"""`conveyor dashboard`: print the dashboard's URL."""
 
 import click
 
@@ -13,13 +13,13 @@ from conveyor_raft.cli.lazy_group import examples
 
 
 @click.command(epilog=examples("conveyor dashboard", "conveyor dashboard --open"))
-@click.option("--open", "opening", is_flag=True, help="Open it in your browser.")
+@click.option("--open", "opening", is_flag=True, help="Open the URL in your browser.")
 @connected_command
 def dashboard(context: CommandContext, *, opening: bool) -> None:
-    """Print the address at which a browser shows the cluster.
+    """Print the URL of the cluster's dashboard.
 
-    In a secured cluster a pass stands behind it: for twelve hours whoever has the address can see
-    and do what you may. Keep it to yourself.
+    In a secured cluster, the URL contains an access token that grants your permissions for twelve
+    hours. Do not share it.
     """
 
     async def ask(client: RouterAdminClient) -> list[Member]:
@@ -28,11 +28,12 @@ def dashboard(context: CommandContext, *, opening: bool) -> None:
     serving = [one for one in context.run(ask) if one.answer and one.answer.dashboard_address]
     if not serving:
         raise CommandFailed(
-            "no router that answers has a dashboard",
+            "none of the responding routers serves a dashboard",
             ExitCode.NOT_FOUND,
             "start routers with CONVEYOR_DASHBOARD__LISTEN_ADDR=127.0.0.1:8080",
         )
-    serving.sort(key=lambda one: not (one.answer and one.answer.dashboard_url))  # public ones first
+    # Prefer public URLs.
+    serving.sort(key=lambda one: not (one.answer and one.answer.dashboard_url))
     addresses = {one.name: _address(one) for one in serving}
     first, address = serving[0], addresses[serving[0].name]
     if context.output == "table":
@@ -44,8 +45,8 @@ def dashboard(context: CommandContext, *, opening: bool) -> None:
     if not first.answer.dashboard_url and is_loopback(shown_at) and not is_loopback(first.address):
         host, port = first.address.rpartition(":")[0], shown_at.rpartition(":")[2]
         click.echo(
-            f"{first.name} shows it on its own machine only; `ssh -L {port}:{shown_at} {host}`, or"
-            " `kubectl port-forward`, brings it here",
+            f"{first.name} serves the dashboard on loopback only; forward the port with `ssh -L "
+            f"{port}:{shown_at} {host}` or `kubectl port-forward`",
             err=True,
         )
     if opening:
@@ -53,12 +54,12 @@ def dashboard(context: CommandContext, *, opening: bool) -> None:
 
 
 def _address(router: Member) -> str:
-    """Return the address of a router's dashboard, with a pass where one is asked for."""
+    """Return the URL of a router's dashboard, with an access token if it needs one."""
     assert router.answer is not None
     address = dashboard_url(router.answer)
     known = login() if router.answer.HasField("certificate_expires") else None
     if known is None:
         return address
-    from conveyor_grpc.identity.passes import make_pass  # noqa: PLC0415 - of secured clusters
+    from conveyor_grpc.identity.passes import make_pass  # noqa: PLC0415 - slow import
 
     return f"{address}#pass={make_pass(known.credentials)}"

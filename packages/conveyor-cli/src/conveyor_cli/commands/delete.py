@@ -1,4 +1,4 @@
-"""``conveyor delete``: take documents out of the cluster."""
+"""`conveyor delete`: remove documents from the cluster."""
 
 import asyncio
 import sys
@@ -42,16 +42,16 @@ _KINDS = {f"{kind.lower()}s": kind for kind in DOCUMENT_KINDS}
     multiple=True,
     metavar="PATH",
     type=click.Path(allow_dash=True),
-    help="Delete the documents named in a file or folder.",
+    help="Delete the documents in this file or directory. Repeatable.",
 )
-@click.option("--dry-run", is_flag=True, help="Say what would happen; change nothing.")
-@click.option("-y", "--yes", is_flag=True, help="Do not ask on a terminal.")
+@click.option("--dry-run", is_flag=True, help="Report what would happen without changing anything.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option(
     "--wait/--no-wait",
     default=True,
-    help="Wait until it is gone, at most --timeout. [default wait]",
+    help="Wait up to --timeout for the deletion to finish. [default: wait]",
 )
-@click.option("--ignore-not-found", is_flag=True, help="It is no error if something is not there.")
+@click.option("--ignore-not-found", is_flag=True, help="Succeed even if a document does not exist.")
 @connected_command
 def delete(
     context: CommandContext,
@@ -65,11 +65,11 @@ def delete(
     wait: bool,
     ignore_not_found: bool,
 ) -> None:
-    """Delete a pipeline or a service's document.
+    """Delete a pipeline or another document.
 
-    A deleted pipeline drains first; then its positions are forgotten, and applied again it begins
-    anew. To stop it and keep its place, apply it with `enabled: false`. A dry run shows what would
-    stop, as `conveyor plan` does.
+    A pipeline drains first, and then its positions are deleted, so it starts from scratch if you
+    apply it again. To stop a pipeline and keep its positions, use `conveyor pause` or apply it with
+    `enabled: false`. A dry run shows what would stop, as `conveyor plan` does.
 
     State and deduplication records stay in the databases of its transforms and sinks, unused. The
     output names them, and `conveyor purge` removes them.
@@ -118,11 +118,11 @@ def delete(
 
 
 async def _gone(client: RouterAdminClient, key: DocumentKey, deadline: float) -> bool:
-    """Whether the document is gone, or goes before the deadline: pipelines end in steps."""
+    """Wait until the document is gone, and return False if the deadline passes first."""
     while True:
         try:
             found = await client.get(key.kind, key.name, namespace=key.namespace)
-            if not found.document:  # a namespace without a quota
+            if not found.document:  # A namespace without a quota has no document.
                 return True
         except NotFoundError:
             return True

@@ -1,4 +1,4 @@
-"""``conveyor describe``: everything about one thing."""
+"""`conveyor describe`: show one resource in detail."""
 
 import time
 from collections.abc import Mapping
@@ -37,13 +37,13 @@ _KINDS: Mapping[str, str] = {
 )
 @click.argument("kind", type=KindParam(_KINDS))
 @click.argument("name", metavar="[NAMESPACE/]NAME")
-@click.option("-n", "--namespace", default="", help="Where it is. [default: default]")
+@click.option("-n", "--namespace", default="", help="The resource's namespace. [default: default]")
 @connected_command
 def describe(context: CommandContext, *, kind: str, name: str, namespace: str) -> None:
-    """Show one pipeline, service, sidecar, group or document with all that is known of it.
+    """Show the details of a pipeline, service, sidecar, group or document.
 
-    Of a pipeline: its document, phase, who runs its stages, counters and positions. A service is
-    known by its id, or by its name when no other has it.
+    For a pipeline, this shows its document, phase, assignments, counters and positions. Identify a
+    service by its ID, or by its name if that is unique.
     """
     if kind == "pipelines":
         namespace, name = split_name(name, namespace)
@@ -65,13 +65,13 @@ def describe(context: CommandContext, *, kind: str, name: str, namespace: str) -
 
 
 async def _service(client: RouterAdminClient, name: str, namespace: str) -> wire.Resource:
-    """A service by its id, or by its name when no other has it."""
+    """Find a service by its ID, or by its name if that is unique."""
     found = await VIEWS["services"].fetch(client, namespace, name)
     exact = [resource for resource in found if resource.name == name] or found
     if len(exact) > 1:
         ids = ", ".join(resource.name for resource in exact)
         raise CommandFailed(
-            f"{len(exact)} services are named {name!r}", ExitCode.REFUSED, f"give an id: {ids}"
+            f"{len(exact)} services are named {name!r}", ExitCode.REFUSED, f"give an ID: {ids}"
         )
     resource: wire.Resource = exact[0]
     return resource
@@ -135,7 +135,7 @@ _STAGES = (
     "RETRIED",
     "DEAD",
     "DROPPED",
-    "OPEN",
+    "IN-FLIGHT",
 )
 
 

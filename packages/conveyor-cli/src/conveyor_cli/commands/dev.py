@@ -1,4 +1,4 @@
-"""``conveyor dev``: services and pipelines on a laptop, followed while they are written."""
+"""`conveyor dev`: run a project locally and reload it when files change."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ from conveyor_operations.defaults import ENDPOINT_VARIABLE
 from conveyor_raft.cli.lazy_group import examples
 
 KEPT = (ENDPOINT_VARIABLE, "CONVEYOR_SECRETS_DIR")
-"""Where other commands look for routers, and what manifests may need."""
+"""The `CONVEYOR_` variables that are kept: the router address, and secrets for manifests."""
 
 
 @click.command(epilog=examples("conveyor dev", "conveyor dev shop", "conveyor dev shop/sales.py"))
@@ -20,19 +20,19 @@ KEPT = (ENDPOINT_VARIABLE, "CONVEYOR_SECRETS_DIR")
     "path", metavar="[FILE|DIR]", default=".", type=click.Path(exists=True, path_type=Path)
 )
 def dev(*, path: Path) -> None:
-    """Run the services and pipelines of a folder on this machine, and follow their changes.
+    """Run a project on this machine, and reload it when files change.
 
-    Starts a router, a sidecar and each Python file of the folder that declares services, and
-    applies its manifests. A file that changes is started or applied again; one with a mistake
-    changes nothing that runs. A Python file or a manifest instead of the folder leaves out the
-    others of its kind.
+    Starts a router, a sidecar and every Python file in the directory that declares services, and
+    applies the directory's manifests. A changed file is restarted or applied again. If it has an
+    error, the previous version keeps running. If you name a Python file or a manifest instead of
+    the directory, the other files of that kind are ignored.
 
-    Ctrl-C stops everything, a second time at once. What is done stays in .conveyor, and the next
-    run goes on from there. Other commands find the router as long as it runs: `conveyor why shop`.
-    Settings of routers and sidecars in the environment (CONVEYOR_...) are for clusters, and do not
-    count here.
+    Press Ctrl-C to shut down gracefully, and again to stop immediately. Progress is stored in
+    .conveyor, and the next run resumes from it. While the project runs, other commands such as
+    `conveyor why shop` find its router. Router and sidecar settings in the environment
+    (CONVEYOR_...) are ignored.
     """
-    # What no other command needs.
+    # These imports are slow, and no other command needs them.
     from conveyor_cli.dev.project import find  # noqa: PLC0415
     from conveyor_cli.dev.screen import Screen  # noqa: PLC0415
     from conveyor_cli.dev.session import DevSession, PortTakenError  # noqa: PLC0415
@@ -42,23 +42,24 @@ def dev(*, path: Path) -> None:
         usual_or_free_port,
     )
 
-    # They are of a cluster: its backups, for example, are no place for the state of this router.
+    # These settings are meant for a real cluster. For example, this router must not write to that
+    # cluster's backup location.
     for name in [one for one in os.environ if one.startswith("CONVEYOR_") and one not in KEPT]:
         del os.environ[name]
     path = path.absolute()
     project = find(path)
     if not project.programs and not project.manifests:
         raise CommandFailed(
-            f"{project.folder} has neither Python files with services nor manifests",
+            f"{project.folder} contains no manifests and no Python files that declare services",
             ExitCode.NOT_FOUND,
-            "`conveyor new NAME` writes a project to begin with",
+            "run `conveyor new NAME` to create a project",
         )
 
     async def run(session: DevSession) -> None:
         stopping = asyncio.Event()
 
         def stop() -> None:
-            if stopping.is_set():  # somebody insists
+            if stopping.is_set():  # A second signal stops everything immediately.
                 session.kill()
             stopping.set()
 
@@ -76,15 +77,16 @@ def dev(*, path: Path) -> None:
             errors = _single(group)
         if not any(isinstance(error, PortTakenError) for error in errors):
             break
-        click.echo("another program has taken a port meanwhile; once more, with other ports")
+        click.echo("another program took one of the ports; retrying with other ports")
     for error in errors:
-        if isinstance(error, BrokenPipeError):  # `conveyor dev | head`: click ends in silence
+        # Click exits silently on a closed pipe, as in `conveyor dev | head`.
+        if isinstance(error, BrokenPipeError):
             raise error
         raise CommandFailed(str(error), ExitCode.UNAVAILABLE)
 
 
 def _single(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
-    """Return the exceptions of a group and of those within it."""
+    """Flatten an exception group and its nested groups."""
     found: list[BaseException] = []
     for error in group.exceptions:
         found += _single(error) if isinstance(error, BaseExceptionGroup) else [error]

@@ -1,4 +1,4 @@
-"""``conveyor dlq``: dead letters of a pipeline, seen, sent on their way again, dropped."""
+"""`conveyor dlq`: list, show, redrive and drop a pipeline's dead letters."""
 
 import asyncio
 import sys
@@ -42,38 +42,42 @@ Command = Callable[..., None]
 
 @click.group(
     epilog=examples(
-        "conveyor dlq ls flights                         what failed, how often, why",
-        "conveyor dlq show flights 5e0c11aa              one of them, whole",
-        "conveyor dlq redrive flights --group 5e0c11aa   after the service was mended",
-        "conveyor dlq drop flights --group 5e0c11aa      nobody needs them",
+        "conveyor dlq ls flights                         list failures by stage and reason",
+        "conveyor dlq show flights 5e0c11aa              show one dead letter in full",
+        "conveyor dlq redrive flights --group 5e0c11aa   retry them after fixing the service",
+        "conveyor dlq drop flights --group 5e0c11aa      delete them",
     ),
 )
 def dlq() -> None:
-    """Look at dead letters, redrive them, drop them.
+    """List, show, redrive or drop dead letters.
 
-    A record that no attempt got through its stage becomes a dead letter: it has ended, the pipeline
-    goes on, and the record is kept with the reason by the sidecar that met it. These commands ask
-    the routers which sidecars there are, and then each sidecar itself, so its address must be
-    reachable from here. If a sidecar does not respond, the command names it and fails: with exit
-    code 4 if it only reads, and with 5 if it may have changed the letters of other sidecars.
+    A record that a stage cannot process becomes a dead letter. It is acknowledged so that the
+    pipeline can continue, and the sidecar stores it with the reason. These commands connect to each
+    sidecar directly, so the sidecars' addresses must be reachable from this machine. If a sidecar
+    does not respond, the command names it and fails: with exit code 4 if it only reads, and with 5
+    if it may have changed dead letters on other sidecars.
     """
 
 
 def _selecting(function: Command) -> Command:
-    """The pipeline, and the options that choose among its letters."""
+    """Add the pipeline argument and the options that select dead letters."""
     for option in reversed(
         (
             click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE"),
             click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True),
-            click.option("--stage", default="", help="Only letters that this stage gave up."),
-            click.option("--group", default="", help="Only one group; see `conveyor dlq ls`."),
+            click.option("--stage", default="", help="Select only this stage's dead letters."),
+            click.option(
+                "--group", default="", help="Select only this group; see `conveyor dlq ls`."
+            ),
             click.option(
                 "--filter",
                 "predicate",
                 default="",
                 metavar="PREDICATE",
-                help="Only records for which it holds, as in an edge's `when`:"
-                " key, type, event_time, headers.",
+                help=(
+                    "Select only records that match this predicate on key, type, event_time "
+                    "or headers, written like an edge's `when`."
+                ),
             ),
         )
     ):
@@ -86,7 +90,7 @@ _letters_option = click.option(
     "letters",
     multiple=True,
     metavar="NUMBER@SIDECAR",
-    help="Only this letter; may be given several times.",
+    help="Select only this dead letter. Repeatable.",
 )
 
 
@@ -109,10 +113,11 @@ def ls(
     group: str,
     predicate: str,
 ) -> None:
-    """List a pipeline's dead letters, those together that failed in the same way.
+    """List a pipeline's dead letters, grouped by stage and reason.
 
-    A group is named by a fingerprint of stage and reason; numbers, ids and quoted words in a reason
-    do not count. SENT are letters of a redrive that was interrupted. LATEST can be given to `show`.
+    A group is identified by a fingerprint of its stage and reason, which ignores numbers, IDs and
+    quoted words. SENT counts the dead letters that an interrupted redrive has already sent. You can
+    pass the value in LATEST to `conveyor dlq show`.
     """
     wanted = Wanted(f"{namespace}/{pipeline}", stage, group, predicate)
     answers = context.run(lambda client: _groups(context, client, wanted))
@@ -144,10 +149,10 @@ def ls(
 @connected_command
 @qualified_pipeline
 def show(context: CommandContext, *, pipeline: str, letter: str, namespace: str) -> None:
-    """Show one dead letter whole: record, reason, stack trace, where it came from.
+    """Show a dead letter's record, reason, stack trace and origin.
 
-    LETTER is a name like 17@sidecar-1; of a GROUP the latest letter is shown. A payload that is
-    text is shown as text, any other in hexadecimal.
+    LETTER is a name such as 17@sidecar-1. For a GROUP, its latest dead letter is shown. A binary
+    payload is shown in hexadecimal.
     """
     name = f"{namespace}/{pipeline}"
 
@@ -178,7 +183,7 @@ def show(context: CommandContext, *, pipeline: str, letter: str, namespace: str)
         raise CommandFailed(
             f"{name} has no dead letter {letter!r}",
             ExitCode.NOT_FOUND,
-            f"`{dead_letters_command(name)}` lists what there is",
+            f"run `{dead_letters_command(name)}` to list the dead letters",
         )
     data = letter_data(chosen, found)
     if context.output == "table":
@@ -202,14 +207,14 @@ def show(context: CommandContext, *, pipeline: str, letter: str, namespace: str)
     "to_stage",
     default="",
     metavar="STAGE",
-    help="Begin at this transform or sink. [default: the one that gave the letter up]",
+    help="Send the records to this transform or sink. [default: the stage that failed]",
 )
 @click.option(
     "--rate",
     type=click.FloatRange(0, min_open=True),
-    help="Letters per second. [default: as they go]",
+    help="Maximum dead letters per second. [default: no limit]",
 )
-@click.option("--dry-run", is_flag=True, help="Say what would be sent; send nothing.")
+@click.option("--dry-run", is_flag=True, help="Count the dead letters without sending them.")
 @connected_command
 @qualified_pipeline
 def redrive(
@@ -225,12 +230,14 @@ def redrive(
     rate: float | None,
     dry_run: bool,
 ) -> None:
-    """Send dead letters through their pipeline again, once their service is mended.
+    """Send dead letters through their pipeline again, after you have fixed the cause.
 
-    A letter is removed when its record has ended: written, filtered, or a dead letter once more.
-    Interrupt it whenever you like: what was sent is seen through, the rest stays, and the same
-    command resumes. A redriven record keeps its ID, so a sink or transform with a database ignores
-    it if a replay has already processed it. With --to it gets a new ID.
+    A dead letter is removed once its record is acknowledged: written, filtered or dead-lettered
+    again. You can interrupt the command at any time. Records already sent are still processed, the
+    others are kept, and running the command again resumes the redrive.
+
+    A redriven record keeps its ID, so a sink or transform with a database ignores it if a replay
+    has already processed it. With --to it gets a new ID.
     """
     wanted = _wanted(f"{namespace}/{pipeline}", stage, group, predicate, letters)
     replay = new_redrive_id()
@@ -274,7 +281,7 @@ def redrive(
     }
     _print_result(context, data, letter_views.redriven(total))
     if total.reason:
-        click.secho(f"the latest failure: {shown(total.reason)}", fg="yellow", err=True)
+        click.secho(f"latest failure: {shown(total.reason)}", fg="yellow", err=True)
     say_away(away)
     exit_if_partial(away, total.sent - total.ended + total.stray)
 
@@ -288,7 +295,7 @@ def redrive(
 )
 @_selecting
 @_letters_option
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @connected_command
 @qualified_pipeline
 def drop(
@@ -302,15 +309,15 @@ def drop(
     letters: Sequence[str],
     yes: bool,
 ) -> None:
-    """Remove dead letters for good; their records are lost.
+    """Delete dead letters permanently. Their records are lost.
 
-    What comes while you are asked stays.
+    Dead letters that arrive while the confirmation prompt is open are kept.
     """
     wanted = _wanted(f"{namespace}/{pipeline}", stage, group, predicate, letters)
     unseen: list[Holder] = []
     if not yes:
         if not sys.stdin.isatty():
-            raise click.UsageError("nobody can be asked here: give --yes")
+            raise click.UsageError("there is no terminal to confirm on: give --yes")
         answers = context.run(lambda client: _groups(context, client, wanted))
         unseen = answers.away
         seen = {sidecar_id: one.next_number for sidecar_id, one in answers.given.items()}
@@ -342,7 +349,7 @@ async def _groups(
 
 def _show_progress(holder: Holder, progress: wire.RedriveProgress) -> None:
     if sys.stderr.isatty():
-        line = f"{shown(holder.sidecar_id)}: {progress.sent} sent, {progress.ended} ended"
+        line = f"{shown(holder.sidecar_id)}: {progress.sent} sent, {progress.ended} acknowledged"
         click.echo(f"\r{line}", nl=progress.done, err=True)
 
 
@@ -360,7 +367,7 @@ def _print_result(context: CommandContext, data: dict[str, Any], words: str) -> 
 
 
 def _wanted(*given: Any) -> Wanted:
-    """Return which letters are meant; a name that is none is a mistake on the command line."""
+    """Build the selection, and report an invalid dead-letter name as a usage error."""
     try:
         return Wanted(*given)
     except ValueError as error:
@@ -368,7 +375,7 @@ def _wanted(*given: Any) -> Wanted:
 
 
 def _named(text: str) -> tuple[int, str]:
-    """Return the number and the sidecar of a letter, as above."""
+    """Split a dead letter's name into number and sidecar, or raise a usage error."""
     try:
         return letter_name(text)
     except ValueError as error:
@@ -376,18 +383,18 @@ def _named(text: str) -> tuple[int, str]:
 
 
 def say_away(away: Sequence[Holder]) -> None:
-    """Name on standard error who did not answer."""
+    """Print the sidecars that did not respond to standard error."""
     for holder in away:
-        had = f"; it last reported about {holder.letters} letters" if holder.letters else ""
-        why = f"at {shown(holder.endpoint)} does not answer"
+        had = f"; it last reported about {holder.letters} dead letters" if holder.letters else ""
+        why = f"at {shown(holder.endpoint)} does not respond"
         if holder.successor:
-            why = f"is gone, {shown(holder.successor)} runs at {shown(holder.endpoint)} now"
+            why = f"has been replaced by {shown(holder.successor)} at {shown(holder.endpoint)}"
         elif holder.removed:
             why = "has left the cluster"
         click.secho(f"sidecar {shown(holder.sidecar_id)} {why}{had}", fg="yellow", err=True)
 
 
 def exit_if_partial(away: Sequence[Holder], failed: int = 0) -> None:
-    """End with the code that says look, then repeat, if something was left undone."""
+    """Exit with the code for an unknown outcome if any work was left undone."""
     if failed or away:
         raise click.exceptions.Exit(int(ExitCode.UNKNOWN))

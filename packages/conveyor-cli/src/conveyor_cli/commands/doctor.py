@@ -1,4 +1,4 @@
-"""``conveyor doctor``: what is wrong with a cluster, and what to do about it."""
+"""`conveyor doctor`: check the cluster for problems and suggest fixes."""
 
 import click
 
@@ -14,12 +14,12 @@ from conveyor_raft.cli.lazy_group import examples
 @click.command(epilog=examples("conveyor doctor", "conveyor doctor -o json"))
 @connected_command
 def doctor(context: CommandContext) -> None:
-    """Look over the whole cluster, and say what to do about what is wrong.
+    """Check the whole cluster for problems, and suggest fixes.
 
-    It compares releases, clocks, disks, certificates, addresses and settings of all routers and
-    sidecars, and looks for blocked pipelines and for transforms whose instances do not share their
-    state. `conveyor why PIPELINE` looks at a pipeline. Exits with 1 if something has to be done
-    soon.
+    Checks the releases, clocks, disks, certificates, addresses and settings of all routers and
+    sidecars. It also finds blocked pipelines, and transforms whose instances do not share their
+    state. Exits with 1 if any finding is an error, which needs prompt action. To diagnose one
+    pipeline, use `conveyor why`.
     """
     report = context.run(lambda client: examine(client, context.endpoints))
     found, unchecked = report.findings, list(report.unchecked)
@@ -28,10 +28,10 @@ def doctor(context: CommandContext) -> None:
             print_lines(*map(_line, found))
         routers = f"{report.routers_responding} of {report.routers} routers"
         seen = f"{routers} and {report.sidecars} sidecars"
-        click.echo(f"looked at {seen}: {len(found) or 'no'} findings")
+        click.echo(f"checked {seen}: {len(found) or 'no'} findings")
         if unchecked:
             names = shown(", ".join(unchecked))
-            click.echo(f"disk, clock and certificate are not reported yet by: {names}")
+            click.echo(f"no disk, clock or certificate report yet from: {names}")
     else:
         rows = [
             {

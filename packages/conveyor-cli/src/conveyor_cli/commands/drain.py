@@ -1,4 +1,4 @@
-"""``conveyor drain``: empty a sidecar before its pod goes away."""
+"""`conveyor drain`: move all work off a sidecar before it shuts down."""
 
 import asyncio
 import time
@@ -14,7 +14,7 @@ from conveyor_grpc.clients import RouterAdminClient
 from conveyor_raft.cli.lazy_group import examples
 
 PATIENCE_S = 40.0
-"""The routers give a source 25 s to end what it has read."""
+"""The default timeout. It exceeds the 25 s that the routers give a source to drain."""
 INTERVAL_S = 0.25
 
 
@@ -26,19 +26,22 @@ INTERVAL_S = 0.25
     ),
 )
 @click.argument("sidecar", metavar="[NAMESPACE/]SIDECAR")
-@click.option("--cancel", is_flag=True, help="Let it have work again.")
+@click.option(
+    "--cancel", is_flag=True, help="Cancel the drain, so that the sidecar accepts work again."
+)
 @click.option(
     "--wait/--no-wait",
     default=True,
-    help=f"Wait until it has no work, at most --timeout. [default wait, {PATIENCE_S:g} s]",
+    help=f"Wait up to --timeout for the drain to finish. [default: wait, {PATIENCE_S:g} s]",
 )
 @connected_command
 def drain(context: CommandContext, *, sidecar: str, cancel: bool, wait: bool) -> None:
-    """Give the work of a sidecar to others, and wait until it has none.
+    """Move a sidecar's work to other sidecars, and wait until it has none.
 
-    Its sources stop, and others read on when all that they had read has ended. What nobody else can
-    do stays with it. A drained sidecar gets nothing more until its process starts again; one that
-    gets SIGTERM drains by itself. A sidecar of several processes (WORKERS) is drained as a whole.
+    Its sources stop, and other instances take over once the in-flight records are acknowledged.
+    Work that no other sidecar can run stays where it is. A drained sidecar receives no new work
+    until it restarts. A sidecar also drains automatically on SIGTERM. With WORKERS, all of the
+    sidecar's processes are drained.
     """
     patience_s = context.timeout_s if context.timeout_given else PATIENCE_S
 
@@ -63,15 +66,15 @@ def drain(context: CommandContext, *, sidecar: str, cancel: bool, wait: bool) ->
         print_data(data, context.output)
     if left:
         raise CommandFailed(
-            f"after {patience_s:g} s it still has {', '.join(left)}",
+            f"after {patience_s:g} s the sidecar still runs {', '.join(left)}",
             ExitCode.UNKNOWN,
-            "the drain goes on; a stage that nobody else can run needs another instance first; "
-            f"`conveyor drain {sidecar} --cancel` takes it back",
+            "the drain continues; start another instance of any stage that only this sidecar can "
+            f"run, or cancel with `conveyor drain {sidecar} --cancel`",
         )
 
 
 async def _wait(client: RouterAdminClient, processes: set[str], patience_s: float) -> list[str]:
-    """Tell what the sidecar still has, whenever that changes; return what it has at the end."""
+    """Print the remaining assignments whenever they change; return those left at the end."""
     deadline = time.monotonic() + patience_s
     told: list[str] = []
     while True:

@@ -1,4 +1,4 @@
-"""``conveyor get``: lists of what the cluster knows."""
+"""`conveyor get`: list the cluster's resources."""
 
 import time
 from typing import Any
@@ -27,15 +27,15 @@ from conveyor_raft.cli.lazy_group import examples
 )
 @click.argument("kind", type=KindParam(VIEWS))
 @click.argument("name", required=False, default="", metavar="[[NAMESPACE/]NAME]")
-@click.option("-n", "--namespace", default="", help="Only this namespace. [default all]")
-@click.option("-w", "--watch", "watching", is_flag=True, help="Show changes until Ctrl-C.")
+@click.option("-n", "--namespace", default="", help="List only this namespace. [default: all]")
+@click.option("-w", "--watch", "watching", is_flag=True, help="Keep showing changes until Ctrl-C.")
 @click.option(
     "--interval",
     type=click.FloatRange(0.1, 3_600),
     default=2.0,
     show_default=True,
     metavar="SECONDS",
-    help="How often --watch looks.",
+    help="The polling interval for --watch.",
 )
 @connected_command
 def get(
@@ -47,11 +47,13 @@ def get(
     watching: bool,
     interval: float,
 ) -> None:
-    """List pipelines, services, sidecars, groups, assignments, positions, namespaces or documents.
+    """List pipelines, services, sidecars and other resources.
 
-    Sources, transforms, sinks and lookups are the documents of these kinds. NAME keeps one of
-    them; of assignments and positions it keeps a pipeline's. Documents written as YAML can be
-    applied again.
+    KIND is pipelines, services, sidecars, groups, assignments, positions, namespaces or documents.
+    Use sources, transforms, sinks or lookups to list only the documents of that kind.
+
+    NAME selects one resource. For assignments and positions, it selects a pipeline. Documents
+    printed with -o yaml can be applied again.
     """
     view = VIEWS[kind]
 

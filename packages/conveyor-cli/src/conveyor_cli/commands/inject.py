@@ -1,4 +1,4 @@
-"""``conveyor inject``: Kubernetes manifests in, the same with sidecars out."""
+"""`conveyor inject`: add sidecars to Kubernetes manifests."""
 
 import sys
 from collections.abc import Iterator, Sequence
@@ -36,8 +36,8 @@ def _secrets(ctx: click.Context, parameter: click.Parameter, given: Sequence[str
     for one in given:
         if not is_name(one) or len(SECRET_VOLUME + one) > NAME_LENGTH_MAX:
             raise click.BadParameter(
-                f"{one!r} cannot be mounted: at most {NAME_LENGTH_MAX - len(SECRET_VOLUME)}"
-                " lower-case letters, digits and '-'"
+                f"cannot mount {one!r}: use at most {NAME_LENGTH_MAX - len(SECRET_VOLUME)} "
+                "lower-case letters, digits and '-'"
             )
     return tuple(dict.fromkeys(given))
 
@@ -53,13 +53,13 @@ def _secrets(ctx: click.Context, parameter: click.Parameter, given: Sequence[str
     ),
 )
 @files_option
-@click.option("--remove", "removing", is_flag=True, help="Take the sidecar out again.")
+@click.option("--remove", "removing", is_flag=True, help="Remove the sidecar instead of adding it.")
 @click.option(
     "--routers",
     default=ROUTERS,
     show_default=True,
     metavar="HOST:PORT[,…]",
-    help="Where pods reach the routers: their Service and its namespace.",
+    help="The address at which pods reach the routers, as SERVICE.NAMESPACE:PORT.",
 )
 @click.option(
     "--image",
@@ -75,14 +75,16 @@ def _secrets(ctx: click.Context, parameter: click.Parameter, given: Sequence[str
     multiple=True,
     metavar="NAME=VALUE",
     callback=_variables,
-    help="A setting of the sidecar (`conveyor-sidecar --help` lists them). Repeatable.",
+    help="Set an environment variable of the sidecar; see `conveyor-sidecar --help`. Repeatable.",
 )
 @click.option(
     "--data-volume",
     default="",
     metavar="NAME",
-    help="A volume of the pod, or a claim of its StatefulSet, that keeps dead letters when the pod"
-    " is deleted. Without it they go with the pod.",
+    help=(
+        "A volume of the pod, or a volume claim of its StatefulSet, for the sidecar's data. "
+        "Without it, dead letters are lost when the pod is deleted."
+    ),
 )
 @click.option(
     "--secret",
@@ -90,13 +92,15 @@ def _secrets(ctx: click.Context, parameter: click.Parameter, given: Sequence[str
     multiple=True,
     metavar="NAME",
     callback=_secrets,
-    help="A Secret of the namespace that manifests may name, as ${file:NAME/KEY}. Repeatable.",
+    help="Mount a Secret, so that manifests can refer to it as ${file:NAME/KEY}. Repeatable.",
 )
 @click.option(
     "--insecure",
     is_flag=True,
-    help="The routers have no certificates. Without it the pod's namespace needs the ConfigMap"
-    " conveyor-ca, with the routers' authority as ca.crt.",
+    help=(
+        "Connect to the routers in plaintext. Otherwise, the pod's namespace needs the ConfigMap "
+        "conveyor-ca, with the routers' CA certificate as ca.crt."
+    ),
 )
 @click.option("--port", default=9091, show_default=True, type=click.IntRange(1, 65_535))
 @click.option("--metrics-port", default=9101, show_default=True, type=click.IntRange(1, 65_535))
@@ -115,13 +119,14 @@ def inject(
     metrics_port: int,
     health_port: int,
 ) -> None:
-    """Add a sidecar to the pods of Kubernetes manifests, or take it out.
+    """Add a sidecar to the pods in Kubernetes manifests, or remove it.
 
-    Reads Deployments, StatefulSets, DaemonSets, Jobs, CronJobs, Pods and Lists of them, and writes
-    everything that it has read to standard output; other objects stay as they are. No cluster is
-    asked. Doing it twice changes nothing the second time, or renews the sidecar's image.
+    Edits Deployments, StatefulSets, DaemonSets, Jobs, CronJobs, Pods and Lists of them, and writes
+    all input to standard output. Other objects pass through unchanged, and no cluster is contacted.
+    You can run the command again on its output, for example to update the sidecar's image.
 
-    The sidecar finds gRPC services of the pod on ports 50051 to 50060. It needs Kubernetes 1.29.
+    The sidecar discovers the pod's gRPC services on ports 50051 to 50060. It needs Kubernetes 1.29
+    or later.
     """
     sidecar = SidecarContainer(
         image, routers, port, metrics_port, health_port, variables, data_volume, insecure, secrets
@@ -144,7 +149,7 @@ def inject(
         raise CommandFailed(str(error)) from None
     if not outcomes:
         raise CommandFailed(
-            f"nothing in {', '.join(paths)} makes pods", next_move=f"give a {_kinds()}"
+            f"no workload found in {', '.join(paths)}", next_move=f"give a {_kinds()}"
         )
     click.echo(_joined(texts), nl=False)
     for one in outcomes:
@@ -153,8 +158,8 @@ def inject(
         )
     if "/" not in image and not removing:
         click.echo(
-            f"note: the image {shown(image)} names no registry, so nodes that lack it pull one of"
-            " that name from Docker Hub, which is not ours; give --image or CONVEYOR_SIDECAR_IMAGE",
+            f"note: the image {shown(image)} names no registry, so nodes that lack it pull an "
+            "unrelated image of that name from Docker Hub; set --image or CONVEYOR_SIDECAR_IMAGE",
             err=True,
         )
 
@@ -177,7 +182,7 @@ def _read(paths: Sequence[str]) -> Iterator[tuple[str, str]]:
 
 
 def _joined(texts: Sequence[str]) -> str:
-    """Put the texts of several files behind each other, as documents of one."""
+    """Concatenate several files into one multi-document YAML stream."""
     whole = texts[0]
     for text in texts[1:]:
         whole += "" if whole.endswith("\n") else "\n"

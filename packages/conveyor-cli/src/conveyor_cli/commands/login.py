@@ -1,4 +1,4 @@
-"""``conveyor login`` and ``conveyor logout``: a certificate for the user."""
+"""`conveyor login` and `conveyor logout`: get and delete the user's certificate."""
 
 import asyncio
 import getpass
@@ -25,7 +25,7 @@ _LEFT_OUT = re.compile(r"[^A-Za-z0-9._-]+")
 
 
 def _user() -> str:
-    """Return the user's name, as a certificate may have it; in a container he may have none."""
+    """Return the user name in a form valid for a certificate. Containers may have none."""
     try:
         name = getpass.getuser()
     except (KeyError, OSError):
@@ -43,14 +43,14 @@ def _user() -> str:
 @click.option(
     "--data-dir",
     type=PathParam(exists=True, file_okay=False),
-    help="Data directory of a router: whoever may read its keys needs no token.",
+    help="Use the keys in this router data directory instead of a token.",
 )
-@click.option("--name", help="Who you are, in the audit log. [default: your user name]")
+@click.option("--name", help="Your name in the audit log. [default: your user name]")
 def login(token: str | None, data_dir: Path | None, name: str | None) -> None:
-    """Get a certificate for a secured cluster; it is renewed while you work.
+    """Get a certificate for a secured cluster.
 
-    An operator makes the token: `conveyor token create --operator`, or `--reader` for somebody who
-    may only look.
+    Ask an operator for a token from `conveyor token create --operator`, or `--reader` for read-only
+    access. Other commands renew the certificate automatically when you use them.
     """
     if (token is None) == (data_dir is None):
         raise click.UsageError("give a token, or the --data-dir of a router on this machine")
@@ -65,19 +65,19 @@ def login(token: str | None, data_dir: Path | None, name: str | None) -> None:
         raise CommandFailed(
             error.message,
             ExitCode.REFUSED,
-            "an operator makes a new token with `conveyor token create`",
+            "ask an operator for a new token from `conveyor token create`",
         ) from error
     except ControlError as error:
         raise failure_of(error) from error
     except (OSError, ValueError) as error:
         raise CommandFailed(str(error), ExitCode.REFUSED) from error
     routers = ", ".join(Cluster.read(place).routers)
-    click.echo(f"you are {principal} at {routers}")
+    click.echo(f"logged in as {principal} at {routers}")
 
 
 @click.command(epilog=examples("conveyor logout"))
 def logout() -> None:
-    """Forget the certificate that `conveyor login` has got."""
+    """Delete the certificate that `conveyor login` stored."""
     place = folder()
     found = [path for path in place.glob("*") if path.suffix in {".pem", ".json"}]
     for path in found:
@@ -96,8 +96,8 @@ def _by_data_dir(data_dir: Path, name: str, place: Path) -> Principal:
         cluster = Cluster.read(source)
     except FileNotFoundError as error:
         raise ValueError(
-            f"{data_dir} has no authority of a secured cluster ({error.filename} is missing); a"
-            " router that listens on loopback only needs no login"
+            f"{data_dir} contains no certificate authority ({error.filename} is missing); a "
+            "router that listens only on loopback needs no login"
         ) from error
     principal, key = Principal(Role.OPERATOR, name), new_key()
     certificate = authority.issue(principal, key.public_key(), cluster.trust_domain, time.time())
@@ -106,9 +106,9 @@ def _by_data_dir(data_dir: Path, name: str, place: Path) -> Principal:
 
 
 def _by_token(token: JoinToken, name: str, place: Path) -> Principal:
-    """Have the routers issue a certificate."""
+    """Request a certificate from the routers with a join token."""
     if not token.routers:
-        raise ValueError("the token does not say where the routers are; add @HOST:PORT to it")
+        raise ValueError("the token contains no router address; append @HOST:PORT to it")
     key = new_key()
     request = JoinRequest(request=request_for(key), name=name)
     answer = asyncio.run(join_cluster(token, request, timeout_s=JOIN_TIMEOUT_S))

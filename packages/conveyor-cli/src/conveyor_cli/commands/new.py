@@ -1,4 +1,4 @@
-"""``conveyor new``: a project to begin with."""
+"""`conveyor new`: create an example project."""
 
 from importlib.resources import files
 from pathlib import Path
@@ -16,25 +16,27 @@ TEMPLATES = files("conveyor_cli") / "new_project"
 @click.command(epilog=examples("conveyor new shop", "conveyor new shop && conveyor dev shop"))
 @click.argument("name")
 def new(*, name: str) -> None:
-    """Write a small project: services, a manifest that joins them, and a test.
+    """Create an example project with services, a manifest and a test.
 
-    It reads a CSV file, works something out, and writes into SQLite. NAME is the folder that is
-    made, and the pipeline's name. Nothing that exists is changed.
+    The example reads a CSV file, transforms each row and writes to SQLite. NAME is both the new
+    directory and the pipeline's name. Existing files are never changed.
     """
     if not is_name(name):
         raise CommandFailed(
-            f"{name!r} cannot name a pipeline",
-            next_move="use up to 63 of a-z, 0-9 and -, such as `conveyor new my-shop`",
+            f"{name!r} is not a valid pipeline name",
+            next_move=(
+                "use up to 63 lower-case letters, digits and hyphens, as in `conveyor new my-shop`"
+            ),
         )
     folder = Path(name)
     try:
         folder.mkdir()
     except FileExistsError:
         raise CommandFailed(
-            f"{name} is there already; nothing was changed", next_move="choose another name"
+            f"{name} already exists; nothing was changed", next_move="choose another name"
         ) from None
     except OSError as error:
-        raise CommandFailed(f"{name} cannot be made here: {error.strerror}") from None
+        raise CommandFailed(f"cannot create directory {name}: {error.strerror}") from None
     for template in sorted(TEMPLATES.iterdir(), key=lambda one: one.name):
         written = folder / template.name.removesuffix(".txt")
         written.write_text(Template(template.read_text("utf-8")).substitute(name=name), "utf-8")

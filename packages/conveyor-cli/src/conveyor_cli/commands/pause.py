@@ -1,4 +1,4 @@
-"""``conveyor pause`` and ``resume``: a pipeline that stops in order, and goes on where it was."""
+"""`conveyor pause` and `conveyor resume`: stop a pipeline gracefully and start it again."""
 
 import click
 
@@ -12,16 +12,19 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
 
 
 @click.command(
-    epilog=examples("conveyor pause flights", "conveyor status flights     until it is Stopped")
+    epilog=examples(
+        "conveyor pause flights", "conveyor status flights     shows Stopped once it has drained"
+    )
 )
 @click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
 @click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
 @connected_command
 @qualified_pipeline
 def pause(context: CommandContext, *, pipeline: str, namespace: str) -> None:
-    """Have a pipeline read no more; what it has read comes to its end.
+    """Stop a pipeline's sources, and let its in-flight records drain.
 
-    Its document gets `enabled: false`. To apply a file in which that does not stand resumes it.
+    This sets `enabled: false` in the pipeline's document. Applying a manifest without that setting
+    resumes the pipeline.
     """
     _enable(context, namespace, pipeline, enabled=False)
 
@@ -32,17 +35,17 @@ def pause(context: CommandContext, *, pipeline: str, namespace: str) -> None:
 @connected_command
 @qualified_pipeline
 def resume(context: CommandContext, *, pipeline: str, namespace: str) -> None:
-    """Have a paused pipeline go on from its positions."""
+    """Resume a paused pipeline from its committed positions."""
     _enable(context, namespace, pipeline, enabled=True)
 
 
 def _enable(context: CommandContext, namespace: str, name: str, *, enabled: bool) -> None:
-    """Apply a pipeline's own document with another `enabled`."""
+    """Set `enabled` in the pipeline's document, and print the result."""
     answer = context.run(lambda client: enable(client, namespace, name, enabled=enabled))
     already = answer.outcome == wire.APPLY_OUTCOME_UNCHANGED
-    outcome = "goes on" if enabled else "reads no more"
+    outcome = "resumed" if enabled else "paused"
     if context.output == "table":
-        click.echo(f"pipeline {name} {outcome}{' already' if already else ''}")
+        click.echo(f"pipeline {name} {'was already ' if already else ''}{outcome}")
     else:
         data = {
             "kind": "PauseResult",

@@ -1,4 +1,4 @@
-"""``conveyor plan``: what an apply would do, before it does."""
+"""`conveyor plan`: preview an apply."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _WORDS = {
     wire.APPLY_OUTCOME_UPDATED: ("changed", "~", "yellow"),
     wire.APPLY_OUTCOME_UNCHANGED: ("unchanged", " ", None),
     wire.APPLY_OUTCOME_REFUSED: ("rejected", "!", "red"),
-    wire.APPLY_OUTCOME_SKIPPED: ("valid, but not applied beside rejected ones", " ", None),
+    wire.APPLY_OUTCOME_SKIPPED: ("valid, but skipped because others were rejected", " ", None),
 }
 
 
@@ -52,16 +52,16 @@ _WORDS = {
 @allow_reset_option
 @connected_command
 def plan(context: CommandContext, *, paths: Sequence[str], allow_reset: bool) -> None:
-    """Show what an apply would change, start, stop and move, and change nothing.
+    """Preview what an apply would change, start, stop and move.
 
-    For each document: whether it is new or changed, and key by key how. For each pipeline: which
-    stages start, stop or stay, what moves between sidecars, whether records come again, and what it
-    would wait for. The routers' own planner decides it, on a copy of what the cluster has at the
-    moment; nothing that runs notices. Lines that begin with ! name state that would be lost and
-    sources that would be read again.
+    For each document, the plan shows whether it is new and which keys change. For each pipeline, it
+    shows which stages start, stop or keep running, what moves between sidecars, whether records are
+    redelivered, and what the pipeline would wait for. Lines that begin with ! name state that would
+    be lost and sources that would be read again.
 
-    It ends with exit code 0 if an apply would change nothing, with 6 if it would change something,
-    and with 1 if it would be rejected.
+    The routers run their planner on a copy of the cluster's current state, so running pipelines are
+    not affected. Exits with 0 if an apply would change nothing, with 6 if it would change
+    something, and with 1 if it would be rejected.
     """
     manifests = read_manifests(paths)
     for warning in manifests.warnings:
@@ -82,7 +82,8 @@ def plan(context: CommandContext, *, paths: Sequence[str], allow_reset: bool) ->
     refused = outcomes[wire.APPLY_OUTCOME_REFUSED]
     if not refused and not response.HasField("forecast"):
         click.secho(
-            "the leading router has an older release: it does not tell what becomes of what runs",
+            "the leader runs an older release, which cannot predict the effect on running "
+            "pipelines",
             fg="yellow",
             err=True,
         )
@@ -104,7 +105,7 @@ def plan(context: CommandContext, *, paths: Sequence[str], allow_reset: bool) ->
 
 
 def _lines(manifests: Manifests, response: wire.ApplyResponse) -> Iterator[str]:
-    """Each document that is not as it was, each pipeline below its own, and a sum."""
+    """Yield each changed document with its pipeline's forecast, and then a summary line."""
     pipelines = {one.pipeline: one for one in response.forecast.pipelines}
     for manifest, answer in zip(manifests, response.documents, strict=True):
         word, sign, colour = _WORDS.get(answer.outcome, ("unknown", "?", None))

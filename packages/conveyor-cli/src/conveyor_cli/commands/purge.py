@@ -29,11 +29,13 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
 @click.option(
     "--incarnation",
     type=click.IntRange(min=0),
-    help="Only the data of this incarnation, as --dry-run shows it. Use it if another cluster has"
-    " a pipeline of the same name in the same database.",
+    help=(
+        "Remove only the data of this incarnation, as --dry-run shows it. Use this if another "
+        "cluster has a pipeline of the same name in the same database."
+    ),
 )
-@click.option("--dry-run", is_flag=True, help="List what would be removed; change nothing.")
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@click.option("--dry-run", is_flag=True, help="List the data without removing it.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @connected_command
 @qualified_pipeline
 def purge(
@@ -47,9 +49,9 @@ def purge(
 ) -> None:
     """Remove the data that deleted pipelines and stages left in databases.
 
-    That is state, deduplication records and retained outputs of a deleted pipeline, and of the
-    stages that were removed from or reset in an existing one. The data of current stages stays, and
-    so do all rows that your handlers wrote. The transforms and sinks must be running.
+    This removes the state, deduplication records and retained outputs of a deleted pipeline, or of
+    the stages that were removed from or reset in an existing one. It keeps the data of current
+    stages and all rows that your handlers wrote. The transforms and sinks must be running.
     """
     if not (yes or dry_run or can_ask()):
         raise click.UsageError("there is no terminal to confirm on: give --yes or --dry-run")
@@ -68,7 +70,8 @@ def purge(
             listed = "\n".join(map(_line, survey.leftovers))
             click.confirm(f"{listed}\nRemove this permanently?", abort=True, err=True)
             confirmed = {one.key for one in survey.leftovers}
-            survey = context.run(find)  # a stage may have come back while the prompt was open
+            # A stage may have been added back while the prompt was open.
+            survey = context.run(find)
             survey.leftovers = [one for one in survey.leftovers if one.key in confirmed]
         context.run(lambda _: delete_leftovers(place, survey))
     if context.output == "table":
@@ -77,7 +80,7 @@ def purge(
     else:
         print_data(_data(place, survey, dry_run=dry_run), context.output)
     for service, why in sorted({**survey.unsupported, **survey.failed}.items()):
-        click.secho(shown(f"service {service} is skipped: {why}"), fg="yellow", err=True)
+        click.secho(shown(f"skipped service {service}: {why}"), fg="yellow", err=True)
     if survey.failed:
         raise CommandFailed(
             f"{counted(len(survey.failed), 'service')} did not respond, so data may be left",

@@ -1,4 +1,4 @@
-"""``conveyor push``: lines of a file or a pipe into a source."""
+"""`conveyor push`: send the lines of a file or pipe to a source."""
 
 import asyncio
 import sys
@@ -20,7 +20,7 @@ from conveyor_sdk.readers.csv.reader import CsvOptions
 
 UNDER_WAY_MAX = 2_000
 SAID_MAX = 5
-"""Rejected lines that are named, and as many dead-lettered ones."""
+"""How many rejected lines are reported individually, and how many dead-lettered lines."""
 
 
 @click.command(
@@ -32,21 +32,43 @@ SAID_MAX = 5
 )
 @click.argument("source", metavar="[NAMESPACE/]SOURCE")
 @click.argument("file", type=click.File("rb"), default="-")
-@click.option("--csv", "as_csv", is_flag=True, help="Each row is a record, by the header's names.")
+@click.option(
+    "--csv",
+    "as_csv",
+    is_flag=True,
+    help="Read CSV: each row becomes a record, with field names from the header.",
+)
 @csv_flags
-@click.option("--key", default="", metavar="FIELD", help="The field or column with the key.")
-@click.option("--time", "moment", default="", metavar="FIELD", help="That with the event time.")
-@click.option("--pipeline", default="", help="Only to this one, of those that read the source.")
+@click.option(
+    "--key", default="", metavar="FIELD", help="The field or column that holds the record's key."
+)
+@click.option(
+    "--time",
+    "moment",
+    default="",
+    metavar="FIELD",
+    help="The field or column that holds the event time.",
+)
+@click.option(
+    "--pipeline",
+    default="",
+    help="Send only to this pipeline. [default: all pipelines that read the source]",
+)
 @click.option(
     "--require-written",
     is_flag=True,
     help="Exit with 1 if a record is dead-lettered, and with 5 if an outcome is unknown.",
 )
 @click.option(
-    "--sidecar", metavar="HOST:PORT", help="[env SIDECAR_ENDPOINT; default the one beside you]"
+    "--sidecar",
+    metavar="HOST:PORT",
+    help="The sidecar's address. [env: SIDECAR_ENDPOINT; default: the local sidecar]",
 )
 @click.option(
-    "-o", "--output", type=click.Choice(["table", "json", "yaml"]), help="Form of the output."
+    "-o",
+    "--output",
+    type=click.Choice(["table", "json", "yaml"]),
+    help="Output format. [default: table]",
 )
 @click.pass_context
 def push(
@@ -63,7 +85,7 @@ def push(
     sidecar: str | None,
     output: OutputFormat | None,
 ) -> None:
-    """Send each line of a file, or of standard input, into a source.
+    """Send each line of a file or standard input to a source as a record.
 
     Pushing to a source registers it. The command waits until every record is acknowledged, and
     reports how many were written (or filtered) and how many were dead-lettered.
@@ -90,9 +112,10 @@ def push(
                         pushing.refuse(number, error)
                         continue
                     await pushing.begin(client, number, record)
-            except asyncio.CancelledError:  # somebody has pressed Ctrl-C
+            except asyncio.CancelledError:  # On Ctrl-C, do not wait.
                 raise
-            except BaseException:  # what was begun comes to its end all the same, and is counted
+            # Wait for the in-flight records, so that the summary counts them.
+            except BaseException:
                 await pushing.end()
                 raise
             await pushing.end()
@@ -105,7 +128,7 @@ def push(
             raise
         raise CommandFailed(str(error)) from None
     except KeyboardInterrupt:
-        click.echo(f"interrupted after {pushing.ended} records had ended", err=True)
+        click.echo(f"interrupted; {pushing.ended} records acknowledged", err=True)
         raise click.exceptions.Exit(int(ExitCode.INTERRUPTED)) from None
     if shared.output in (None, "table"):
         click.echo(pushing.summary())
@@ -117,13 +140,13 @@ def push(
 
 
 def _check_outcomes(pushing: "_Pushing", pipeline: str, *, require_written: bool) -> None:
-    """Point to dead letters, and fail if lines were rejected or had to be written."""
+    """Mention any dead letters, and fail on rejected lines or an unmet `--require-written`."""
     dead, unknown = (pushing.outcomes[o] for o in (PushOutcome.DEAD_LETTERED, PushOutcome.UNKNOWN))
     if dead:
         name = pipeline or "PIPELINE"
         click.echo(f"`conveyor dlq ls {name}` shows the dead letters and their reasons", err=True)
     if pushing.refused:
-        raise CommandFailed(f"{pushing.refused} lines did not become records", ExitCode.REFUSED)
+        raise CommandFailed(f"{pushing.refused} lines were rejected", ExitCode.REFUSED)
     if require_written and dead:
         raise CommandFailed(f"{dead} records were dead-lettered", ExitCode.REFUSED)
     if require_written and unknown:
@@ -132,7 +155,7 @@ def _check_outcomes(pushing: "_Pushing", pipeline: str, *, require_written: bool
 
 
 class _Pushing:
-    """What became of the lines."""
+    """Tracks the records in flight and counts their outcomes."""
 
     def __init__(self) -> None:
         self.refused = 0
@@ -144,25 +167,27 @@ class _Pushing:
 
     @property
     def ended(self) -> int:
-        """Records that are acknowledged."""
+        """The number of acknowledged records."""
         return self.outcomes.total()
 
     def summary(self) -> str:
-        """The number of acknowledged records and, unless all were written, their outcomes."""
-        text = f"{self.ended} records have ended"
+        """Return the number of acknowledged records and, unless all were written, their
+        outcomes.
+        """
+        text = f"{self.ended} records acknowledged"
         written, dead, unknown = (self.outcomes[one] for one in PushOutcome)
         if dead or unknown:
             text += f"\n{written} written or filtered, {dead} dead-lettered"
         return f"{text}, {unknown} with unknown outcome" if unknown else text
 
     def refuse(self, number: int, error: Exception) -> None:
-        """Name a line that is no record, unless there were many."""
+        """Count a rejected line, and report it if it is among the first few."""
         self.refused += 1
         if self.refused <= SAID_MAX:
             click.echo(f"line {number}: {shown(str(error))}", err=True)
 
     async def begin(self, client: PushClient, number: int, record: Record[object]) -> None:
-        """Push a record as soon as there is room."""
+        """Start pushing a record once the number in flight is below the limit."""
         await self._room.acquire()
         if self._failed is not None:
             raise self._failed
@@ -172,7 +197,7 @@ class _Pushing:
         self._tell()
 
     async def end(self) -> None:
-        """Wait for all that was begun."""
+        """Wait for all records in flight."""
         while self._under_way:
             await asyncio.wait(self._under_way, timeout=1.0)
             self._tell()
@@ -191,13 +216,13 @@ class _Pushing:
             self._failed = self._failed or CommandFailed(
                 f"line {number}: {error}",
                 ExitCode.UNKNOWN if error.sent else ExitCode.UNAVAILABLE,
-                "is a sidecar there, and does a pipeline read this source?",
+                "check that a sidecar is running and that a pipeline reads this source",
             )
         finally:
             self._room.release()
 
     def _tell(self) -> None:
-        """Say once a second how far it is, to somebody who sits there."""
+        """Show progress on a terminal, at most once a second."""
         if sys.stderr.isatty() and time.monotonic() - self._told_s >= 1:
             self._told_s = time.monotonic()
-            click.echo(f"\r{self.ended} records have ended", err=True, nl=False)
+            click.echo(f"\r{self.ended} records acknowledged", err=True, nl=False)

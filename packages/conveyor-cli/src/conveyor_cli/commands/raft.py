@@ -1,4 +1,4 @@
-"""``conveyor raft``: what `conveyor-raft` has, for the nodes and data directories of routers."""
+"""`conveyor raft`: the `conveyor-raft` commands, for routers and their data directories."""
 
 import click
 
@@ -15,7 +15,8 @@ from conveyor_raft.cli.lazy_group import examples
     ),
 )
 def raft() -> None:
-    """Look after the nodes of a Raft cluster, and their data directories.
+    """Administer the routers' Raft cluster and data directories.
 
-    The commands of `conveyor-raft`. They ask routers at their Raft addresses (`--raft-addr`).
+    These are the commands of `conveyor-raft`. They connect to the routers' Raft addresses
+    (`--raft-addr`).
     """

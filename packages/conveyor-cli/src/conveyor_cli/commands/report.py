@@ -1,7 +1,7 @@
-"""``conveyor report``: one file for a bug report."""
+"""`conveyor report`: collect diagnostics for a bug report."""
 
 import time
-import zipfile  # noqa: TID251 - it is written, and nothing is unpacked
+import zipfile  # noqa: TID251 - the archive is only written, never unpacked
 from pathlib import Path
 
 import click
@@ -17,11 +17,11 @@ from conveyor_raft.cli.lazy_group import examples
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path), required=False)
 @connected_command
 def report(context: CommandContext, *, file: Path | None) -> None:
-    """Write what the cluster says of itself into one file, for a bug report.
+    """Collect cluster diagnostics in a ZIP file for a bug report.
 
-    It has routers, sidecars, services and pipelines with their counters, and what `conveyor doctor`
-    and `conveyor why` find. It has no records, and no value of any `config`. Reasons of failures
-    may quote data: look at it before you pass it on.
+    The file describes the routers, sidecars, services and pipelines with their counters, and
+    includes the output of `conveyor doctor` and `conveyor why`. It contains no records and no
+    `config` values. Error messages may quote your data, so review the file before you share it.
     """
     path = file or Path(time.strftime("conveyor-report-%Y%m%d-%H%M%S.zip"))
     files = context.run(lambda client: gather(client, context.endpoints))
@@ -30,9 +30,9 @@ def report(context: CommandContext, *, file: Path | None) -> None:
             for name, text in files.items():
                 archive.writestr(f"{path.stem}/{name}", text)
     except OSError as error:
-        raise CommandFailed(f"{path} cannot be written: {error.strerror or error}") from None
+        raise CommandFailed(f"cannot write {path}: {error.strerror or error}") from None
     if context.output == "table":
         click.echo(files["summary.txt"].rstrip())
-        click.echo(f"\nwritten to {path}; look at it before you pass it on", err=True)
+        click.echo(f"\nwritten to {path}; review it before you share it", err=True)
     else:
         print_data({"kind": "Report", "file": str(path), "files": sorted(files)}, context.output)

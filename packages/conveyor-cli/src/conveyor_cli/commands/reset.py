@@ -1,4 +1,4 @@
-"""``conveyor reset``: give transforms an empty state."""
+"""`conveyor reset`: clear the state of transforms."""
 
 from collections.abc import Sequence
 
@@ -20,10 +20,12 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
     ),
 )
 @click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
-@click.option("--stage", "stages", multiple=True, required=True, help="A transform; repeatable.")
+@click.option(
+    "--stage", "stages", multiple=True, required=True, help="The transform to reset. Repeatable."
+)
 @click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
-@click.option("--dry-run", is_flag=True, help="Say what would happen; change nothing.")
-@click.option("-y", "--yes", is_flag=True, help="Do not ask on a terminal.")
+@click.option("--dry-run", is_flag=True, help="Report what would happen without changing anything.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @connected_command
 @qualified_pipeline
 def reset(
@@ -35,7 +37,7 @@ def reset(
     dry_run: bool,
     yes: bool,
 ) -> None:
-    """Give a transform an empty state; sources keep their positions.
+    """Clear a transform's state, without moving the sources.
 
     The pipeline resumes from its committed positions. To rebuild the state from all records, use
     `conveyor seek PIPELINE --to start --reset-state` instead. The old state stays in the

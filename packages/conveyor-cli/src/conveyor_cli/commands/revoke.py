@@ -1,4 +1,4 @@
-"""``conveyor revoke``: end the access of a person, a sidecar or a router."""
+"""`conveyor revoke`: revoke the access of a person, a sidecar or a router."""
 
 import click
 
@@ -29,8 +29,10 @@ from conveyor_raft.cli.lazy_group import examples
     help="The identity's namespace. [default: that of your login; otherwise `default` for a"
     " sidecar, and none for a person]",
 )
-@click.option("--reason", default="", help="Shown by `conveyor access`.")
-@click.option("--force", is_flag=True, help="Revoke it even if the routers do not know it.")
+@click.option("--reason", default="", help="A reason, which `conveyor access` shows.")
+@click.option(
+    "--force", is_flag=True, help="Revoke the identity even if the routers have never seen it."
+)
 @connected_command
 def revoke(
     context: CommandContext,
@@ -41,12 +43,12 @@ def revoke(
     reason: str,
     force: bool,
 ) -> None:
-    """End the access of a person, a sidecar or a router immediately.
+    """Revoke the access of a person, a sidecar or a router immediately.
 
-    Routers reject all its certificates and end its calls; sidecars do so after their next
-    heartbeat. A revoked sidecar is removed and its work is reassigned. After five minutes the
+    Routers reject all of the identity's certificates and end its calls; sidecars do so after their
+    next heartbeat. A revoked sidecar is removed and its work is reassigned. After five minutes the
     identity can join again with a token; a sidecar needs one created after the revocation. Tokens
-    that the identity created stay valid, and are listed.
+    that the identity created stay valid, and the command lists them.
 
     NAME, or NAMESPACE/NAME, must be an identity that `conveyor access` lists; otherwise nothing is
     revoked and the exit code is 3. Use --force for a certificate that no router has seen yet.
@@ -57,7 +59,7 @@ def revoke(
     target = _target(Role(role), name, namespace)
 
     async def work(client: IdentityClient) -> tuple[RevokeResponse, list[str]]:
-        # Before the revocation, which may be that of the caller.
+        # List the tokens first, because callers can revoke their own identity.
         tokens = [one.token_id for one in await client.tokens() if one.created_by == str(target)]
         try:
             response = await client.revoke(
@@ -87,8 +89,8 @@ def revoke(
         click.echo(f"warning: {_principal(other)} is another identity, and keeps access", err=True)
     for token_id in tokens:
         click.echo(
-            f"warning: a join token that {target.name} created is still valid;"
-            f" `conveyor token delete {token_id}` ends it",
+            f"warning: a join token that {target.name} created is still valid; delete it with "
+            f"`conveyor token delete {token_id}`",
             err=True,
         )
     if not (response.checked or force):
@@ -118,7 +120,7 @@ def _target(role: Role, name: str, namespace: str | None) -> Principal:
 
 def _summary(target: Principal, response: RevokeResponse) -> str:
     revoked = [*map(_principal, response.revoked)]
-    lines = [f"{one} has no access any more" for one in revoked]
+    lines = [f"{one} no longer has access" for one in revoked]
     if response.already_revoked:
         lines.insert(0, f"{target} was already revoked")
     elif target not in revoked:

@@ -1,4 +1,4 @@
-"""``conveyor scan``: what the whole running cluster holds, as tables."""
+"""`conveyor scan`: query data from the whole cluster as tables."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from conveyor_grpc.clients import RouterAdminClient
 from conveyor_raft.cli.lazy_group import examples
 
 BYTES_MAX = 1024 * 1024 * 1024
-"""A scan is complete before anything is printed, so it has to fit into memory."""
+"""A scan finishes before anything is printed, so its result must fit in memory."""
 
 
 def _tables_help() -> str:
     """Return the tables with their columns, for the end of the command's help."""
-    lines = ["\b", "Tables, and their columns:"]
+    lines = ["\b", "Tables and their columns:"]
     for name, table in SCAN_TABLES.items():
         names = ", ".join(table.schema.names)
         lines += [f"  {name}: {table.help}", indent(fill(names, 90), " " * 6)]
@@ -46,30 +46,33 @@ def _tables_help() -> str:
 @click.option(
     "--where",
     metavar="CONDITION",
-    help="Only rows for which it is true: = != < > <= >= AND OR NOT IN LIKE BETWEEN IS NULL."
-    " Texts and times stand in single quotes: at > '2026-01-31T12:00Z'.",
+    help=(
+        "Select rows with = != < > <= >= AND OR NOT IN LIKE BETWEEN and IS NULL. Put strings and "
+        "times in single quotes: at > '2026-01-31T12:00Z'."
+    ),
 )
 @click.option(
     "--columns",
     metavar="NAME,…",
-    help="These columns, in this order. [default: all; as a table the most important ones]",
+    help="The columns to print, in order. [default: all, or the main ones for table output]",
 )
-@click.option("--limit", type=click.IntRange(min=0), metavar="ROWS", help="At most so many rows.")
+@click.option(
+    "--limit", type=click.IntRange(min=0), metavar="ROWS", help="The maximum number of rows."
+)
 @click.option(
     "--sql",
     metavar="QUERY",
-    help="Ask the rows that --where leaves a question in SQL, by the table's name."
-    " Needs `pip install 'conveyor-cli[sql]'`.",
+    help=(
+        "Run an SQL query on the rows that --where selects. Refer to them by the table's name. "
+        "Needs the `sql` extra of conveyor-cli."
+    ),
 )
 @click.option(
     "--partial",
     is_flag=True,
-    help="Go on without sidecars that do not answer, and name them."
-    " [default: that is an error, and nothing is printed]",
+    help="Skip sidecars that do not respond, and name them. [default: fail without printing rows]",
 )
-@click.option(
-    "-o", "--output", type=click.Choice(FORMS), help="Form of the output. [default table]"
-)
+@click.option("-o", "--output", type=click.Choice(FORMS), help="Output format. [default: table]")
 @click.option(
     "--escape-formulas/--no-escape-formulas",
     default=True,
@@ -92,20 +95,24 @@ def scan(
     endpoint: str | None,
     timeout: float | None,
 ) -> None:
-    """Read dead letters, ledgers, positions or watermarks of the whole cluster as a table.
+    """Query the cluster's dead letters, ledgers, positions or watermarks as a table.
 
-    The routers say which sidecars there are, and each of these is asked for what it has now, so
-    their addresses must be reachable from here. The answer is whole, or an error that names who is
-    missing.
+    The command reads from each sidecar directly, so the sidecars' addresses must be reachable from
+    this machine. It either returns a complete result or fails and names the sidecars that did not
+    respond.
     """
     context = CommandContext.of(ctx, Shared(endpoint, None, timeout))
     form = output or context.output
     if form not in FORMS:
-        raise click.UsageError(f"scan has no output form {form}: {', '.join(FORMS)}")
+        raise click.UsageError(
+            f"scan does not support the output format {form}; use one of: {', '.join(FORMS)}"
+        )
     if is_binary_for_people(form):
-        raise click.UsageError("parquet is not for terminals: add `> FILE`")
+        raise click.UsageError("cannot write Parquet to a terminal: add `> FILE`")
     if sql is not None and columns is not None:
-        raise click.UsageError("--sql chooses its own columns; leave --columns away")
+        raise click.UsageError(
+            "--columns cannot be combined with --sql; select the columns in the query"
+        )
     table = SCAN_TABLES[name]
     chosen = None if columns in {None, "*"} else [one.strip() for one in str(columns).split(",")]
     if form == "table" and columns is None and sql is None:
@@ -120,13 +127,13 @@ def scan(
         rows = _asked(name, rows, sql).slice(0, limit)
     print_arrow(rows, form, kind=name, missing=missing, escape_formulas=escape_formulas)
     for reason in missing.values():
-        click.secho(f"not all rows are here: {shown(reason)}", fg="yellow", err=True)
+        click.secho(f"the result is incomplete: {shown(reason)}", fg="yellow", err=True)
 
 
 def _read(
     context: CommandContext, table: ScanTable, wanted: Wanted, *, partial: bool
 ) -> tuple[pa.Table, Mapping[str, str]]:
-    """Read all that is wanted, and what is missing of it."""
+    """Return the selected rows, and the reason for each source that is missing."""
 
     async def work(client: RouterAdminClient) -> tuple[pa.Table, Mapping[str, str]]:
         sources = await table.sources(client, wanted, context.timeout_s)
@@ -143,35 +150,38 @@ def _read(
                 size += batch.nbytes
                 if size > BYTES_MAX:
                     raise CommandFailed(
-                        f"these are more than {BYTES_MAX >> 30} GiB of rows",
+                        f"the result exceeds {BYTES_MAX >> 30} GiB",
                         ExitCode.REFUSED,
-                        "choose with --where, --columns or --limit",
+                        "narrow it with --where, --columns or --limit",
                     )
             return pa.Table.from_batches(batches, scan.schema), scan.missing
 
     try:
         return context.run(work)
     except ScanError as error:
-        move = "mend it and scan again" + (
-            "" if partial else ", or give --partial to go on without it"
+        move = "fix the problem and retry" + (
+            "" if partial else ", or give --partial to accept an incomplete result"
         )
         raise CommandFailed(shown(str(error)), ExitCode.UNAVAILABLE, move) from error
 
 
 def _asked(name: str, rows: pa.Table, query: str) -> pa.Table:
-    """Return what a query in SQL says of the rows. It sees nothing else of this machine."""
+    """Run an SQL query on the rows, with no access to files or the network."""
     try:
-        import duckdb  # noqa: PLC0415 - an extra
+        import duckdb  # noqa: PLC0415 - an optional dependency
     except ImportError:
-        raise click.UsageError("--sql needs duckdb: pip install 'conveyor-cli[sql]'") from None
+        raise click.UsageError(
+            "--sql needs duckdb: install conveyor-cli with its `sql` extra, or run `pip install "
+            "duckdb`"
+        ) from None
     with duckdb.connect(config={"enable_external_access": "false"}) as database:
         database.register(name, rows)
         try:
             answer = database.sql(query)
         except duckdb.CatalogException as error:
-            raise click.UsageError(f"--sql sees only {name}: {error}") from None
+            raise click.UsageError(f"--sql can query only the table {name}: {error}") from None
         except duckdb.Error as error:
             raise click.UsageError(f"--sql: {error}") from None
         if answer is None:
-            raise click.UsageError("--sql: this is no question; begin with SELECT")
+            raise click.UsageError("--sql needs a query that returns rows, such as SELECT")
         return answer.to_arrow_table()

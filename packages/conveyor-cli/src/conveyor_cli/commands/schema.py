@@ -1,4 +1,4 @@
-"""``conveyor schema`` and ``conveyor completion``: texts for editors and shells."""
+"""`conveyor schema` and `conveyor completion`: support for editors and shells."""
 
 import json
 
@@ -14,7 +14,7 @@ from conveyor_raft.cli.lazy_group import examples
         "conveyor schema > conveyor.schema.json",
         "conveyor schema Pipeline",
         "conveyor schema router",
-        "In an editor with the YAML language server, put this line on top of a manifest:",
+        "In an editor with the YAML language server, put this line at the top of a manifest:",
         "# yaml-language-server: $schema=conveyor.schema.json",
     ),
 )
@@ -22,7 +22,7 @@ from conveyor_raft.cli.lazy_group import examples
     "kind", type=click.Choice(SCHEMA_KINDS, case_sensitive=False), default=SCHEMA_KINDS[0]
 )
 def schema(kind: str) -> None:
-    """Print the JSON Schema of manifests (the default), of one kind, or of settings."""
+    """Print the JSON Schema for manifests, one document kind, or settings."""
     click.echo(json.dumps(json_schema(kind), indent=2))
 
 
@@ -36,9 +36,9 @@ def schema(kind: str) -> None:
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
 def completion(ctx: click.Context, shell: str) -> None:
-    """Print the completion script of a shell."""
+    """Print the completion script for a shell."""
     made = get_completion_class(shell)
     root = ctx.find_root().command
     if made is None:
-        raise click.UsageError(f"there is no completion for {shell}")
+        raise click.UsageError(f"completion is not available for {shell}")
     click.echo(made(root, {}, "conveyor", "_CONVEYOR_COMPLETE").source())

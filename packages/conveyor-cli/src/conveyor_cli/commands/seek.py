@@ -1,4 +1,4 @@
-"""``conveyor seek``: where a source reads on."""
+"""`conveyor seek`: move a source to another position."""
 
 from collections.abc import Sequence
 
@@ -25,14 +25,14 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
 
 
 class PositionParam(click.ParamType[str]):
-    """``start``, or a position as ``conveyor get positions`` shows it."""
+    """`start`, or a position as `conveyor get positions` shows it."""
 
     name = "position"
 
     def convert(
         self, value: object, param: click.Parameter | None, ctx: click.Context | None
     ) -> str:
-        """Refuse what no source could have written; the rest is judged by what is committed."""
+        """Check the syntax. The position is compared with the committed one later."""
         text = str(value)
         try:
             check(text)
@@ -57,19 +57,30 @@ class PositionParam(click.ParamType[str]):
     type=PositionParam(),
     required=True,
     metavar="start|OFFSET|POSITION",
-    help="The beginning; the next offset, where the source has stable ones; or a position as the"
-    " source gives it and `conveyor get positions` shows it.",
+    help=(
+        "`start`, the next offset to read (for a source with stable offsets), or a position as "
+        "`conveyor get positions` shows it."
+    ),
 )
-@click.option("--stage", default="", help="The source. [default the only one]")
-@click.option("--partition", "partitions", multiple=True, help="Which; repeatable. [default all]")
+@click.option(
+    "--stage",
+    default="",
+    help="The source's stage ID. Required if the pipeline has several sources.",
+)
+@click.option(
+    "--partition",
+    "partitions",
+    multiple=True,
+    help="The partition to move. Repeatable. [default: all]",
+)
 @click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
 @click.option(
     "--reset-state",
     is_flag=True,
-    help="Also empty the state of the transforms downstream, so that they count no record twice.",
+    help="Also clear the state of downstream transforms, so that they count no record twice.",
 )
-@click.option("--dry-run", is_flag=True, help="Say what would happen; change nothing.")
-@click.option("-y", "--yes", is_flag=True, help="Do not ask on a terminal.")
+@click.option("--dry-run", is_flag=True, help="Report what would happen without changing anything.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @connected_command
 @qualified_pipeline
 def seek(
@@ -84,11 +95,11 @@ def seek(
     dry_run: bool,
     yes: bool,
 ) -> None:
-    """Have a source read on from elsewhere: once more, or behind a gap.
+    """Move a source to another position, to replay or skip records.
 
-    Further back, records come again: as new ones, also to sinks that recognise repetitions. Further
-    on, those between are skipped. A pipeline that had completed runs again. What is under way is
-    not waited for: some of it may be written, some not.
+    Seeking backward replays records as new ones, so even deduplicating sinks write them again.
+    Seeking forward skips the records in between. A completed pipeline runs again. The command does
+    not wait for in-flight records, so only some of them may be written.
 
     The output names the transforms that would count records twice and the sinks that would write
     them again.
@@ -111,7 +122,7 @@ def seek(
         found = run(dry_run=True)
         moves = [f"  {_move(one, target)}" for one in found.before]
         listed = "\n".join([*moves, *effect_lines(found.effects)])
-        click.confirm(f"Read on elsewhere?\n{listed}\n", abort=True, err=True)
+        click.confirm(f"Move these positions?\n{listed}\n", abort=True, err=True)
     answer = run(dry_run=dry_run)
     if context.output == "table":
         for one in answer.before:
@@ -129,7 +140,7 @@ def seek(
 
 
 def _move(before: checkpoint_pb2.Position, target: str) -> str:
-    """One partition's way, in words."""
+    """Describe the move of one partition."""
     since = position_text(before) or "the beginning"
     if before.HasField("position") and since != str(before.ordinal):
         since += f" (record {before.ordinal:,})"

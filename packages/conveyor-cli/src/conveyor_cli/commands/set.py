@@ -1,4 +1,4 @@
-"""``conveyor set``: settings of routers and sidecars that run."""
+"""`conveyor set`: show and change the settings of running routers and sidecars."""
 
 from __future__ import annotations
 
@@ -25,31 +25,33 @@ from conveyor_registry.model import format_duration, nearest
 KINDS = ("router", "sidecar")
 
 Found = dict[str, Sequence[wire.Setting] | ControlError]
-"""By process: its settings, or why there are none."""
+"""The settings of each process, or the error that it returned."""
 
 
 @click.command(
     epilog=examples(
-        "conveyor set router/2                               what can change, and what it is",
-        "conveyor set router/2 log.level=debug --for 10m     for a while",
-        "conveyor set --all-routers log.level=debug          until they are started again",
+        "conveyor set router/2                               show the changeable settings",
+        "conveyor set router/2 log.level=debug --for 10m     change one temporarily",
+        "conveyor set --all-routers log.level=debug          change one until the next restart",
         "conveyor set sidecar/pod-a data_plane.retained_bytes_max=64MiB",
-        "conveyor set router/2 log.level=                    what its file says again",
+        "conveyor set router/2 log.level=                    remove the override",
     ),
 )
 @click.argument("words", metavar="[router/N|sidecar/NAME]... [KEY=VALUE]...", nargs=-1)
-@click.option("--all-routers", is_flag=True, help="Every router of the cluster.")
-@click.option("--for", "for_s", type=DurationParam(), help="Put everything back after that.")
+@click.option("--all-routers", is_flag=True, help="Select every router in the cluster.")
+@click.option(
+    "--for", "for_s", type=DurationParam(), help="Revert the changes after this duration."
+)
 @connected_command
-def set(  # noqa: A001 - its name on the command line
+def set(  # noqa: A001 - named after the command
     context: CommandContext, *, words: Sequence[str], all_routers: bool, for_s: float | None
 ) -> None:
-    """Change settings of routers and sidecars while they run, or show them.
+    """Show or change the settings of running routers and sidecars.
 
-    What is changed here outweighs file and environment, and is gone when the process ends: what
-    shall last stands in its settings file, which is taken over while it runs, too. Without
-    KEY=VALUE you see what can change, what it is, and where that comes from. Sidecars are asked
-    themselves, so their addresses must be reachable from here.
+    A value set here overrides the settings file and the environment until the process exits. For a
+    permanent change, edit the settings file, which the process also reloads while it runs. Without
+    KEY=VALUE, the command lists the changeable settings with their values and origins. It connects
+    to sidecars directly, so their addresses must be reachable from this machine.
     """
     processes = [_process(word) for word in words if "=" not in word]
     values = _values(word for word in words if "=" in word)
@@ -77,7 +79,7 @@ def set(  # noqa: A001 - its name on the command line
 
 
 class _Cluster:
-    """The routers, and the way to each of them."""
+    """The channel to the routers, and a client that uses it."""
 
     def __init__(self, channel: LeaderChannel, *, timeout_s: float) -> None:
         self.channel = channel
@@ -113,7 +115,7 @@ def _any(processes: Sequence[tuple[str, str]], kind: str) -> bool:
 
 
 async def _routers(client: RouterAdminClient) -> Mapping[str, str]:
-    """Return the address of each router by its number."""
+    """Return the address of each router by its node ID."""
     members = (await client.cluster_status(brief=True)).members
     return {str(one.node_id): one.client_address for one in members}
 
@@ -122,14 +124,16 @@ async def _routers(client: RouterAdminClient) -> Mapping[str, str]:
 async def _reached(
     cluster: _Cluster, routers: Mapping[str, str], kind: str, name: str
 ) -> AsyncIterator[SettingsClient]:
-    """Give a client of one process.
+    """Provide a settings client for one router or sidecar.
 
     Raises:
-        NotFoundError: there is none of this name.
+        NotFoundError: No such process exists.
     """
     if kind == "router":
         if name not in routers:
-            raise NotFoundError(f"there is no router {name!r}, but {', '.join(sorted(routers))}")
+            raise NotFoundError(
+                f"router {name!r} does not exist; the routers are {', '.join(sorted(routers))}"
+            )
         yield SettingsClient(cluster.channel, routers[name], timeout_s=cluster.timeout_s)
         return
     namespace, name = await resolve_name(cluster.routers, "sidecars", name, "")
@@ -139,7 +143,7 @@ async def _reached(
 
 
 def _show(context: CommandContext, found: Found, values: Mapping[str, str]) -> None:
-    """Print what is in force, and end with what went wrong."""
+    """Print the current settings, then fail if any process returned an error."""
     failures = {name: one for name, one in found.items() if isinstance(one, ControlError)}
     shown = {
         name: [one for one in settings if not values or one.key in values]
@@ -158,7 +162,7 @@ def _show(context: CommandContext, found: Found, values: Mapping[str, str]) -> N
     if len(found) == 1:
         raise failure
     told = "\n".join(f"{name}: {one.message}" for name, one in failures.items())
-    done = f"; {', '.join(shown)} did what was asked" if shown and values else ""
+    done = f"; the change succeeded on {', '.join(shown)}" if shown and values else ""
     raise CommandFailed(f"{told}{done}", ExitCode(failure.exit_code), failure.next_move)
 
 

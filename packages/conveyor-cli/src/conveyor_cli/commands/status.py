@@ -1,4 +1,4 @@
-"""``conveyor status``: how the cluster, its pipelines and its sidecars are."""
+"""`conveyor status`: show the state of the routers, pipelines and sidecars."""
 
 import click
 
@@ -21,31 +21,31 @@ from conveyor_raft.cli.lazy_group import examples
     ),
 )
 @click.argument("pipeline", required=False, default="", metavar="[[NAMESPACE/]PIPELINE]")
-@click.option("-n", "--namespace", default="", help="Only this namespace. [default all]")
-@click.option("-w", "--watch", "watching", is_flag=True, help="Show changes until Ctrl-C.")
+@click.option("-n", "--namespace", default="", help="Show only this namespace. [default: all]")
+@click.option("-w", "--watch", "watching", is_flag=True, help="Keep showing changes until Ctrl-C.")
 @click.option(
     "--interval",
     type=click.FloatRange(0.1, 3_600),
     default=1.0,
     show_default=True,
     metavar="SECONDS",
-    help="How often --watch looks.",
+    help="The polling interval for --watch.",
 )
 @connected_command
 @qualified_pipeline
 def status(
     context: CommandContext, *, pipeline: str, namespace: str, watching: bool, interval: float
 ) -> None:
-    """Show routers and their leader, pipelines with counters and rates, sidecars.
+    """Show the state of routers, pipelines and sidecars, with counters and rates.
 
-    Counters are what all sidecars of a pipeline have counted since it was made. After a sidecar was
-    killed, or another router began to lead, some of that may be missing; then the pipeline's line
-    says since when the counts are complete. Rates are those of the last heartbeats. What comes
-    again after a failure counts again, so IN may stay above OUT: `conveyor audit` says whether
-    anything is missing. An error is shown for 10 minutes.
+    Counters are totals over all sidecars since the pipeline was created. Some counts may be lost
+    when a sidecar is killed or the leader changes; the pipeline's line then says since when they
+    are complete. Rates come from the latest heartbeats. Redelivered records are counted again, so
+    IN may stay above OUT; use `conveyor audit` to check whether records are missing. An error is
+    shown for 10 minutes.
 
     While a sidecar does not report, the totals of its stages end in `+` and their current figures
-    are `?`. Exits with 4 when nothing can be agreed, or the leader does not respond.
+    are `?`. Exits with 4 if the routers cannot commit changes or the leader does not respond.
     """
 
     async def fetch(client: RouterAdminClient) -> ClusterView:

@@ -1,4 +1,4 @@
-"""``conveyor switch``: a running pipeline becomes another version, or goes back to what it was."""
+"""`conveyor switch`: change a running pipeline's version, with automatic rollback."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -42,7 +42,7 @@ from conveyor_raft.cli.lazy_group import examples
     default="savepoints/",
     show_default=True,
     metavar="FOLDER|URL",
-    help="Where the savepoint is kept: a folder, or s3://BUCKET/PREFIX.",
+    help="Where to store the savepoint: a directory or s3://BUCKET/PREFIX.",
 )
 @click.option(
     "--watch",
@@ -50,20 +50,20 @@ from conveyor_raft.cli.lazy_group import examples
     type=DurationParam(),
     default="30s",
     show_default=True,
-    help="How long the new version has to run.",
+    help="How long the new version must run to count as successful.",
 )
 @click.option(
     "--dead-letters",
     type=click.IntRange(min=0),
     default=0,
     show_default=True,
-    help="So many records may become dead letters meanwhile.",
+    help="How many records the new version may dead-letter in that time.",
 )
 @click.option(
     "--rollback/--no-rollback",
     default=True,
     show_default=True,
-    help="Go back to the savepoint if it does not run.",
+    help="Restore the savepoint if the new version fails.",
 )
 @allow_reset_option
 @wait_option
@@ -79,13 +79,15 @@ def switch(
     allow_reset: bool,
     drain_timeout_s: float,
 ) -> None:
-    """Have a running pipeline become another version, and go back if that does not run.
+    """Switch a running pipeline to a new version, and roll back if it fails.
 
-    It rests for a savepoint, and goes on with the manifest, which may have other stages and edges.
-    Stages keep their state if they keep their database, and their id or have `renamedFrom`.
-    If it then cannot start, is
-    stuck or makes dead letters, it is restored from the savepoint, and the command exits with 1:
-    what sinks have written since then comes again, and is for you to remove.
+    The pipeline pauses for a savepoint and resumes with the new manifest, which may have different
+    stages and edges. A stage keeps its state if it keeps its database, and either keeps its ID or
+    has `renamedFrom`.
+
+    If the new version cannot start, gets stuck or dead-letters too many records, the savepoint is
+    restored and the command exits with 1. Records that sinks wrote after the savepoint are then
+    written again, so remove the earlier copies.
     """
     manifests = read_manifests(paths)
     rollout = Rollout(

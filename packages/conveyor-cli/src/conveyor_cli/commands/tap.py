@@ -1,4 +1,4 @@
-"""``conveyor tap``: records of a pipeline as they pass."""
+"""`conveyor tap`: show records as they flow through a pipeline."""
 
 import asyncio
 import sys
@@ -25,32 +25,40 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
 
 @click.command(
     epilog=examples(
-        "conveyor tap flights                              whatever passes",
-        "conveyor tap flights/enrich --limit 10            what one stage gets",
-        "conveyor tap shop/clicks/enrich                   in another namespace",
-        "conveyor tap flights --filter 'key == \"UA\"'       some of it",
-        "conveyor tap flights --mask email -o json | jq    for another program",
+        "conveyor tap flights                              all stages",
+        "conveyor tap flights/enrich --limit 10            the input of one stage",
+        "conveyor tap shop/clicks/enrich                   a stage in another namespace",
+        "conveyor tap flights --filter 'key == \"UA\"'       only matching records",
+        "conveyor tap flights --mask email -o json | jq    as JSON, with a field hidden",
     ),
 )
 @click.argument("place", metavar="[NAMESPACE/]PIPELINE[/STAGE]")
 @click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
-@click.option("--limit", type=click.IntRange(1), help="End after so many records.")
+@click.option("--limit", type=click.IntRange(1), help="Stop after this many records.")
 @click.option(
-    "--for", "for_s", type=DurationParam(), default="10m", show_default=True, help="End after that."
+    "--for",
+    "for_s",
+    type=DurationParam(),
+    default="10m",
+    show_default=True,
+    help="Stop after this duration.",
 )
 @click.option(
     "--filter",
     "predicate",
     default="",
     metavar="PREDICATE",
-    help="Only records for which it holds, as in an edge's `when`: key, type, event_time, headers.",
+    help=(
+        "Show only records that match this predicate on key, type, event_time or headers, "
+        "written like an edge's `when`."
+    ),
 )
 @click.option(
     "--mask",
     "fields",
     multiple=True,
     metavar="FIELD",
-    help="Hide this field's value, but no record's key. Repeatable.",
+    help="Hide the value of this field. Record keys are never hidden. Repeatable.",
 )
 @connected_command
 def tap(
@@ -63,11 +71,12 @@ def tap(
     predicate: str,
     fields: Sequence[str],
 ) -> None:
-    """Show records as transforms and sinks get them.
+    """Show records as transforms and sinks receive them.
 
-    The flow does not notice: of a quick stage a part is looked at, and at the end you hear how
-    much. With a source's name you see what the stages behind it get. The sidecars are
-    asked themselves, so their addresses must be reachable from here.
+    Tapping does not slow the pipeline down. A fast stage is sampled, and the command reports the
+    sampled share when it ends. For a source, you see the input of its direct downstream stages. The
+    command connects to the sidecars directly, so their addresses must be reachable from this
+    machine.
     """
     look = _Look(context, limit, fields)
 
@@ -90,7 +99,7 @@ def tap(
         context.run(work)
     finally:
         if look.passed > look.shown:
-            looked_at = f"{look.looked_at} of {look.passed} records were looked at"
+            looked_at = f"{look.looked_at} of {look.passed} records were sampled"
             click.echo(f"{looked_at}, {look.shown} shown", err=True)
     if look.shown != limit:
         require_reached(look.unreachable)
@@ -136,7 +145,7 @@ async def _target(
 
 @dataclass
 class _Look:
-    """What one command has shown."""
+    """Prints tapped records and counts them."""
 
     context: CommandContext
     limit: int | None
@@ -147,12 +156,12 @@ class _Look:
     unreachable: set[str] = field(default_factory=set)
 
     def note_trouble(self, endpoint: str, error: ControlError) -> None:
-        """Report a sidecar whose records cannot be seen."""
+        """Report a sidecar that cannot be tapped."""
         self.unreachable.add(endpoint)
         click.echo(f"{endpoint}: {shown(error.message)}", err=True)
 
     def show(self, some: wire.TappedRecords) -> bool:
-        """Print what has passed; return whether that is enough."""
+        """Print a batch of records, and return whether the limit is reached."""
         self.passed += some.passed
         self.looked_at += some.looked_at
         for tapped in some.records:

@@ -1,4 +1,4 @@
-"""``conveyor token``: who may join a secured cluster."""
+"""`conveyor token`: manage the join tokens of a secured cluster."""
 
 import time
 
@@ -24,7 +24,7 @@ from conveyor_raft.cli.lazy_group import examples
     ),
 )
 def token() -> None:
-    """Let routers, sidecars and people join a secured cluster."""
+    """Manage the tokens with which routers, sidecars and people join a secured cluster."""
 
 
 @token.command(
@@ -37,30 +37,38 @@ def token() -> None:
 )
 @click.option("--sidecar", "role", flag_value="sidecar", help="For sidecars (CONVEYOR_JOIN).")
 @click.option("--router", "role", flag_value="router", help="For routers (--join).")
-@click.option("--operator", "role", flag_value="operator", help="For people (conveyor login).")
-@click.option("--reader", "role", flag_value="reader", help="For people who may only look.")
-@click.option("--namespace", default="", help="Let them reach this namespace only.")
+@click.option(
+    "--operator",
+    "role",
+    flag_value="operator",
+    help="For people with full access (conveyor login).",
+)
+@click.option("--reader", "role", flag_value="reader", help="For people with read-only access.")
+@click.option("--namespace", default="", help="Restrict access to this namespace.")
 @click.option("--uses", type=click.IntRange(1, 1_000_000), default=1, show_default=True)
 @click.option(
     "--ttl",
     type=DurationParam(),
     default="1h",
     show_default=True,
-    help="How long the token is valid. What it gave somebody stays valid, and is renewed.",
+    help="How long the token is valid. Certificates issued with it stay valid and are renewed.",
 )
 @connected_command
 def create(
     context: CommandContext, *, role: str | None, namespace: str, uses: int, ttl: float
 ) -> None:
-    """Make a token, and print it. It is shown this once: the routers know only what checks it."""
+    """Create a join token and print it.
+
+    The token is shown only once, because the routers store only what they need to verify it.
+    """
     if role is None:
-        raise click.UsageError("say for whom it is: --sidecar, --router, --operator or --reader")
+        raise click.UsageError("choose a role: --sidecar, --router, --operator or --reader")
     known = login()
     if known is None:
         raise CommandFailed(
-            "you have no certificate, so nobody needs a token from you",
+            "you are not logged in to a secured cluster",
             ExitCode.REFUSED,
-            "`conveyor login` gets one; a cluster on loopback, or with CONVEYOR_INSECURE, is open",
+            "run `conveyor login`; a cluster on loopback or with CONVEYOR_INSECURE needs no tokens",
         )
     authorities = x509.load_pem_x509_certificates(known.credentials.newest().authorities_pem)
     domain = known.credentials.trust_domain
@@ -85,7 +93,7 @@ def create(
 @token.command(name="list")
 @connected_command
 def list_tokens(context: CommandContext) -> None:
-    """List the tokens that are valid."""
+    """List the valid join tokens."""
     tokens = context.run_with(IdentityClient, IdentityClient.tokens)
     if context.output != "table":
         rows = [
@@ -125,13 +133,15 @@ def list_tokens(context: CommandContext) -> None:
 @click.argument("token_id", metavar="ID")
 @connected_command
 def delete(context: CommandContext, *, token_id: str) -> None:
-    """Let nobody join with a token any more. Who has joined stays."""
+    """Delete a join token. Identities that have already joined keep their access."""
 
     async def work(client: IdentityClient) -> bool:
         return await client.delete_token(token_id)
 
     if not context.run_with(IdentityClient, work):
         raise CommandFailed(
-            f"there is no join token {token_id}", ExitCode.NOT_FOUND, "`conveyor token list`"
+            f"join token {token_id} does not exist",
+            ExitCode.NOT_FOUND,
+            "run `conveyor token list` to see the valid tokens",
         )
-    click.echo(f"token {token_id} is deleted")
+    click.echo(f"deleted token {token_id}")

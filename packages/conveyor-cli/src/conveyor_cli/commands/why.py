@@ -1,4 +1,4 @@
-"""``conveyor why``: one sentence on why a pipeline is slow or stuck."""
+"""`conveyor why`: explain why a pipeline is slow or stuck."""
 
 import click
 
@@ -19,16 +19,16 @@ from conveyor_raft.cli.lazy_group import examples
     ),
 )
 @click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
-@click.option("-n", "--namespace", default="", help="Where it is. [default: default]")
+@click.option("-n", "--namespace", default="", help="The pipeline's namespace. [default: default]")
 @connected_command
 @qualified_pipeline
 def why(context: CommandContext, *, pipeline: str, namespace: str) -> None:
-    """Say in one sentence why a pipeline is slow or stuck, with the evidence.
+    """Explain why a pipeline is slow or stuck, with the evidence.
 
-    The stages are looked at from the sinks to the sources, so that the culprit is named and not
-    those that wait for it. What the sidecars said with their last heartbeats is what counts.
-    Records that are dead-lettered or dropped are reported, too. The command exits with 4 if there
-    is no leader, if the routers' disks are full, or if a sidecar of the pipeline does not report.
+    The command examines the stages from the sinks to the sources, so that it names the cause
+    instead of the stages that are waiting for it. It uses the figures from the sidecars' latest
+    heartbeats, and also reports dead-lettered and dropped records. Exits with 4 if there is no
+    leader, if the routers' disks are full, or if one of the pipeline's sidecars does not report.
     """
     found = context.run(
         lambda client: explain_pipeline(

@@ -1,1 +1,1 @@
-"""`conveyor dev`: router, sidecar and the services of one folder, run while they are written."""
+"""`conveyor dev`: run a router, a sidecar and a project's services, and reload on changes."""

@@ -1,11 +1,11 @@
-"""The manifests of a folder, and the pipelines that the cluster has from them.
+"""Keep the cluster's pipelines in step with the manifests in a project directory.
 
-A pipeline that is in no manifest any more, because it was renamed for instance, is disabled: it
-must not write beside its successor. It keeps its positions for the case that it comes back. If it
-has run, its successor would write everything again, and waits for the user to apply it.
+A pipeline that is no longer in any manifest, for example after a rename, is disabled so that it
+does not write alongside its successor. It keeps its positions in case it returns. If it has already
+run, its successor would write everything again, so the user must apply the successor by hand.
 
-A rejection may have a cause outside of the file, such as a service that has not started yet. So
-rejected files are retried, and an unchanged rejection is printed only once.
+A rejection may have a cause outside the file, such as a service that has not started yet. Rejected
+files are therefore retried, and an unchanged rejection is printed only once.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ NAME = "manifests"
 
 
 class AppliedManifests:
-    """Applies manifests, and says what came of it.
+    """Applies manifests and prints the results.
 
     Args:
-        admin: The router's client.
-        screen: Where everything is said.
-        record: A file that keeps the pipelines' names from one run to the next.
+        admin: The client for the router.
+        screen: Receives all output.
+        record: A file that stores the pipelines' names between runs.
     """
 
     def __init__(self, admin: RouterAdminClient, screen: Screen, record: Path) -> None:
@@ -46,13 +46,13 @@ class AppliedManifests:
         self._record = record
         self._parts: Mapping[str, Manifests] = {}
         self._rejections: dict[str, list[str]] = {}
-        """By file: the problems that were last printed."""
+        """The problems last printed for each rejected file."""
 
     async def apply(self, files: Sequence[Path]) -> bool:
-        """Have the cluster hold what the files say; one that it refuses holds up no other.
+        """Apply the files. A rejected file does not block the others.
 
         Returns:
-            Whether that is settled; if not, the router could not be asked, and may be once more.
+            False if the router could not be reached, in which case the caller should retry.
         """
         self._rejections = {}
         try:
@@ -60,14 +60,16 @@ class AppliedManifests:
             parts = {str(file): load_manifests([near(file)]) for file in files}
         except ConfigError as error:
             self._screen.say(NAME, shown(str(error)), "red")
-            self._screen.say(NAME, "nothing is changed; pipelines go on as they were", "yellow")
+            self._screen.say(
+                NAME, "nothing was changed; the pipelines keep running as before", "yellow"
+            )
             return True
         for warning in manifests.warnings:
             self._screen.say(NAME, shown(str(warning)), "yellow")
         self._parts = parts
         try:
             if len(files) < 2 or not await self._applied(manifests):
-                # One file that is refused must not hold up the others.
+                # Apply the files separately, so that a rejected one does not block the others.
                 for file, part in parts.items():
                     await self._applied(part, file)
             await self._disable_others(parts, list(self._rejections))
@@ -84,7 +86,7 @@ class AppliedManifests:
                     await self._disable_others(self._parts, list(self._rejections))
 
     async def _applied(self, manifests: Manifests, file: str = "") -> bool:
-        """Apply documents, print the outcome, and return whether the cluster holds them.
+        """Apply documents, print the outcome, and return whether they were accepted.
 
         A rejection is printed only for the documents of a single `file`, and only if it is new.
         """
@@ -114,7 +116,7 @@ class AppliedManifests:
         return is_held
 
     async def _renamed_pipelines(self, sent: Sequence[bytes], file: str) -> list[str]:
-        """Return a message for each new pipeline that repeats one which left the manifests."""
+        """Return a message for each new pipeline that duplicates one removed from the manifests."""
         present = {one.id for part in self._parts.values() for one in part.pipelines}
         return [
             f"{shown(effect.message)}. Restore the name, or confirm with {_apply_command(file)}"
@@ -125,9 +127,10 @@ class AppliedManifests:
         ]
 
     async def _disable_others(self, parts: Mapping[str, Manifests], refused: Sequence[str]) -> None:
-        """Disable pipelines that are in no manifest any more.
+        """Disable pipelines that are no longer in any manifest.
 
-        One whose file is refused goes on: its successor may stand there.
+        A pipeline whose file was rejected keeps running, because that file may contain its
+        successor.
         """
         present = {
             (one.namespace, one.name): file
@@ -146,13 +149,13 @@ class AppliedManifests:
                 await enable(self._admin, namespace, name, enabled=False)
             except NotFoundError:
                 continue
-            forget = f"`conveyor delete pipeline {name}` forgets its positions, too"
-            self._screen.say(NAME, f"{name} is in no manifest any more, and stops; {forget}")
+            forget = f"`conveyor delete pipeline {name}` also deletes its positions"
+            self._screen.say(NAME, f"stopping {name}, which is no longer in any manifest; {forget}")
         held = [(*key, file) for key, file in present.items()]
         self._record.write_text(json.dumps([*held, *left]))
 
 
 def _apply_command(file: str, *options: str) -> str:
-    """Return how to apply a file by hand; the command finds this session's router."""
+    """Return the command that applies a file by hand to this session's router."""
     words = ["conveyor", "apply", "-f", str(near(Path(file))), *options]
     return f"`{shown(shlex.join(words))}` in another terminal"

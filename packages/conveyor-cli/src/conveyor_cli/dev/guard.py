@@ -1,7 +1,7 @@
-"""Ends the router and the sidecar of `conveyor dev` if that is killed and cannot do so itself.
+"""Stop the router and sidecar of `conveyor dev` if that command is killed.
 
-A process of its own, which reads their process ids from a pipe: the pipe ends with `conveyor dev`,
-however that comes to its end.
+The guard is a separate process that reads their process IDs from a pipe. The pipe closes when
+`conveyor dev` exits, for whatever reason.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from collections.abc import Iterator
 
 
 class Guard:
-    """The other end of the pipe."""
+    """A handle on the guard process."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self._process = process
 
     def watch(self, *pids: int) -> None:
-        """End these processes if this one is gone."""
+        """Have the guard terminate these processes if the current process dies."""
         if self._process.stdin is not None:
             self._process.stdin.write(" ".join(map(str, pids)) + "\n")
             self._process.stdin.flush()
@@ -29,7 +29,7 @@ class Guard:
 
 @contextlib.contextmanager
 def guard() -> Iterator[Guard]:
-    """Run one until the end of the context, by when its processes have ended in good order."""
+    """Run a guard until the context exits. The watched processes must have stopped by then."""
     process = subprocess.Popen(
         [sys.executable, "-m", "conveyor_cli.dev.guard"],
         stdin=subprocess.PIPE,
@@ -44,7 +44,7 @@ def guard() -> Iterator[Guard]:
 
 
 def main() -> None:
-    """Wait for the end of the pipe, and end what it has named."""
+    """Wait for the pipe to close, then terminate the processes that it named."""
     pids = [int(pid) for line in sys.stdin for pid in line.split()]
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):

@@ -1,4 +1,4 @@
-"""What processes write, line by line, from the files that take their output."""
+"""Follow the log files that capture the output of processes."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 LOG_BYTES_MAX = 64 << 20
-"""A log that has been read so far begins anew: a run may last for days."""
+"""A log is truncated once this much has been read, because a session may last for days."""
 
 
 class LogReader:
-    """Reads on in every log of a folder; what stands in them at the start is of former runs."""
+    """Follows the logs in a directory. Logs from earlier runs are deleted first."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -20,7 +20,7 @@ class LogReader:
         self._read: dict[Path, int] = {}
 
     def lines(self, names: Iterable[str]) -> Iterator[tuple[str, str]]:
-        """Yield the name of the log and the line, for each whole line that is new."""
+        """Yield the log's name and the text of each new, complete line."""
         for name in names:
             log = self._folder / f"{name}.log"
             start = self._read.get(log, 0)

@@ -1,7 +1,7 @@
-"""What `conveyor dev` finds at a path: files of services, and manifests.
+"""Find the service files and manifests that `conveyor dev` runs.
 
-A folder brings what lies in it, not in its subfolders. A single file narrows the choice to itself:
-a Python file keeps the others out, and so does a manifest.
+A directory contributes its own files, but not those of its subdirectories. Naming a Python file
+excludes the other Python files, and naming a manifest excludes the other manifests.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ _TEST = re.compile(r"test_.*|.*_test|conftest")
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """What there is at this moment.
+    """The current contents of a project.
 
     Attributes:
-        folder: Where it lies; the state is kept in its subfolder `.conveyor`.
+        folder: The project directory. State is stored in its `.conveyor` subdirectory.
         programs: Python files that declare services.
-        manifests: Files with documents of Conveyor.
+        manifests: Files that contain Conveyor documents.
     """
 
     folder: Path
@@ -36,10 +36,10 @@ class Project:
 
 
 def find(path: Path) -> Project:
-    """Look at a file or folder.
+    """Find the project at a file or directory.
 
-    The text decides, not what Python or YAML makes of it: a file that has a mistake just now still
-    belongs to the project.
+    Files are recognized by pattern matching instead of parsing, so that a file with a syntax error
+    still belongs to the project.
     """
     folder = path if path.is_dir() else path.parent
     entries = sorted(entry for entry in folder.iterdir() if entry.is_file())
@@ -53,7 +53,7 @@ def find(path: Path) -> Project:
 
 
 def near(file: Path) -> Path:
-    """Return the path as somebody in the present directory would type it."""
+    """Return the path relative to the working directory, if it is inside it."""
     here = Path.cwd()
     return file.relative_to(here) if file.is_relative_to(here) else file
 
@@ -70,7 +70,7 @@ def _is_manifest(file: Path) -> bool:
 
 
 def _head(file: Path) -> str:
-    """Return the beginning of a text, which says what it is; a folder may have large data."""
+    """Read only the start of a file, because the directory may contain large data files."""
     try:
         with file.open("rb") as opened:
             return opened.read(HEAD_BYTES).decode("utf-8", errors="replace")

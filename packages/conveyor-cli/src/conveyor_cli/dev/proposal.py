@@ -7,15 +7,15 @@ from collections.abc import Sequence
 
 
 def proposed(name: str, services: Sequence[tuple[str, str]]) -> str:
-    """Return the text of a manifest that joins the services in their order.
+    """Return a manifest that connects the services in order.
 
     Args:
-        name: What the pipeline is about; made a name by the grammar of manifests.
-        services: Kind and name of each; the kind of a push source is `source.push`. Of several
-            sources or sinks the first is taken.
+        name: The basis for the pipeline's name.
+        services: The kind and name of each service. A push source has the kind `source.push`. Only
+            the first source and the first sink are used.
 
     Returns:
-        Empty if there is no source or no sink.
+        The manifest, or an empty string if there is no source or no sink.
     """
     named = {
         kind: [name for one, name in services if one.partition(".")[0] == kind]
@@ -33,5 +33,5 @@ def proposed(name: str, services: Sequence[tuple[str, str]]) -> str:
 
 
 def pipeline_name(text: str) -> str:
-    """Return the nearest name that a pipeline may have."""
+    """Convert any text into a valid pipeline name."""
     return re.sub(r"[^a-z0-9]+", "-", text.lower()).strip("-")[:63].strip("-") or "pipeline"

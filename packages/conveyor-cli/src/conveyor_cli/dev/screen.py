@@ -1,7 +1,7 @@
-"""What `conveyor dev` shows: lines with their origin in front and, below them, the pipelines.
+"""The output of `conveyor dev`: log lines prefixed with their origin, and pipeline status.
 
-On a terminal the pipelines are a table that stays at the bottom. Elsewhere a pipeline has a line
-whenever its state has changed; while only its numbers grow these come more and more seldom.
+On a terminal, the pipelines are a table that stays at the bottom. Otherwise, a line is printed
+whenever a pipeline's state changes, and at growing intervals while only its counters change.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ if TYPE_CHECKING:
 
 NAME_WIDTH = 14
 PAUSE_S = (1.0, 30.0)
-"""Between two lines of which only the numbers differ: at first, and at most."""
+"""The initial and maximum interval between status lines that differ only in their counters."""
 PATIENCE_S = 5.0
-"""A pipeline waits for a moment whenever its services start; only a longer wait is news."""
+"""A pipeline is briefly pending whenever its services start, so only a longer wait is shown."""
 
 _COLOURS = ("cyan", "magenta", "blue", "yellow", "green")
 _COLUMNS = ("PIPELINE", "PHASE", "READ", "WRITTEN", "FILTERED", "DEAD", "RATE/S", "LAST ERROR")
 
 
 class Screen:
-    """Standard output; a context, for a terminal has to be left as it was."""
+    """The session's standard output. Use it as a context manager, which restores the terminal."""
 
     def __init__(self) -> None:
         self._console = console_for_output()
@@ -61,17 +61,17 @@ class Screen:
             self._live.stop()
 
     def say(self, name: str, text: str, colour: str = "") -> None:
-        """Print lines of one origin; `text` may have styles of click, and nothing else raw."""
+        """Print lines from one origin. `text` may contain click styles, but no other escapes."""
         own = self._names.setdefault(name, _COLOURS[len(self._names) % len(_COLOURS)])
         front = click.style(f"{shown(name):<{NAME_WIDTH}} │ ", fg=own)
         for line in text.splitlines():
             self._print(front + (click.style(line, fg=colour) if colour else line))
 
     def show(self, pipelines: Sequence[wire.PipelineStatusResponse]) -> None:
-        """Show how the pipelines are now."""
+        """Show the current status of the pipelines."""
         if self._live is not None:
             rows = [_row(one) for one in pipelines]
-            # The terminal writes ^C behind the last line, which must have room for it.
+            # The terminal echoes ^C after the last line, so that line must be short.
             end = Text("Ctrl-C stops everything", style="dim")
             self._live.update(Group(table(_COLUMNS, rows), end), refresh=True)
             return
@@ -81,7 +81,7 @@ class Screen:
                 self.say(one.pipeline.removeprefix("default/"), _line(one))
 
     def sum_up(self, pipelines: Sequence[wire.PipelineStatusResponse]) -> None:
-        """Say what has become of all records when everything has stopped."""
+        """Print each pipeline's final counts."""
         for one in pipelines:
             self.say(one.pipeline.removeprefix("default/"), f"in this run: {_numbers(one)}")
 
@@ -95,7 +95,7 @@ class Screen:
 
 
 class _Told:
-    """What was last said of a pipeline, and when there is something new to say."""
+    """Tracks the last status line of a pipeline, to decide when the next one is due."""
 
     def __init__(self, now: float) -> None:
         self._waits_since = now
@@ -105,7 +105,7 @@ class _Told:
         self._pause = PAUSE_S[0]
 
     def is_due(self, status: wire.PipelineStatusResponse, now: float) -> bool:
-        """Whether to say it now; if so, it is taken for said."""
+        """Return whether to print the status now, and if so, record it as printed."""
         if status.summary.phase != "Pending":
             self._waits_since = now
         elif now < self._waits_since + PATIENCE_S:
@@ -149,7 +149,7 @@ def _numbers(status: wire.PipelineStatusResponse) -> str:
 
 
 def _counts(status: wire.PipelineStatusResponse) -> tuple[int, int, int, int]:
-    """Return how many records were read, written, filtered and given up."""
+    """Return how many records were read, written, filtered and dead-lettered."""
     read = sum(stage.total.records_out for stage in status.stages if stage.kind == "Source")
     written = sum(stage.total.records_out for stage in status.stages if stage.kind == "Sink")
     filtered = sum(stage.total.filtered for stage in status.stages)
@@ -157,9 +157,9 @@ def _counts(status: wire.PipelineStatusResponse) -> tuple[int, int, int, int]:
 
 
 def _trouble(status: wire.PipelineStatusResponse) -> str:
-    """Return why the pipeline waits, or the last error of the stage where most goes wrong.
+    """Return why the pipeline is waiting, or the last error of its worst stage.
 
-    A stage that goes on and has given up nothing has overcome it.
+    An error is ignored if its stage has recovered without dead-lettering any record.
     """
     failing = [stage for stage in status.stages if stage.total.last_error]
     worst = max(filter(_suffers, failing), key=_failures, default=None)
@@ -168,12 +168,12 @@ def _trouble(status: wire.PipelineStatusResponse) -> str:
 
 
 def _suffers(stage: wire.StageStatus) -> bool:
-    """Whether a stage's last error stops it, or has cost it records."""
+    """Return whether a stage's last error blocks it or has caused dead letters."""
     total = stage.total
     return total.last_error.startswith(WAITS_FOR_SECRET) or is_stuck(total) or any(_failures(stage))
 
 
 def _failures(stage: wire.StageStatus) -> tuple[int, int]:
-    """Return what a stage cannot do at the moment, and how many records it has given up."""
+    """Return the amount of work that is currently failing, and the number of dead letters."""
     total = stage.total
     return total.put_off + total.unread + total.letters_refused, total.dead_lettered

@@ -1,7 +1,7 @@
-"""The files of services as processes: one each, replaced when a new text of the file has loaded.
+"""Run each service file in its own process, and replace it once a new version has loaded.
 
-`service_program` is what runs in them. It connects to the control socket, says in one line of JSON
-what the file declares or why it cannot be loaded, and serves once it has been answered.
+The processes run `service_program`, which connects to the control socket and sends one line of JSON
+with the file's services or its load error. It starts serving when it receives a reply.
 """
 
 from __future__ import annotations
@@ -21,18 +21,17 @@ STOP_S = 10.0
 POLL_S = 0.05
 LAST_WORDS_S = 0.2
 SAID_BYTES_MAX = 16 * 1024 * 1024
-"""Of what a process says of its file, a long stack trace for instance."""
-"""What a process has said may arrive after its end."""
+"""The size limit for a process's report, which may contain a long stack trace."""
 
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """What a file came to when it was executed.
+    """The result of executing a service file.
 
     Attributes:
-        services: Kind and name of each service, in the order of the file.
-        files: The file, and those of its folder that it imports.
-        error: Why it serves nothing; empty if it does.
+        services: The kind and name of each service, in file order.
+        files: The file, and the files that it imports from its directory.
+        error: Why the file cannot be served, or an empty string.
     """
 
     services: tuple[tuple[str, str], ...]
@@ -42,7 +41,7 @@ class Loaded:
 
 @dataclass(slots=True)
 class _Running:
-    """The process of one text of a file."""
+    """The process that serves one version of a file."""
 
     process: LocalProcess
     endpoint: Path
@@ -53,12 +52,12 @@ _Expected = asyncio.Future[tuple[Loaded, asyncio.StreamWriter]]
 
 
 class ServiceProcesses:
-    """The processes of all files.
+    """The processes of all service files.
 
     Args:
-        cluster: Gets the processes, so that none outlives it.
-        sockets: A directory of this object alone, with a short path; the sidecar looks for services
-            in `endpoints` below it.
+        cluster: Owns the processes, so that none outlives it.
+        sockets: A private directory with a short path. The sidecar discovers services in its
+            subdirectory `endpoints`.
         environment: Variables for every process.
     """
 
@@ -92,16 +91,16 @@ class ServiceProcesses:
 
     @property
     def services(self) -> list[tuple[str, str]]:
-        """Kind and name of everything that is served, by file and its order."""
+        """The kind and name of each running service, ordered by file."""
         running = sorted(self._running.items())
         return [service for _, one in running for service in one.loaded.services]
 
     def run_from(self, file: Path) -> bool:
-        """Whether services of the file run, of whatever text."""
+        """Return whether any version of the file is running."""
         return file in self._running
 
     def ended(self) -> Iterator[tuple[Path, int]]:
-        """Yield the files whose processes have ended by themselves, once, with the exit codes."""
+        """Yield each file whose process has exited unexpectedly, once, with its exit code."""
         for file, one in list(self._running.items()):
             if not one.process.running:
                 del self._running[file]
@@ -109,9 +108,9 @@ class ServiceProcesses:
                 yield file, one.process.exit_code or 0
 
     async def renew(self, file: Path) -> Loaded:
-        """Execute the file as it is now; if it loads, it takes the place of its former text.
+        """Load the file's current version and, if that succeeds, replace the running one.
 
-        Never raises for what the file does: `Loaded.error` has it, and the former text goes on.
+        An error in the file is returned in `Loaded.error`, and the previous version keeps running.
         """
         self._starts += 1
         key = f"{file.name}-{self._starts}"
@@ -129,7 +128,7 @@ class ServiceProcesses:
                 await asyncio.wait([expected], timeout=POLL_S)
             await asyncio.wait([expected], timeout=LAST_WORDS_S)
             if not expected.done():
-                error = f"it ended with code {process.exit_code} before it served anything"
+                error = f"exited with code {process.exit_code} before it started serving"
                 return Loaded((), (file,), error)
             loaded, writer = expected.result()
             if not loaded.error:
@@ -145,7 +144,7 @@ class ServiceProcesses:
                 self._forget(process)
 
     async def stop(self, file: Path) -> None:
-        """Let the file's process finish what it has in hand, and end it."""
+        """Stop the file's process gracefully."""
         former = self._running.pop(file, None)
         if former is not None:
             await _end(former.process)
@@ -153,7 +152,7 @@ class ServiceProcesses:
             former.endpoint.unlink(missing_ok=True)
 
     async def stop_all(self) -> None:
-        """End all, at the same time."""
+        """Stop all processes concurrently."""
         await asyncio.gather(*map(self.stop, list(self._running)))
 
     def _forget(self, process: LocalProcess) -> None:
@@ -162,7 +161,7 @@ class ServiceProcesses:
             del self._cluster.processes[name]
 
     async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Take what one process says; the connection stays open as long as both live."""
+        """Receive a process's report. The connection stays open until either side exits."""
         said = json.loads(await reader.readline() or b"{}")
         expected = self._expected.get(said.get("key", ""))
         if expected is None or expected.done():

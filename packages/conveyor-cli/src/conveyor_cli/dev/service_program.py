@@ -1,11 +1,11 @@
-"""The process in which `conveyor dev` runs one file of services.
+"""The process in which `conveyor dev` runs one service file.
 
-It loads the file as the program that it is, says over a socket what the file declares or why it
-cannot be loaded, and serves when it is told to: until then the process of the former text goes on.
-A file that ends without `run()` is served all the same. When `conveyor dev` is gone, even killed,
-the process ends as on SIGTERM.
+It executes the file as the main program, and reports the file's services or its load error over a
+socket. It then waits for permission to serve, while the previous version keeps running. A file that
+never calls `run()` is served anyway. If `conveyor dev` exits or is killed, the process shuts down
+as on SIGTERM.
 
-    python -m conveyor_cli.dev.service_program FILE CONTROL_SOCKET KEY SERVICE_SOCKET
+Usage: `python -m conveyor_cli.dev.service_program FILE CONTROL_SOCKET KEY SERVICE_SOCKET`
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ MAIN = "__main__"
 
 
 class Program:
-    """The file, and the connection to whoever has started this process."""
+    """A service file, and the control connection to `conveyor dev`."""
 
     def __init__(self, file: Path, control: socket.socket, key: str, endpoint: str) -> None:
         self._file = file
@@ -47,14 +47,16 @@ class Program:
 
     def run(self) -> int:
         """Load the file and serve what it declares; return the exit code."""
-        # What the file imports as `conveyor_sdk.run` and `conveyor_sdk.serve`.
+        # Replace the functions that the file imports as `conveyor_sdk.run` and
+        # `conveyor_sdk.serve`.
         vars(conveyor_sdk._runtime.server).update(run=self.run_services, serve=self.serve_services)
         try:
             self._load()
-        except Exception as error:  # whatever the file raises is its author's to read
+        except Exception as error:  # Report any error in the file to its author.
             if self._served:
                 raise
-            # A module that has failed is none of the loaded ones any more; its text may be mended.
+            # A module that failed to import is missing from sys.modules, but must be watched for a
+            # fix.
             frames = traceback.extract_tb(error.__traceback__)
             failed = [frame.filename for frame in frames]
             if isinstance(error, SyntaxError) and error.filename:
@@ -66,9 +68,9 @@ class Program:
         return 0
 
     def run_services(self, *services: Service, drain: float = DRAIN_S, **place: Any) -> None:
-        """Serve as `conveyor_sdk.run` does, but when told to, and where the sidecar looks.
+        """Replace `conveyor_sdk.run`: wait for permission, then serve on the session's socket.
 
-        `place`, the host and port that the file gives, is for where it runs by itself.
+        The host and port in `place` are ignored. They apply only when the file runs on its own.
         """
         self._wait_for_turn(services)
         self._run(*services, host=self._host, drain=drain)
@@ -76,7 +78,7 @@ class Program:
     async def serve_services(
         self, *services: Service, drain: float = DRAIN_S, **place: Any
     ) -> Server:
-        """Do the same for `conveyor_sdk.serve`, in the file's own event loop."""
+        """Replace `conveyor_sdk.serve` in the same way, in the file's own event loop."""
         await asyncio.to_thread(self._wait_for_turn, services)
         return await self._serve(*services, host=self._host, drain=drain)
 
@@ -84,19 +86,23 @@ class Program:
         self._served = True
         found = services or declared_services()
         if not found:
-            self._tell(error="it declares no service: no @source, @transform, @sink or @lookup")
+            self._tell(
+                error=(
+                    "the file declares no service: it has no @source, @transform, @sink or @lookup"
+                )
+            )
             os._exit(1)
         self._tell(services=[[one.word, one.name] for one in found])
         if not self._control.recv(1):
-            os._exit(1)  # `conveyor dev` is gone, or has a newer text of the file
+            os._exit(1)  # `conveyor dev` has exited, or the file has changed again.
         threading.Thread(target=self._end_with_parent, daemon=True).start()
 
     def _load(self) -> None:
-        """Execute the file as `python FILE` would, so that also its pickled functions are found."""
+        """Execute the file as `python FILE` would, so that its functions can be unpickled."""
         loader = importlib.machinery.SourceFileLoader(MAIN, str(self._file))
         spec = importlib.util.spec_from_file_location(MAIN, self._file, loader=loader)
         if spec is None:
-            raise ImportError(f"{self._file} is no Python file")
+            raise ImportError(f"{self._file} is not a Python file")
         module = importlib.util.module_from_spec(spec)
         module.__spec__ = None
         sys.modules[MAIN] = module
@@ -114,7 +120,7 @@ class Program:
 
 
 def _loaded_files() -> Iterator[Path]:
-    """Yield the sources of all modules that are no installed ones."""
+    """Yield the source files of all loaded modules outside site-packages."""
     for module in list(sys.modules.values()):
         file = getattr(module, "__file__", None)
         if file and "site-packages" not in file:
@@ -122,7 +128,7 @@ def _loaded_files() -> Iterator[Path]:
 
 
 def _said(error: Exception, file: Path) -> str:
-    """Return the stack trace, from the file on."""
+    """Format the stack trace, starting at the service file's first frame."""
     place: TracebackType | None = error.__traceback__
     while place is not None and place.tb_frame.f_code.co_filename != str(file):
         place = place.tb_next

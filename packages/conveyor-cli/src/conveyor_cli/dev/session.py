@@ -1,7 +1,8 @@
-"""One run of `conveyor dev`: processes are started, followed and stopped in their order.
+"""One run of `conveyor dev`: start, supervise and stop its processes.
 
-The folder is compared with what runs whenever a file of it has changed, so that the order and
-number of events do not matter. What cannot be loaded or applied changes nothing that runs.
+After every file change, the whole directory is compared with what is running, so the order and
+number of events do not matter. A file that cannot be loaded or applied leaves the running version
+untouched.
 """
 
 from __future__ import annotations
@@ -50,35 +51,35 @@ from conveyor_sdk.push_client import sidecar_address
 SIDECAR_VARIABLE = "SIDECAR_ENDPOINT"
 ROUTER_PORT, RAFT_PORT, SIDECAR_PORT, DASHBOARD_PORT = 50_051, 50_052, 9_091, 8_080
 LOOK_S = 0.1
-"""Between two looks at what processes have written."""
+"""The polling interval for process output."""
 VIEW_S = 0.5
-"""Between two looks at the pipelines."""
+"""The polling interval for pipeline status."""
 CHANGES_MS = 500
-"""So long at most until the folder is looked at, also without an event."""
+"""The directory is scanned at least this often, even without a file event."""
 SERVICES_S = 10.0
-"""How long manifests wait at most for the services that are started with them."""
+"""How long manifests wait for the services that start with them."""
 RETRY_S = 2.0
-"""Between two attempts to apply manifests that the router has rejected."""
+"""The interval between attempts to apply rejected manifests."""
 DRAIN_S = 5
-"""How long records that are under way may take to end when everything is stopped."""
+"""How long in-flight records may take to drain at shutdown."""
 
 EXIT_ADDRESS = 3
-"""With this code routers and sidecars end if they cannot listen."""
+"""The exit code of a router or sidecar that cannot bind its address."""
 
 Stamps = frozenset[tuple[Path, int, int]]
 
 
 class PortTakenError(ProcessFailedError):
-    """A port that was free is not any more."""
+    """Another program bound a port after it was found to be free."""
 
 
 class DevSession:
-    """Everything that runs for one path.
+    """All processes and tasks of one project.
 
     Args:
-        path: A folder, or a file in it.
-        screen: Where everything is said.
-        port: Chooses a port, from the usual one.
+        path: The project directory, or a file in it.
+        screen: Receives all output.
+        port: Returns the port to use, given the default port.
     """
 
     def __init__(
@@ -94,20 +95,20 @@ class DevSession:
         self._applied: Stamps | None = None
         self._proposed = ""
         self._spoken: set[str] = set()
-        """Processes that have run; what they say while they end is read later."""
+        """Every process that has run, so that its final output is still read after it exits."""
         self._apply_until = 0.0
         self._retry_at = 0.0
 
     async def run(self, stopping: asyncio.Event) -> None:
-        """Start everything, keep up with the folder until told to stop, stop everything.
+        """Start everything, follow file changes until `stopping` is set, and then shut down.
 
         Raises:
-            PortTakenError: another program was quicker; other ports will do.
-            ProcessFailedError: the router or the sidecar does not run.
+            PortTakenError: Another program took a port. Retry with other ports.
+            ProcessFailedError: The router or the sidecar exited.
         """
         with (
             state_folder(self._folder) as state,
-            # A socket's path may have a hundred bytes, and the folder's own may be longer.
+            # Socket paths are limited to about 100 bytes, which the project's path may exceed.
             tempfile.TemporaryDirectory(prefix="conveyor-") as sockets,
             guard() as self._guard,
             self._cluster,
@@ -122,23 +123,23 @@ class DevSession:
                 record = state / "pipelines.json"
                 self._manifests = AppliedManifests(self._admin, self._screen, record)
                 await self._until(stopping)
-                self._screen.say("conveyor", f"stopping; what was done stays in {STATE_FOLDER}")
+                self._screen.say("conveyor", f"stopping; progress is saved in {STATE_FOLDER}")
                 await self._stop()
         self._screen.say("conveyor", "stopped")
 
     def kill(self) -> None:
-        """End every process at once, whatever it has in hand."""
+        """Kill every process immediately."""
         for process in self._cluster.processes.values():
             if process.running:
                 process.kill()
 
     def _define(self, endpoints: Path) -> dict[str, str]:
-        """Define router and sidecar; return what tells services of them."""
+        """Define the router and sidecar, and return the variables that point services to them."""
         router, raft = self._port(ROUTER_PORT), self._port(RAFT_PORT)
         address = f"127.0.0.1:{router}"
         self._dashboard = f"127.0.0.1:{self._port(DASHBOARD_PORT)}"
         self._cluster.router_addresses = [address]
-        # Its own: `config/router.yaml` of this directory may be that of a cluster.
+        # Use an empty file, because the project's `config/router.yaml` may be for a real cluster.
         config = self._cluster.directory / "router.yaml"
         config.write_text("{}\n")
         self._router = self._cluster.add(
@@ -160,7 +161,7 @@ class DevSession:
         self._sidecar = self._cluster.add_sidecar(
             "sidecar",
             port,
-            [port],  # which is its own, so that it looks at sockets alone
+            [port],  # Scan only its own port, so that it discovers services by socket alone.
             {
                 "CONVEYOR_DISCOVERY__SOCKETS": str(endpoints),
                 "CONVEYOR_DISCOVERY__INTERVAL_MS": "500",
@@ -169,8 +170,8 @@ class DevSession:
                 "HEARTBEAT_INTERVAL_SECS": "1",
                 "LISTEN_HOST": "127.0.0.1",
                 "NAMESPACE": "default",
-                # One of another folder, whose router had this port before, may still say its
-                # farewell here; it must not speak for this one.
+                # Another project's sidecar, whose router used this port before, may still
+                # deregister here. A distinct ID keeps it from deregistering this sidecar.
                 "SIDECAR_ID": f"dev-{zlib.crc32(bytes(self._folder)):08x}",
             },
         )
@@ -178,7 +179,7 @@ class DevSession:
         return {SIDECAR_VARIABLE: self._beside, ENDPOINT_VARIABLE: address}
 
     async def _until(self, stopping: asyncio.Event) -> None:
-        """Do everything at the same time until the end is asked for."""
+        """Run the session's tasks until `stopping` is set."""
         async with asyncio.TaskGroup() as tasks:
             working = [
                 tasks.create_task(work)
@@ -189,7 +190,7 @@ class DevSession:
                 task.cancel()
 
     async def _begin(self) -> None:
-        """Start router and sidecar, and keep up with the folder."""
+        """Start the router and sidecar, and follow file changes."""
         self._router.start()
         self._sidecar.start()
         self._guard.watch(self._sidecar.pid, self._router.pid)
@@ -203,8 +204,9 @@ class DevSession:
         async with asyncio.TaskGroup() as tasks:
             self._tasks = tasks
             tasks.create_task(self._keep_up())
-            # However long a busy machine takes: `_follow_processes` tells if the router has ended.
-            await wait_until(self._leads, "the router to lead", timeout_seconds=math.inf)
+            # No timeout, because a busy machine can be slow. `_follow_processes` notices if the
+            # router exits.
+            await wait_until(self._leads, "the router to become leader", timeout_seconds=math.inf)
             self._screen.say("dashboard", f"http://{self._dashboard}")
             tasks.create_task(self._follow_pipelines())
 
@@ -214,7 +216,7 @@ class DevSession:
         return False
 
     async def _keep_up(self) -> None:
-        """Compare the folder with what runs, now and after each change."""
+        """Reconcile the directory with what is running, now and after each change."""
         while True:
             await self._compare()
             folders = self._folders()
@@ -233,22 +235,22 @@ class DevSession:
                         break
 
     def _folders(self) -> set[Path]:
-        """Return where files are that services are made of."""
+        """Return the directories that contain the services' source files."""
         files = {file for stamps in self._stamps.values() for file, _, _ in stamps}
         return {self._folder, *(file.parent for file in files if file.exists())}
 
     async def _compare(self) -> None:
-        """Renew what is other than when it was started or applied."""
+        """Restart or apply each file that has changed since it was last started or applied."""
         project = find(self._path)
         for file in project.programs:
             if file.exists() and self._stamps.get(file) != self._present(file):
                 former = self._renewing.get(file)
                 self._renewing[file] = self._tasks.create_task(self._renew(file, former))
-                await asyncio.sleep(0)  # it notes first what it begins with
+                await asyncio.sleep(0)  # Let the task record the file's current stamps.
         for file in [file for file in self._stamps if file not in project.programs]:
             del self._stamps[file]
             await self._services.stop(file)
-            self._screen.say(file.name, "is gone, and its services with it")
+            self._screen.say(file.name, "the file was removed; its services have stopped")
         manifests = _stamps_of(project.manifests)
         now = asyncio.get_running_loop().time()
         if manifests == self._applied:
@@ -269,24 +271,28 @@ class DevSession:
         return any(not task.done() for task in self._renewing.values())
 
     async def _services_are_known(self) -> bool:
-        """Whether the router knows all services; without them a manifest has many warnings."""
+        """Return whether all services are registered. Applying earlier would print many
+        warnings.
+        """
         if self._is_loading():
             return False
         with contextlib.suppress(ControlError):
             known = [one.service for one in (await self._admin.list("Service")).resources]
-            here = str(self._services.endpoints)  # not those of the last run
+            here = str(self._services.endpoints)  # Ignore registrations from the previous run.
             names = {one.description.name for one in known if here in one.endpoint}
-            # A push source is known once its pipeline runs.
+            # A push source registers only once its pipeline runs.
             served = {name for kind, name in self._services.services if kind != "source.push"}
             return served <= names
         return False
 
     def _present(self, file: Path) -> Stamps:
-        """Return the stamps of the files that a program was made of when it was last loaded."""
+        """Return the current stamps of the files that the program used when it was last loaded."""
         return _stamps_of({file, *(one for one, _, _ in self._stamps.get(file, ()))})
 
     async def _renew(self, file: Path, former: asyncio.Task[None] | None) -> None:
-        """Start the file as it is now; a former text that is still being loaded is given up."""
+        """Start the file's current version, cancelling any earlier version that is still
+        loading.
+        """
         first = file not in self._stamps
         begun = self._stamps[file] = self._present(file)
         if former is not None and not former.done():
@@ -297,16 +303,16 @@ class DevSession:
         self._stamps[file] = begun | _stamps_of(set(loaded.files) - known)
         if loaded.error:
             self._screen.say(file.name, shown(loaded.error), "red")
-            goes_on = "its services go on as they were before the change"
-            waits = "none of its services runs; it is tried again when it changes"
+            goes_on = "the previous version of its services keeps running"
+            waits = "its services are not running; the file is reloaded when it changes"
             text = goes_on if self._services.run_from(file) else waits
             self._screen.say(file.name, text, "yellow")
             return
         names = ", ".join(f"{kind} {name}" for kind, name in loaded.services)
-        self._screen.say(file.name, f"{'started' if first else 'started again'}: {names}")
+        self._screen.say(file.name, f"{'started' if first else 'restarted'}: {names}")
 
     def _propose(self, project: Project) -> None:
-        """Show how the services could be joined, once for each set of services."""
+        """Suggest a manifest that connects the services, once for each set of services."""
         stem = self._path.stem if self._path.suffix == ".py" else project.folder.absolute().name
         text = proposed(stem, self._services.services)
         if text == self._proposed:
@@ -317,10 +323,12 @@ class DevSession:
         draft = self._cluster.directory / "proposed.yaml"
         draft.write_text(text)
         kept = project.folder / "pipeline.yaml"
-        self._screen.say(MANIFESTS, "there is none; this one would join the services:", "yellow")
+        self._screen.say(
+            MANIFESTS, "no manifest found; this one would connect the services:", "yellow"
+        )
         self._screen.say(MANIFESTS, text)
         command = shlex.join(["cp", str(near(draft)), str(near(kept))])
-        self._screen.say(MANIFESTS, f"to keep it, and run it at once: {command}", "yellow")
+        self._screen.say(MANIFESTS, f"to save and run it: {command}", "yellow")
 
     async def _follow_pipelines(self) -> None:
         while True:
@@ -337,14 +345,14 @@ class DevSession:
             await asyncio.sleep(LOOK_S)
 
     def _say_output(self) -> None:
-        """Show what services have written since the last look."""
+        """Print the output that services have written since the last poll."""
         self._spoken |= {one.name for one in self._cluster.processes.values()}
         services = sorted(self._spoken - {self._router.name, self._sidecar.name})
         for name, line in self._logs.lines(services):
             self._screen.say(name, shown(line.expandtabs()))
 
     async def _follow_processes(self) -> None:
-        """Tell of services that have ended; without router or sidecar there is nothing to go on."""
+        """Report services that have exited. Fail if the router or the sidecar has exited."""
         while True:
             await asyncio.sleep(LOOK_S)
             for process in (self._router, self._sidecar):
@@ -353,15 +361,15 @@ class DevSession:
                 if process.exit_code is not None:
                     raise ProcessFailedError(_why_ended(process))
             for file, code in self._services.ended():
-                text = f"ended with code {code}; it is started again when the file changes"
+                text = f"exited with code {code}; it restarts when the file changes"
                 self._screen.say(file.name, text, "red")
 
     async def _stop(self) -> None:
-        """Stop reading first: records that are under way end while the services are there."""
+        """Stop the sidecar first, so that in-flight records drain while the services still run."""
         await asyncio.to_thread(self._sidecar.stop, DRAIN_S + 5.0)
         await self._services.stop_all()
         self._say_output()
-        if self._router.running:  # it does not if somebody has insisted
+        if self._router.running:  # A second Ctrl-C has killed the router.
             with contextlib.suppress(ControlError):
                 self._screen.sum_up(await self._statuses())
         await asyncio.to_thread(self._router.stop)
@@ -377,4 +385,4 @@ def _stamps_of(files: Iterable[Path]) -> Stamps:
 
 
 def _why_ended(process: LocalProcess) -> str:
-    return f"{process.name} ended with code {process.exit_code}:\n{process.tail(5)}"
+    return f"{process.name} exited with code {process.exit_code}:\n{process.tail(5)}"

@@ -1,4 +1,4 @@
-"""The folder in which a project's state stays between runs; one run at a time has it."""
+"""The directory that holds a project's state between runs. One run at a time can lock it."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ NAME = ".conveyor"
 
 @contextmanager
 def state_folder(project: Path) -> Iterator[Path]:
-    """Make it if it is not there, and keep others out until the end, however that comes.
+    """Create the state directory if necessary, and lock it until the context or process exits.
 
     Raises:
-        ProcessFailedError: the project runs already, or the folder cannot be written.
+        ProcessFailedError: The project is already running, or the directory is not writable.
     """
     folder = project / NAME
     try:
@@ -25,12 +25,12 @@ def state_folder(project: Path) -> Iterator[Path]:
         (folder / ".gitignore").write_text("*\n")
         lock = (folder / "lock").open("a")
     except OSError as error:
-        raise ProcessFailedError(f"{folder} cannot be written: {error.strerror}") from None
+        raise ProcessFailedError(f"cannot write to {folder}: {error.strerror}") from None
     with lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise ProcessFailedError(
-                f"`conveyor dev` runs in {project} already; stop it there first"
+                f"`conveyor dev` is already running in {project}; stop it first"
             ) from None
         yield folder

@@ -1,4 +1,4 @@
-"""What an apply came to, in lines for people: problems with their places, and what changed."""
+"""Render the result of an apply: problems with their file positions, and changed keys."""
 
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -26,7 +26,7 @@ _COLOURS = {"created": "green", "updated": "yellow", "refused": "red"}
 
 
 def document_before(answer: wire.AppliedDocument) -> AnyDocument | None:
-    """The document that is updated, as it was; None: there is none, or nobody can read it."""
+    """Return the document before the update, or None if it is absent or unreadable."""
     try:
         return parse_document(answer.before) if answer.before else None
     except DocumentRefused:
@@ -34,7 +34,7 @@ def document_before(answer: wire.AppliedDocument) -> AnyDocument | None:
 
 
 def problem_lines(manifests: Manifests, response: wire.ApplyResponse) -> Iterator[str]:
-    """What the cluster finds wrong, save what reading the files has said already."""
+    """Yield the problems that the cluster found, except warnings that the loader printed."""
     said = {(warning.place, warning.problem.message) for warning in manifests.warnings}
     for manifest, answer in zip(manifests, response.documents, strict=True):
         for problem in answer.problems:
@@ -56,7 +56,7 @@ def outcome_lines(
     *,
     dry_run: bool = False,
 ) -> Iterator[str]:
-    """What became of each document, and key by key what is other than before."""
+    """Yield the outcome for each document, followed by its changed keys."""
     for manifest, old, answer in zip(manifests, before, response.documents, strict=True):
         outcome = outcome_word(answer)
         word = click.style(outcome, fg=_COLOURS.get(outcome), dim=outcome not in _COLOURS)
@@ -65,12 +65,13 @@ def outcome_lines(
         yield f"{manifest.document.key} {word}{version}{_phase(answer)}{note}"
         if answer.outcome == wire.APPLY_OUTCOME_UPDATED:
             yield from change_lines(old, manifest.document)
-        if answer.outcome != wire.APPLY_OUTCOME_REFUSED:  # then its problems name the losses
+        # The problems of a rejected document already name its effects.
+        if answer.outcome != wire.APPLY_OUTCOME_REFUSED:
             yield from effect_lines(answer.effects)
 
 
 def change_lines(old: AnyDocument | None, new: AnyDocument) -> Iterator[str]:
-    """What is other than before, key by key; nothing where nobody knows how it was."""
+    """Yield one line for each changed key, or nothing if the old document is unknown."""
     found = changes(old, new) if old is not None else []
     for change in found[:CHANGES_MAX]:
         yield f"  {_change_line(change)}"
@@ -81,7 +82,7 @@ def change_lines(old: AnyDocument | None, new: AnyDocument) -> Iterator[str]:
 def document_data(
     manifest: Manifest, old: AnyDocument | None, answer: wire.AppliedDocument
 ) -> dict[str, Any]:
-    """The same of one document for programs."""
+    """Return one document's result for JSON and YAML output."""
     document = manifest.document
     updated = old is not None and answer.outcome == wire.APPLY_OUTCOME_UPDATED
     return {

@@ -1,4 +1,4 @@
-"""What runs: the pipelines' statuses, and the assignments and positions in them."""
+"""Fetch and render the assignments and positions of pipelines."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ from conveyor_operations.pipelines.positions import position_text
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """Who runs one instance of a stage."""
+    """One instance of a stage, with the sidecar and service that run it."""
 
     pipeline: str
     stage: str
@@ -23,7 +23,7 @@ class Assignment:
 
 
 async def assignments(client: RouterAdminClient, namespace: str, name: str) -> list[Any]:
-    """All instances of all stages of the pipelines."""
+    """Fetch the instances of every stage of the selected pipelines."""
     return [
         Assignment(status.pipeline, stage.stage, stage.kind, held.instance, held.partitions)
         for status in await pipeline_statuses(client, namespace, name)
@@ -33,7 +33,7 @@ async def assignments(client: RouterAdminClient, namespace: str, name: str) -> l
 
 
 def assignment_row(held: Assignment, now: float) -> Sequence[object]:
-    """An assignment's row."""
+    """Return the table row for an assignment."""
     instance = held.instance
     return (
         held.pipeline,
@@ -49,7 +49,7 @@ def assignment_row(held: Assignment, now: float) -> Sequence[object]:
 
 
 def assignment_data(held: Assignment) -> Data:
-    """An assignment as data."""
+    """Return an assignment for JSON and YAML output."""
     instance = held.instance
     return {
         "kind": "Assignment",
@@ -69,13 +69,13 @@ def assignment_data(held: Assignment) -> Data:
 
 
 async def positions(client: RouterAdminClient, namespace: str, name: str) -> list[Any]:
-    """The positions of all partitions of the pipelines."""
+    """Fetch the position of every partition of the selected pipelines."""
     statuses = await pipeline_statuses(client, namespace, name)
     return [position for status in statuses for position in status.positions]
 
 
 def position_row(position: Any, now: float) -> Sequence[object]:
-    """A position's row."""
+    """Return the table row for a position."""
     return (
         position.pipeline,
         position.stage,
@@ -89,7 +89,7 @@ def position_row(position: Any, now: float) -> Sequence[object]:
 
 
 def position_data(position: Any) -> Data:
-    """A position as data; the source's own is what ``conveyor seek --to`` takes."""
+    """Return a position for JSON and YAML output, in the notation of `conveyor seek --to`."""
     return {
         "kind": "Position",
         "pipeline": position.pipeline,

@@ -1,4 +1,4 @@
-"""What ``conveyor status`` shows: routers, pipelines with their stages, sidecars."""
+"""Render `conveyor status`: routers, pipelines with their stages, and sidecars."""
 
 from collections.abc import Iterator
 
@@ -27,11 +27,11 @@ from conveyor_operations.overview.why import (
 )
 
 IN_FULL_MAX = 50
-"""With more pipelines than these each has one line, as nobody looks for one among all stages."""
+"""Above this number of pipelines, each gets one line instead of a table of its stages."""
 
 
 def rendered(view: ClusterView) -> Printable:
-    """The view for people."""
+    """Render the cluster view as text."""
     cluster = view.cluster
     head = Text("cluster ", style="bold")
     head.append(shown(cluster.cluster_id[:12]) or "-", style="")
@@ -44,14 +44,19 @@ def rendered(view: ClusterView) -> Printable:
     parts: list[Printable] = [head, _member_table(view)]
     for held in cluster.held_expiries:
         silent = age(held.silent_ms / 1000)
-        text = f"held back: sidecar {held.sidecar_id} is silent for {silent}: {held.reason}"
+        text = (
+            f"lease expiry postponed: sidecar {held.sidecar_id} has been silent for {silent}: "
+            f"{held.reason}"
+        )
         parts.append(Text(shown(text), style="yellow"))
     if view.hindrance and view.hindrance not in {member.trouble for member in view.members}:
         parts.append(Text(shown(view.hindrance), style="red"))
     if view.unable_to_write:
         parts.append(Text(shown(view.remedy), style="yellow"))
     if view.trouble and not view.hindrance:
-        parts.append(Text(shown(f"pipelines and sidecars are unknown: {view.trouble}"), "red"))
+        parts.append(
+            Text(shown(f"the state of pipelines and sidecars is unknown: {view.trouble}"), "red")
+        )
     if view.trouble:
         return Group(*parts, *_told_tables(view))
     if len(view.pipelines) > IN_FULL_MAX:
@@ -65,7 +70,7 @@ def rendered(view: ClusterView) -> Printable:
 
 
 def _in_full(view: ClusterView, status: wire.PipelineStatusResponse) -> Iterator[Printable]:
-    """A pipeline with its stages."""
+    """Render a pipeline with its stages."""
     yield Text("")
     yield _pipeline_line(status, view.taken_at)
     yield from _waiting_lines(view, status)
@@ -80,7 +85,7 @@ def _in_full(view: ClusterView, status: wire.PipelineStatusResponse) -> Iterator
 
 
 def _many_pipelines(view: ClusterView) -> Iterator[Printable]:
-    """A line for each pipeline, and what is wrong with some of them."""
+    """Render one line for each pipeline, followed by any problems."""
     rows = []
     for status in view.pipelines:
         summary, totals = status.summary, [stage.total for stage in status.stages]
@@ -95,7 +100,7 @@ def _many_pipelines(view: ClusterView) -> Iterator[Printable]:
                 pause_words(summary) or summary.reason,
             )
         )
-    columns = ("PIPELINE", "PHASE", "SINCE", "READ", "DEAD", "OPEN", "REASON")
+    columns = ("PIPELINE", "PHASE", "SINCE", "READ", "DEAD", "IN-FLIGHT", "REASON")
     yield Text("")
     yield table(columns, rows)
     for status in view.pipelines:
@@ -127,7 +132,7 @@ def _member_table(view: ClusterView) -> Printable:
                 (member.trouble or member.suspicion).partition(";")[0] or member.disk_obstacle,
             )
         )
-    columns = ("ROUTER", "ROLE", "ADDRESS", "RAFT", "TERM", "APPLIED", "RELEASE", "TROUBLE")
+    columns = ("ROUTER", "ROLE", "ADDRESS", "RAFT", "TERM", "APPLIED", "RELEASE", "PROBLEM")
     return table(columns, rows)
 
 
@@ -144,16 +149,16 @@ def _pipeline_line(status: wire.PipelineStatusResponse, now: float) -> Text:
 
 
 def _waiting_lines(view: ClusterView, status: wire.PipelineStatusResponse) -> list[Text]:
-    """What waits for the routers while these can agree on nothing; else it is a matter of ms."""
+    """Report uncommitted records during an outage. Otherwise a commit takes milliseconds."""
     waiting = uncommitted(status)
     if not view.hindrance or not waiting:
         return []
-    said = f"{count(waiting)} records have ended and wait for their positions to be committed"
+    said = f"{count(waiting)} records are acknowledged and wait for their positions to be committed"
     return [Text(said, style="yellow")]
 
 
 def _record_lines(status: wire.PipelineStatusResponse) -> list[Text]:
-    """Sidecars that do not report, and stages that are stuck or do not deliver their records."""
+    """Report silent sidecars, and stages that are stuck, dead-letter or drop records."""
     findings = [*stuck_findings(status), *loss_findings(status)]
     return [
         *(Text(shown(silence_sentence(one)), style="yellow") for one in status.silent_sidecars),
@@ -162,7 +167,7 @@ def _record_lines(status: wire.PipelineStatusResponse) -> list[Text]:
 
 
 def _backlog_lines(status: wire.PipelineStatusResponse) -> list[Text]:
-    """Edges on which records have waited for long."""
+    """Report edges on which records have been waiting for a long time."""
     waiting = [edge for edge in status.edges if edge.oldest_outstanding_ms >= OLD_MS]
     return [
         Text(shown(backlog_sentence(edge)), style="yellow") for edge in waiting if edge.outstanding
@@ -170,29 +175,32 @@ def _backlog_lines(status: wire.PipelineStatusResponse) -> list[Text]:
 
 
 def _checkpoint_lines(status: wire.PipelineStatusResponse) -> list[Text]:
-    """Checkpoints that fail, or are late."""
+    """Report checkpoints that fail, are slow or are overdue."""
     return [Text(shown(one.sentence), style="yellow") for one in checkpoint_findings(status)]
 
 
 def _dead_letter_lines(status: wire.PipelineStatusResponse) -> list[Text]:
-    """Those that somebody has to look at, whenever they came."""
+    """Report stored dead letters, however old they are."""
     if not status.dead_letters_kept:
         return []
-    kept = f"{count(status.dead_letters_kept)} dead letters are kept"
+    kept = f"{count(status.dead_letters_kept)} dead letters are stored"
     return [Text(shown(f"{kept}: `{dead_letters_command(status.pipeline)}`"), style="yellow")]
 
 
 def _set_aside_lines(status: wire.PipelineStatusResponse) -> list[Text]:
-    """Instances that fail far more than the others of their stage."""
+    """Report instances that were ejected for failing far more often than their peers."""
     return [
-        Text(shown(f"{edge.edge.partition('->')[2]}: set aside, it fails: {one}"), style="yellow")
+        Text(
+            shown(f"{edge.edge.partition('->')[2]}: failing instance ejected: {one}"),
+            style="yellow",
+        )
         for edge in status.edges
         for one in edge.set_aside
     ]
 
 
 def _imbalance_lines(status: wire.PipelineStatusResponse, now: float) -> list[Text]:
-    """What the ledger found wrong of late."""
+    """Report recent imbalances in the ledger."""
     return [
         Text(
             shown(f"ledger: edge {span.edge}, {age_of(span.end, now)} ago: {span.reason}"),
@@ -212,7 +220,7 @@ _STAGE_COLUMNS = (
     "FILTERED",
     "DEAD",
     "DROPPED",
-    "OPEN",
+    "IN-FLIGHT",
     "RATE/S",
     "WATERMARK",
     "LAST ERROR",
@@ -226,7 +234,7 @@ def _stage_table(status: wire.PipelineStatusResponse, now: float) -> Printable:
     for stage in status.stages:
         total, have = stage.total, len(stage.instances)
         rate = rate_of(stage)
-        # Totals are lower bounds without a current report; the rest is not known at all.
+        # Without a current report, totals are lower bounds and the other figures are unknown.
         more = "+" if stage.stage in unknown else ""
         rows.append(
             (
@@ -249,14 +257,14 @@ def _stage_table(status: wire.PipelineStatusResponse, now: float) -> Printable:
 
 
 def _told_tables(view: ClusterView) -> list[Printable]:
-    """What sidecars go on with while nobody leads."""
+    """Render the routing tables that sidecars keep using while there is no leader."""
     rows = [
         (sidecar_id, f"r{one.revision}", age_of(one.at, view.taken_at))
         for sidecar_id, one in told_tables(view).items()
     ]
     if not rows:
         return []
-    head = Text("sidecars go on with the tables that they have; positions wait to be committed")
+    head = Text("sidecars keep using their routing tables; positions cannot be committed yet")
     return [Text(""), head, table(("SIDECAR", "TABLE", "CONFIRMED"), rows)]
 
 

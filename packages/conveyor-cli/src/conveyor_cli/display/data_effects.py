@@ -1,4 +1,4 @@
-"""What a command does to state, positions and sinks: shown to the user, and confirmed."""
+"""Show and confirm the effects of a command on state, positions and sinks."""
 
 import sys
 from collections.abc import Iterable, Iterator
@@ -13,7 +13,7 @@ from conveyor_registry.core.data_effects import EffectKind
 allow_reset_option = click.option(
     "--allow-reset",
     is_flag=True,
-    help="Accept that a renamed or removed stage loses its state or positions.",
+    help="Allow a renamed or removed stage to lose its state or positions.",
 )
 
 
@@ -42,5 +42,5 @@ def effect_data(effects: Iterable[wire.DataEffect]) -> list[dict[str, Any]]:
 
 
 def can_ask() -> bool:
-    """Whether a user at a terminal can answer a prompt."""
+    """Return whether standard input is a terminal, so that a user can answer a prompt."""
     return sys.stdin.isatty()

@@ -1,4 +1,4 @@
-"""How dead letters look to people: groups as a table, one letter as text."""
+"""Render dead letters: groups as a table, and a single dead letter as text."""
 
 import time
 from collections.abc import Mapping
@@ -17,7 +17,7 @@ _SHOWN_BYTES_MAX = 4_096
 
 
 def groups_table(found: list[dict[str, Any]]) -> PlainTable:
-    """The groups for people."""
+    """Render dead-letter groups as a table."""
     columns = ("GROUP", "STAGE", "CAUSE", "LETTERS", "SENT", "LAST", "LATEST", "REASON")
     return table(
         columns,
@@ -38,19 +38,19 @@ def groups_table(found: list[dict[str, Any]]) -> PlainTable:
 
 
 def letter_text(data: Mapping[str, Any], found: wire.Letter) -> str:
-    """One letter for people."""
+    """Render one dead letter as text."""
     origin, record = data["origin"], data["record"]
     lines = [
         f"letter     {data['letter']}, {data['at']}, group {data['group']}",
         f"stage      {data['stage']} of {data['pipeline']}, service {data['service'] or '-'}",
         f"reason     {data['cause']} after {data['attempts']} attempts: {data['reason']}",
         f"origin     {origin['stage']}/{origin['partition']} #{origin['ordinal']}",
-        f"lineage    {data['lineage'] or '-'}",
+        f"record ID  {data['lineage'] or '-'}",
     ]
     if data["replay"]:
-        lines.append(f"sent       under {data['replay']}, and not known to have ended")
+        lines.append(f"sent       by {data['replay']}, and not known to be acknowledged")
     if record is None:
-        lines.append(f"record     not kept: {data['size']} bytes, sha256 {data['sha256'] or '-'}")
+        lines.append(f"record     not stored: {data['size']} bytes, sha256 {data['sha256'] or '-'}")
     else:
         lines += [
             f"key        {record['key'] or '-'}",
@@ -66,30 +66,30 @@ def letter_text(data: Mapping[str, Any], found: wire.Letter) -> str:
 
 
 def redriven(total: wire.RedriveProgress) -> str:
-    """What came of a redrive, in a sentence."""
-    words = [f"{total.ended} of {total.sent} sent letters have ended and are removed"]
+    """Summarize the result of a redrive in one line."""
+    words = [f"{total.ended} of {total.sent} redriven dead letters were acknowledged and removed"]
     if total.repeated:
-        words.append(f"{total.repeated} of them had been sent before, under the same lineage")
+        words.append(f"{total.repeated} of them had been sent before, with the same record IDs")
     if total.failed:
-        words.append(f"{total.failed} could not be delivered and stay")
+        words.append(f"{total.failed} could not be delivered and are kept")
     return "; ".join([*words, *_left(total)])
 
 
 def would_be_redriven(total: wire.RedriveProgress) -> str:
-    """What a redrive would do, to go on after the number of letters."""
+    """Summarize a dry run. The caller puts the number of dead letters in front."""
     words = ["would be sent"]
     if total.repeated:
-        words.append(f"{total.repeated} of them again, under the same lineage")
+        words.append(f"{total.repeated} of them again, with the same record IDs")
     return "; ".join([*words, *_left(total)])
 
 
 def _left(total: wire.RedriveProgress) -> list[str]:
-    """Those that no redrive can send as they are."""
+    """Describe the dead letters that cannot be redriven as they are."""
     words = []
     if total.unfit:
-        words.append(f"{total.unfit} cannot be redriven: their records were not kept")
+        words.append(f"{total.unfit} cannot be redriven: their records were not stored")
     if total.stray:
-        words.append(f"{total.stray} need --to: their stage is not in the pipeline any more")
+        words.append(f"{total.stray} need --to: their stage is no longer in the pipeline")
     return words
 
 
@@ -103,5 +103,5 @@ def _payload_lines(payload: bytes) -> list[str]:
             for place in range(0, len(part), _HEX_BYTES)
         ]
     if len(payload) > _SHOWN_BYTES_MAX:
-        lines.append("  … there is more; -o json has it all")
+        lines.append("  … truncated; use -o json for the whole payload")
     return lines

@@ -1,4 +1,4 @@
-"""What a change would make of all that runs, for people and for programs."""
+"""Render the forecast of how a change would affect running pipelines."""
 
 from __future__ import annotations
 
@@ -11,14 +11,13 @@ from conveyor_cli.errors import shown
 from conveyor_grpc.wire import admin_pb2 as wire
 
 FORECAST_S = 20.0
-"""What a forecast adds to the time that the cluster is given: ten times what a thousand pipelines
-need."""
+"""Extra timeout for a forecast: ten times what a thousand pipelines need."""
 SIDECARS_SHOWN = 8
-"""Ways between sidecars that are told of one stage; the others are counted."""
+"""How many moves between sidecars are listed for one stage. The rest are only counted."""
 
 
 def moves(one: wire.PipelineForecast) -> bool:
-    """Whether a pipeline becomes otherwise than it is."""
+    """Return whether the forecast changes anything about a pipeline."""
     return (
         one.phase_before != one.phase_after
         or bool(one.repeated_because)
@@ -27,26 +26,26 @@ def moves(one: wire.PipelineForecast) -> bool:
 
 
 def forecast_lines(forecast: wire.Forecast, told: str = "") -> Iterator[str]:
-    """What becomes of each pipeline that becomes otherwise than it is; one was `told` of before."""
+    """Yield the forecast for each affected pipeline. The caller already printed the name `told`."""
     for one in filter(moves, forecast.pipelines):
         if f"Pipeline {one.pipeline}" != told:
-            yield f"  Pipeline {shown(one.pipeline)} changes with it"
+            yield f"  Pipeline {shown(one.pipeline)} is also affected"
         yield from pipeline_lines(one)
     if forecast.moves_left_out:
         yield f"  … and {forecast.moves_left_out} more instances and partitions"
 
 
 def pipeline_lines(one: wire.PipelineForecast) -> Iterator[str]:
-    """Where it will stand, whether records come again, and what becomes of each stage."""
+    """Yield a pipeline's future phase, any redelivery, and the changes to each stage."""
     yield f"  {_phases(one)}"
     if one.repeated_because:
         yield click.style(
-            f"  records that are under way come again: {shown(one.repeated_because)}", fg="yellow"
+            f"  in-flight records are redelivered: {shown(one.repeated_because)}", fg="yellow"
         )
     elif one.phase_before in ("Running", "Draining") and one.phase_after:
         yield "  no record is read again"
     elif one.phase_before and not one.phase_after:
-        yield "  its positions are forgotten: applied again, it reads from the beginning"
+        yield "  its positions are deleted: if applied again, it reads from the beginning"
     idle = "waits" if one.phase_after in ("Pending", "Running") else "does not run"
     rows = [(shown(stage.stage), _number(stage), _stage_words(stage, idle)) for stage in one.stages]
     widths = [max((len(row[column]) for row in rows), default=0) for column in (0, 1)]
@@ -55,7 +54,7 @@ def pipeline_lines(one: wire.PipelineForecast) -> Iterator[str]:
 
 
 def forecast_data(forecast: wire.Forecast) -> list[dict[str, Any]]:
-    """The same of each pipeline for programs."""
+    """Return the forecast for JSON and YAML output."""
     return [
         {
             "pipeline": one.pipeline,
@@ -92,7 +91,7 @@ def _move_data(found: Iterable[wire.ForecastMove]) -> list[dict[str, Any]]:
 
 def _phases(one: wire.PipelineForecast) -> str:
     if not one.phase_after:
-        return click.style(f"{one.phase_before} -> gone, when it has drained", fg="red")
+        return click.style(f"{one.phase_before} -> deleted after it has drained", fg="red")
     reason = f": {shown(one.reason)}" if one.reason else ""
     if one.phase_before == one.phase_after:
         return f"stays {one.phase_after}{reason}"
@@ -107,7 +106,7 @@ def _number(stage: wire.StageForecast) -> str:
 
 
 def _stage_words(stage: wire.StageForecast, idle: str) -> str:
-    """Where its instances start, stop and move, and what becomes of a source's partitions."""
+    """Describe where a stage's instances and partitions start, stop and move."""
     words = [*_ways(stage.instances)] or ["stays" if stage.instances_after else idle]
     if stage.instances_after and (ways := [*_ways(stage.partitions)]):
         words.append(f"partitions: {', '.join(ways)}")
@@ -125,9 +124,9 @@ def _ways(found: Sequence[wire.ForecastMove]) -> Iterator[str]:
         elif not after:
             way = f"stops on {before}"
         elif before == after:
-            way = f"gets another service on {after}"
+            way = f"switches to another service on {after}"
         else:
             way = f"moves from {before} to {after}"
         yield f"{way} ({len(move.names)})" if len(move.names) > 1 else way
     if len(found) > SIDECARS_SHOWN:
-        yield f"{len(found) - SIDECARS_SHOWN} more such sidecars"
+        yield f"{len(found) - SIDECARS_SHOWN} more sidecars"

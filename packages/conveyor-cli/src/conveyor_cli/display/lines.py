@@ -1,7 +1,7 @@
-"""What commands print: lines with styles, tables, and groups of both.
+"""Printable output: styled lines, tables, and groups of both.
 
-On a terminal rich draws them. Elsewhere they are plain text, and rich, whose import takes longer
-than most commands, is not needed.
+On a terminal, rich renders them. Otherwise they are printed as plain text without importing rich,
+which takes longer than most commands.
 """
 
 from __future__ import annotations
@@ -32,18 +32,18 @@ STYLES = {
     "unreachable": "red",
     "refused": "red",
 }
-"""By what states mean."""
+"""The style for each state word."""
 
 
 class Text:
-    """Text in a style, with pieces after it that may add a style of their own."""
+    """A line of styled text. Appended pieces can add their own style."""
 
     def __init__(self, text: str, style: str = "") -> None:
         self.style = style
         self._pieces = [(text, "")]
 
     def append(self, text: str, style: str = "") -> None:
-        """Add a piece."""
+        """Append a piece of text."""
         self._pieces.append((text, style))
 
     @property
@@ -52,11 +52,11 @@ class Text:
         return "".join(text for text, _ in self._pieces)
 
     def plain_lines(self) -> Iterator[str]:
-        """Yield it for whoever is no terminal."""
+        """Yield the text without styles."""
         yield self.plain
 
     def __rich__(self) -> text.Text:
-        """Return the same for rich."""
+        """Return the equivalent rich object."""
         from rich.text import Text as RichText  # noqa: PLC0415 - for terminals only
 
         made = RichText(style=self.style)
@@ -66,27 +66,28 @@ class Text:
 
 
 class Group:
-    """Several, one below the other."""
+    """Several printable parts, stacked vertically."""
 
     def __init__(self, *parts: Printable) -> None:
         self._parts = parts
 
     def plain_lines(self) -> Iterator[str]:
-        """Yield the lines for whoever is no terminal."""
+        """Yield the lines without styles."""
         for part in self._parts:
             yield from part.plain_lines()
 
     def __rich__(self) -> console.Group:
-        """Return the same for rich."""
+        """Return the equivalent rich object."""
         from rich.console import Group as RichGroup  # noqa: PLC0415 - for terminals only
 
         return RichGroup(*self._parts)
 
 
 class PlainTable:
-    """A table without lines, made to be long: rows that fit the console are written as they are.
+    """A borderless table that stays fast with many rows.
 
-    Where one does not fit, rich folds the cells; that takes a hundred times longer.
+    If all rows fit the console, they are written directly. Otherwise rich wraps the cells, which is
+    a hundred times slower.
     """
 
     def __init__(
@@ -95,9 +96,7 @@ class PlainTable:
         rows: Sequence[Sequence[tuple[str, str]]],
         numeric: Sequence[bool],
     ) -> None:
-        """Take the names of the columns, for each cell its text and style, and which columns have
-        numbers, which stand on the right.
-        """
+        """Create a table from headings, (text, style) cells, and flags for numeric columns."""
         self._columns = columns
         self._rows = rows
         self._numeric = numeric
@@ -106,7 +105,7 @@ class PlainTable:
         return [[(column, "bold") for column in self._columns], *self._rows]
 
     def plain_lines(self) -> Iterator[str]:
-        """Yield the lines for whoever is no terminal; none is too long."""
+        """Yield the lines without styles, never wrapped."""
         columns = []
         for cells, right in zip(zip(*self._lines(), strict=True), self._numeric, strict=True):
             texts = [text for text, _ in cells]

@@ -1,9 +1,8 @@
-"""What commands print: tables for people, JSON and YAML for programs.
+"""Print tables, JSON and YAML.
 
-Results go to standard output, everything else to standard error, so that output can be piped.
-Structured output carries ``schema_version``; its keys are stable within a version. Colour is used
-on terminals only, and not with ``NO_COLOR``. Away from a terminal, tables are as wide as they are:
-nothing is cut off.
+Results go to standard output and everything else to standard error, so that output can be piped.
+Structured output includes `schema_version`, and its keys are stable within a version. Colour is
+used only on terminals, and not if `NO_COLOR` is set. Redirected tables are never truncated.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ if TYPE_CHECKING:
 SCHEMA_VERSION = 1
 WIDE = 100_000
 _HIDING = re.compile(r"[\x80-\x9f\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
-"""What JSON and YAML may leave as it is, and a terminal obeys: controls, and marks of direction."""
+"""Control and text-direction characters that JSON and YAML allow but terminals interpret."""
 
 
 def console_for_output() -> Console:
-    """A console on standard output."""
+    """Return a rich console for standard output."""
     from rich.console import Console  # noqa: PLC0415 - for terminals only
 
     terminal = sys.stdout.isatty()
@@ -45,9 +44,9 @@ def console_for_output() -> Console:
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> PlainTable:
-    """A table without lines; states are coloured by what they mean.
+    """Build a borderless table in which state words are coloured.
 
-    Columns for what is seldom there (:data:`_OCCASIONAL`) are left out when all rows lack it.
+    A column in `_OCCASIONAL` is omitted if all of its cells are empty.
 
     Raises:
         ValueError: A row has more or fewer cells than there are columns.
@@ -67,7 +66,7 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> PlainTabl
     )
 
 
-_OCCASIONAL = frozenset({"DROPPED", "SENT", "REASON", "TROUBLE", "WATERMARK", "LAST ERROR"})
+_OCCASIONAL = frozenset({"DROPPED", "SENT", "REASON", "PROBLEM", "WATERMARK", "LAST ERROR"})
 
 
 _NUMERIC = frozenset(
@@ -80,7 +79,7 @@ _NUMERIC = frozenset(
             "RETRIED",
             "DEAD",
             "DROPPED",
-            "OPEN",
+            "IN-FLIGHT",
             "RATE/S",
             "ORDINAL",
         ),
@@ -92,7 +91,7 @@ _NUMERIC = frozenset(
 
 
 def cell(value: object) -> Text:
-    """One cell: control characters spelled out, states coloured, nothing shown as ``-``."""
+    """Render a cell: escape control characters, colour states, and show `-` if it is empty."""
     return Text(*_text_and_style(value))
 
 
@@ -102,7 +101,7 @@ def _text_and_style(value: object) -> tuple[str, str]:
 
 
 def print_lines(*parts: Printable) -> None:
-    """Print tables and lines, without the blanks that fill them up."""
+    """Print tables and lines without trailing whitespace."""
     if _may_be_terminal():
         console = console_for_output()
         if console.is_terminal:
@@ -113,7 +112,7 @@ def print_lines(*parts: Printable) -> None:
 
 
 def _may_be_terminal() -> bool:
-    """Whether rich has to be asked; the variables are those by which people overrule it."""
+    """Return whether rich might treat the output as a terminal, which two variables can force."""
     return sys.stdout.isatty() or not {"FORCE_COLOR", "TTY_COMPATIBLE"}.isdisjoint(os.environ)
 
 
@@ -123,7 +122,7 @@ def print_data(data: dict[str, Any], form: OutputFormat, *, compact: bool = Fals
 
 
 def dumped(data: Any, form: OutputFormat, *, compact: bool = False) -> str:
-    """Data as text; ``compact`` is one line of JSON. What controls or hides is escaped."""
+    """Serialize data, escaping terminal control characters. `compact` puts JSON on one line."""
     text = _dumped(data, form, compact=compact, in_ascii=False)
     if text.isascii() or not _HIDING.search(text):
         return text
@@ -133,7 +132,7 @@ def dumped(data: Any, form: OutputFormat, *, compact: bool = False) -> str:
 def _dumped(data: Any, form: OutputFormat, *, compact: bool, in_ascii: bool) -> str:
     if form == "json":
         return json.dumps(data, indent=None if compact else 2, ensure_ascii=in_ascii)
-    import yaml  # noqa: PLC0415 - takes longer than most tables
+    import yaml  # noqa: PLC0415 - slow import
 
     text = yaml.safe_dump(data, sort_keys=False, allow_unicode=not in_ascii, width=100)
     return f"---\n{text}".rstrip() if compact else text.rstrip()

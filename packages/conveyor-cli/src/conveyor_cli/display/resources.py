@@ -1,4 +1,4 @@
-"""Resources as the routers list them: how each kind is fetched, its row in a table, its data."""
+"""Fetch each kind of resource from the routers, and render it as a table row or as data."""
 
 import asyncio
 import json
@@ -18,7 +18,7 @@ CONCURRENT_MAX = 16
 
 
 def documents(*kinds: str) -> Fetch:
-    """Fetch what was applied of these kinds. Routers of an earlier release may not know each."""
+    """Return a fetcher for documents of these kinds, some of which older routers may not know."""
 
     async def fetch(client: RouterAdminClient, namespace: str, name: str) -> list[Any]:
         answers = await asyncio.gather(
@@ -36,13 +36,13 @@ def documents(*kinds: str) -> Fetch:
 
 
 def document_of(resource: admin_pb2.Resource) -> Data:
-    """The applied document of a resource, as it would stand in a file.
+    """Return a resource's document as it would appear in a manifest.
 
-    A document of a newer release, which this one cannot read, is shown as it is.
+    A document from a newer release, which this one cannot parse, is returned as stored.
     """
     if not resource.document:
         return {}
-    # What brings pydantic.
+    # These imports load pydantic, which is slow.
     from conveyor_config.placeholders import literal  # noqa: PLC0415
     from conveyor_registry.model import parse_document  # noqa: PLC0415
 
@@ -55,7 +55,7 @@ def document_of(resource: admin_pb2.Resource) -> Data:
 
 
 def pipeline_row(resource: Any, now: float) -> Sequence[object]:
-    """A pipeline's row."""
+    """Return the table row for a pipeline."""
     summary = resource.pipeline
     return (
         resource.namespace,
@@ -68,7 +68,7 @@ def pipeline_row(resource: Any, now: float) -> Sequence[object]:
 
 
 def pipeline_data(resource: Any) -> Data:
-    """A pipeline as data."""
+    """Return a pipeline for JSON and YAML output."""
     return {
         "kind": "Pipeline",
         "namespace": resource.namespace,
@@ -81,7 +81,7 @@ def pipeline_data(resource: Any) -> Data:
 
 
 def service_row(resource: Any, now: float) -> Sequence[object]:
-    """A service's row."""
+    """Return the table row for a service."""
     service = resource.service
     return (
         resource.namespace,
@@ -97,7 +97,7 @@ def service_row(resource: Any, now: float) -> Sequence[object]:
 
 
 def sidecar_row(resource: Any, now: float) -> Sequence[object]:
-    """A sidecar's row."""
+    """Return the table row for a sidecar."""
     sidecar = resource.sidecar
     return (
         resource.namespace,
@@ -114,14 +114,14 @@ def sidecar_row(resource: Any, now: float) -> Sequence[object]:
 
 
 def table_of(sidecar: sidecar_pb2.Sidecar, now: float) -> str:
-    """The table that a sidecar runs on: its revision, and for how long nobody confirmed it."""
+    """Return the revision of a sidecar's routing table, and the age of its last confirmation."""
     if not sidecar.revision_applied:
         return ""
     return f"r{sidecar.revision_applied} {age_of(sidecar.table_confirmed_at, now)}"
 
 
 def group_row(resource: Any, now: float) -> Sequence[object]:
-    """A group's row."""
+    """Return the table row for a consumer group."""
     group = resource.group
     return (
         group.group_id,
@@ -134,7 +134,7 @@ def group_row(resource: Any, now: float) -> Sequence[object]:
 
 
 def group_data(resource: Any) -> Data:
-    """A consumer group as data."""
+    """Return a consumer group for JSON and YAML output."""
     group: registry_pb2.Group = resource.group
     return {
         "kind": "Group",
@@ -151,7 +151,7 @@ def group_data(resource: Any) -> Data:
 
 
 def namespace_row(resource: Any, now: float) -> Sequence[object]:
-    """A namespace's row: of each thing how much there is, and how much there may be."""
+    """Return the table row for a namespace, with its usage and quota for each resource."""
     data = namespace_data(resource)
     quota = data["quota"]
     return (
@@ -166,12 +166,12 @@ def namespace_row(resource: Any, now: float) -> Sequence[object]:
 
 
 def _shown_amount(thing: str, amount: int) -> str:
-    """An amount as a quota would say it."""
+    """Format an amount in the notation of quotas."""
     return size_of(amount).replace(" ", "") if thing == "documents" else str(amount)
 
 
 def namespace_data(resource: Any) -> Data:
-    """A namespace as data."""
+    """Return a namespace for JSON and YAML output."""
     spec = document_of(resource).get("spec") or {}
     return {
         "kind": "Namespace",
@@ -185,7 +185,7 @@ def namespace_data(resource: Any) -> Data:
 
 
 def document_row(resource: Any, now: float) -> Sequence[object]:
-    """An applied document's row."""
+    """Return the table row for a document."""
     return (
         resource.kind,
         resource.namespace,

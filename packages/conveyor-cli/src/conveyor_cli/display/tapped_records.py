@@ -1,4 +1,4 @@
-"""How a record that passes looks to people: as one line."""
+"""Render a tapped record as one line."""
 
 import json
 from typing import Any
@@ -7,7 +7,7 @@ from conveyor_cli.errors import shown
 
 
 def as_line(data: dict[str, Any]) -> str:
-    """Return a record for people: when, where, what."""
+    """Return the record's time, stage, metadata and value as one line."""
     words = [data["at"][11:23].rstrip("Z"), data["stage"]]
     if data["attempt"] > 1:
         words.append(f"(attempt {data['attempt']})")

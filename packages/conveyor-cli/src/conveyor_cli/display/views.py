@@ -1,4 +1,4 @@
-"""The kinds that ``get`` lists, one entry each: how it is fetched, shown and written as data."""
+"""The kinds of resource that `conveyor get` lists."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -33,7 +33,7 @@ from conveyor_registry.model import DOCUMENT_KINDS, ServiceKind
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """How one kind is listed."""
+    """How to fetch one kind of resource, and how to render it as a row and as data."""
 
     kind: str
     columns: Sequence[str]
@@ -52,7 +52,7 @@ VIEWS: Mapping[str, View] = {
     ),
     "services": View(
         "Service",
-        ("NAMESPACE", "NAME", "KIND", "HEALTH", "ENDPOINT", "SIDECAR", "ID", "HEARD", "REASON"),
+        ("NAMESPACE", "NAME", "KIND", "HEALTH", "ENDPOINT", "SIDECAR", "ID", "HEARTBEAT", "REASON"),
         listed("Service"),
         service_row,
         service_data,
@@ -68,7 +68,7 @@ VIEWS: Mapping[str, View] = {
             "SERVICES",
             "LOAD",
             "TABLE",
-            "HEARD",
+            "HEARTBEAT",
             "REASON",
         ),
         listed("Sidecar"),

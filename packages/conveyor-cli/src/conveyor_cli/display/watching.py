@@ -1,8 +1,8 @@
-"""Show something again and again until the user has seen enough.
+"""Poll and display a view until the user interrupts.
 
-On a terminal the view is redrawn in place; away from one, each changed state is printed once, and
-structured output is one line (JSON) or one document (YAML) per change. A moment without a leader
-does not end a watch: the reason is shown until the next answer.
+On a terminal, the view is redrawn in place. Otherwise each change is printed once, as a table, a
+line of JSON or a YAML document. A temporary error, such as a leader election, does not end the
+watch; it is shown until the next successful poll.
 """
 
 import asyncio
@@ -48,7 +48,7 @@ async def watch(
     data: Callable[[T], dict[str, Any]],
     interval_s: float,
 ) -> None:
-    """Fetch and show each ``interval_s`` seconds; ends with Ctrl-C or an error that will stay."""
+    """Fetch and show the view every `interval_s` seconds, until Ctrl-C or a permanent error."""
     if context.output == "table" and sys.stdout.isatty():
         await _redraw(client, fetch, render, interval_s)
         return

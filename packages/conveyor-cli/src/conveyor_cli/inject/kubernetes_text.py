@@ -1,7 +1,7 @@
-"""Kubernetes manifests as texts: what is changed is written anew, everything else stays as it is.
+"""Edit Kubernetes manifests while preserving their formatting.
 
-A text is cut at its `---` lines. A document that nobody changes keeps each of its characters; one
-that is changed keeps its comments, quotes, order and indentation, as far as a YAML library can.
+The text is split at its `---` lines. An unchanged document is kept byte for byte. A changed
+document keeps its comments, quotes, key order and indentation, as far as the YAML library allows.
 """
 
 import io
@@ -19,19 +19,19 @@ _MAPPING = re.compile(r"^( *)[^\s#-][^\n]*:[ \t]*\n(?:[ \t]*#.*\n)*( +)[^\s#-]",
 
 
 class TextMistake(Exception):  # noqa: N818
-    """A text is no YAML; the message says where and why."""
+    """The text is not valid YAML. The message gives the position and the reason."""
 
 
 def rewritten(text: str, name: str, change: Callable[[Any], bool]) -> str:
-    """Return the text with its documents changed.
+    """Return the text with `change` applied to each document.
 
     Args:
-        text: any number of documents.
-        name: how to call the text in errors.
-        change: is given each document as data, changes it in place, and tells whether it did.
+        text: Any number of YAML or JSON documents.
+        name: The name of the input, for error messages.
+        change: Modifies a parsed document in place, and returns whether it changed anything.
 
     Raises:
-        TextMistake: a document is no YAML.
+        TextMistake: A document is not valid YAML.
     """
     parts = _BETWEEN.split(text.removeprefix("\ufeff"))
     line = 1
@@ -47,7 +47,7 @@ def _changed(text: str, name: str, line: int, change: Callable[[Any], bool]) -> 
         try:
             data = json.loads(text)
         except ValueError:
-            pass  # a mapping of YAML
+            pass  # It may be a YAML flow mapping.
         else:
             return json.dumps(data, indent=2, ensure_ascii=False) + "\n" if change(data) else text
     yaml = _format_of(text)
@@ -56,8 +56,8 @@ def _changed(text: str, name: str, line: int, change: Callable[[Any], bool]) -> 
     except MarkedYAMLError as error:
         at = line + (error.problem_mark.line if error.problem_mark else 0)
         template = re.search(r"^[^#\n]*\{\{", text, re.MULTILINE)
-        hint = "; a template of Helm is rendered first: helm template …" if template else ""
-        raise TextMistake(f"{name}:{at}: {error.problem or 'no YAML'}{hint}") from None
+        hint = "; render Helm templates first, with `helm template`" if template else ""
+        raise TextMistake(f"{name}:{at}: {error.problem or 'invalid YAML'}{hint}") from None
     except YAMLError as error:
         raise TextMistake(f"{name}:{line}: {error}") from None
     if not change(document):
@@ -68,7 +68,7 @@ def _changed(text: str, name: str, line: int, change: Callable[[Any], bool]) -> 
 
 
 def _format_of(text: str) -> YAML:
-    """Return a reader and writer with the indentation that the text has."""
+    """Return a YAML reader and writer that uses the text's indentation."""
     yaml = YAML()
     yaml.preserve_quotes = True
     yaml.width = 1_000_000

@@ -1,8 +1,8 @@
-"""Adds a sidecar to the pods that a Kubernetes object makes, or takes it out again.
+"""Add a sidecar to the pod template of a Kubernetes workload, or remove it.
 
-Objects are plain data and are changed in place, so that whoever has read them from a text can keep
-what else stands there. What the sidecar was given by hand (variables, mounts, resources) stays, and
-so do its Secrets.
+Workloads are plain data and are modified in place, so that the caller can preserve the formatting
+of the source text. Injecting again keeps the variables, mounts and resources that were added to the
+sidecar by hand, and its Secrets.
 """
 
 import copy
@@ -37,17 +37,17 @@ POD_AT: dict[str, tuple[str, ...]] = {
     "CronJob": ("spec", "jobTemplate", *_TEMPLATE),
     "Pod": (),
 }
-"""Where each kind that makes pods has their metadata and specification."""
+"""The path to the pod's metadata and spec in each kind of workload."""
 
 _DISCOVERED = range(50_051, 50_061)
 
 
 class PodMistake(Exception):  # noqa: N818
-    """The pods of an object cannot have a sidecar as they are; the message says what to do."""
+    """A sidecar cannot be added to the workload as it is. The message says what to change."""
 
 
 class InjectionResult(NamedTuple):
-    """What became of one object that makes pods."""
+    """The outcome for one workload."""
 
     name: str
     word: str
@@ -55,7 +55,7 @@ class InjectionResult(NamedTuple):
 
 
 def workloads(document: Any) -> Iterator[Data]:
-    """Yield the objects in a document that make pods; those of a List one by one."""
+    """Yield the workloads in a document, including the items of a List."""
     if not isinstance(document, dict):
         return
     kind = document.get("kind")
@@ -67,16 +67,16 @@ def workloads(document: Any) -> Iterator[Data]:
 
 
 def inject(workload: Data, sidecar: SidecarContainer) -> InjectionResult:
-    """Have the pods of an object run a sidecar beside their services.
+    """Add a sidecar to the workload's pods, or update the existing one.
 
     Raises:
-        PodMistake: they have another sidecar, use its ports, or are no pods.
+        PodMistake: The pods already have a manually added sidecar, use its ports, or are malformed.
     """
     name, template = _named(workload), _template(workload)
     pod = template["spec"]
     if pod.get("hostNetwork"):
         return InjectionResult(
-            name, "skipped", "hostNetwork: its ports are those of the whole machine"
+            name, "skipped", "hostNetwork: the pod shares its ports with the whole node"
         )
     claims = (workload.get("spec") or {}).get("volumeClaimTemplates") or ()
     volumes = {
@@ -103,10 +103,10 @@ def inject(workload: Data, sidecar: SidecarContainer) -> InjectionResult:
 
 
 def remove(workload: Data) -> InjectionResult:
-    """Take out all that `inject` has added.
+    """Remove everything that `inject` added.
 
     Raises:
-        PodMistake: the object makes no pods.
+        PodMistake: The workload has no valid pod template.
     """
     name, template = _named(workload), _template(workload)
     pod = template["spec"]
@@ -136,7 +136,7 @@ def _template(workload: Data) -> Data:
     pod = found.get("spec") if isinstance(found, dict) else None
     if not isinstance(pod, dict) or not isinstance(pod.get("containers"), list):
         path = ".".join([*POD_AT[workload["kind"]], "spec", "containers"])
-        raise PodMistake(f"{_named(workload)} has no list {path}")
+        raise PodMistake(f"{_named(workload)} has no list at {path}")
     return found  # type: ignore[no-any-return]
 
 
@@ -149,43 +149,41 @@ def _refuse_conflicts(name: str, containers: list[Data], sidecar: SidecarContain
     for container in containers:
         other = container.get("name")
         if _program(container) == NAME:
-            raise PodMistake(
-                f"{name} has a sidecar among its containers already: {other!r}; take it out first"
-            )
+            raise PodMistake(f"{name} already has a sidecar container, {other!r}; remove it first")
         for port in container.get("ports") or ():
             for option, own in ports.items():
                 if port.get("containerPort") == own:
                     raise PodMistake(
-                        f"container {other!r} of {name} has port {own}; give the sidecar another"
-                        f" one with {option}"
+                        f"container {other!r} of {name} uses port {own}; choose another port for "
+                        f"the sidecar with {option}"
                     )
 
 
 def _program(container: Data) -> str:
-    """Return what a container runs: its command, else what its image is called."""
+    """Return the name of a container's program, from its command or else its image."""
     named = (container.get("command") or [container.get("image", "")])[0]
     return str(named).rpartition("/")[2].partition(":")[0].partition("@")[0]
 
 
 def _unseen(pod: Data) -> str:
-    """Say if the pod's containers declare ports, and the sidecar looks for services at none."""
+    """Return a warning if the containers declare ports but the sidecar scans none of them."""
     ports = [port["containerPort"] for one in pod["containers"] for port in one.get("ports") or ()]
     if not ports or any(port in _DISCOVERED for port in ports):
         return ""
     return (
-        f"services are looked for on ports {_DISCOVERED[0]} to {_DISCOVERED[-1]}, and its"
-        f" containers declare {', '.join(map(str, ports))}: see --env DISCOVERY_START_PORT"
+        f"the sidecar scans ports {_DISCOVERED[0]} to {_DISCOVERED[-1]}, but the containers "
+        f"declare {', '.join(map(str, ports))}: see --env DISCOVERY_START_PORT"
     )
 
 
 def _secrets(pod: Data) -> list[str]:
-    """The Secrets that a sidecar was given."""
+    """Return the names of the Secrets that an earlier injection mounted."""
     names = [str(one.get("name")) for one in pod.get("volumes") or ()]
     return [one[len(SECRET_VOLUME) :] for one in names if one.startswith(SECRET_VOLUME)]
 
 
 def _renewed(pod: Data, container: Data) -> Data:
-    """Return the container with what somebody has added to the one that is there."""
+    """Merge the manual additions to the existing sidecar container into the new one."""
     old = next((one for one in pod.get("initContainers") or () if one.get("name") == NAME), None)
     if old is None:
         return container
@@ -206,14 +204,14 @@ def _renewed(pod: Data, container: Data) -> Data:
 
 
 def _is_ours(mount: Data) -> bool:
-    """Whether a mount was given by `inject`."""
+    """Return whether `inject` added this mount."""
     place = PurePosixPath(mount["mountPath"])
     ours = (DATA_DIRECTORY, TOKEN_DIRECTORY, SECRETS_DIRECTORY)
     return mount.get("name") == TMP_VOLUME or any(place.is_relative_to(one) for one in ours)
 
 
 def _put(pod: Data, key: str, item: Data) -> None:
-    """Put an item into a list of the pod, in the place of the one with its name, else last."""
+    """Replace the item of the same name in one of the pod's lists, or append the item."""
     if pod.get(key) is None:
         pod[key] = []
     items = pod[key]
@@ -226,7 +224,7 @@ def _put(pod: Data, key: str, item: Data) -> None:
 
 
 def _take(pod: Data, key: str, names: Set[str]) -> bool:
-    """Take the named items out of a list of the pod, and the list if nothing is left of it."""
+    """Remove the named items from one of the pod's lists, and the list if it becomes empty."""
     items = pod.get(key) or []
     found = [index for index, item in enumerate(items) if item.get("name") in names]
     for index in reversed(found):

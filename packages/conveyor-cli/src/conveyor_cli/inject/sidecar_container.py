@@ -1,13 +1,12 @@
-"""The sidecar as a container in a pod of Kubernetes: what `conveyor inject` adds.
+"""The sidecar container that `conveyor inject` adds to a pod.
 
-- It is an init container with `restartPolicy: Always`: it starts before the services, ends after
-  them, and keeps no Job from completing.
-- Readiness is asked at a port of its own, because the kubelet speaks gRPC without encryption only.
-  There is no liveness probe: until the first router has answered, a sidecar listens nowhere, and
-  restarting it would help nobody.
-- It can write into its data directory and into `/tmp`, and nowhere else.
-- CPU and memory are requested, or an autoscaler that goes by their use could not work; they are not
-  limited.
+- It is an init container with `restartPolicy: Always`, so it starts before the services, stops
+  after them, and does not keep a Job from completing.
+- Its readiness probe has a separate port, because the kubelet's gRPC probes are plaintext only. It
+  has no liveness probe: a sidecar does not listen until a router has responded, and a restart would
+  not help.
+- It can write only to its data directory and `/tmp`.
+- It requests CPU and memory, which an autoscaler based on utilization needs. It sets no limits.
 """
 
 from collections.abc import Mapping, Sequence
@@ -17,17 +16,17 @@ from typing import Any
 NAME = "conveyor-sidecar"
 LABEL = ("conveyor.dev/sidecar", "injected")
 DATA_VOLUME, TOKEN_VOLUME, TMP_VOLUME = "conveyor-data", "conveyor-token", "conveyor-tmp"
-TMP_DIRECTORY = "/tmp"  # noqa: S108 - the container's own
+TMP_DIRECTORY = "/tmp"  # noqa: S108 - private to the container
 DATA_DIRECTORY = "/var/lib/conveyor"
-TOKEN_DIRECTORY = "/var/run/secrets/conveyor"  # noqa: S105 - a place
+TOKEN_DIRECTORY = "/var/run/secrets/conveyor"  # noqa: S105 - a path
 AUTHORITY = "conveyor-ca"
-"""The ConfigMap in the pod's namespace that has the routers' authority, as `ca.crt`."""
+"""The ConfigMap in the pod's namespace that holds the routers' CA certificate as `ca.crt`."""
 SECRETS_DIRECTORY = "/etc/conveyor/secrets"
-SECRET_VOLUME = "conveyor-secret-"  # noqa: S105 - how names begin
-"""Before a Secret's name: the volume that has it."""
+SECRET_VOLUME = "conveyor-secret-"  # noqa: S105 - a name prefix
+"""The prefix of the volume name for each mounted Secret."""
 USER = 65_532
 GRACE = ("terminationGracePeriodSeconds", 55)
-"""Of a pod that says nothing: Kubernetes' 30 seconds for its services, then 25 for the sidecar."""
+"""The grace period for pods that set none: 30 seconds for the services, 25 for the sidecar."""
 
 Data = dict[str, Any]
 SECRETS: Data = {"CONVEYOR_SECRETS_DIR": {"value": SECRETS_DIRECTORY}}
@@ -39,7 +38,7 @@ SECURITY: Data = {
 
 @dataclass(frozen=True, slots=True)
 class SidecarContainer:
-    """What can be chosen of a sidecar."""
+    """The configurable properties of the sidecar container."""
 
     image: str
     routers: str
@@ -48,14 +47,14 @@ class SidecarContainer:
     health_port: int
     variables: Mapping[str, str] = field(default_factory=dict)
     data_volume: str = ""
-    """A volume of the pod for dead letters and spilled records; without one they go with it."""
+    """A volume for dead letters and spilled records. Without one, they are lost with the pod."""
     insecure: bool = False
-    """Prove nothing to the routers, which have no certificates either."""
+    """Connect in plaintext, to routers that have no certificates."""
     secrets: Sequence[str] = ()
-    """The pod's Secrets that manifests may name, as `${file:NAME/KEY}`."""
+    """The Secrets that manifests may refer to as `${file:NAME/KEY}`."""
 
     def container(self) -> Data:
-        """Return the container."""
+        """Return the container spec."""
         variables: dict[str, Data] = {
             "POD_NAME": _field("metadata.name"),
             "NAMESPACE": _field("metadata.namespace"),
@@ -105,7 +104,7 @@ class SidecarContainer:
         }
 
     def volumes(self) -> list[Data]:
-        """Return the volumes that the pod needs besides its own."""
+        """Return the additional volumes that the pod needs."""
         token = {"audience": "conveyor", "expirationSeconds": 3600, "path": "token"}
         sources = [{"serviceAccountToken": token}, {"configMap": {"name": AUTHORITY}}]
         volumes: list[Data] = []
@@ -115,7 +114,8 @@ class SidecarContainer:
         if not self.insecure:
             volumes.append({"name": TOKEN_VOLUME, "projected": {"sources": sources}})
         for name in self.secrets:
-            # A pod starts without it; the stages that need it wait, and `conveyor why` says so.
+            # Optional, so that the pod starts without it. Stages that need it wait, and `conveyor
+            # why` reports that.
             secret = {"secretName": name, "optional": True}
             volumes.append({"name": SECRET_VOLUME + name, "secret": secret})
         return volumes

@@ -1,4 +1,4 @@
-"""The flags of `conveyor push` that say how its input is read."""
+"""The flags that control how `conveyor push` reads its input."""
 
 import csv
 import functools
@@ -12,16 +12,19 @@ from conveyor_sdk.readers.csv.reader import CsvOptions
 
 
 def csv_flags(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the flags to a command that has `as_csv`; it gets them as `options`."""
+    """Add the flags to a command that has `as_csv`, and pass them to it as `options`."""
 
     @click.option(
-        "--delimiter", default="", metavar="CHAR", help=r"Of CSV; \t is a tab. [default: detected]"
+        "--delimiter",
+        default="",
+        metavar="CHAR",
+        help=r"The CSV delimiter; \t is a tab. [default: detected]",
     )
     @click.option(
         "--header-line",
         type=click.IntRange(min=1),
         metavar="N",
-        help="The line with the CSV header. [default: detected]",
+        help="The line number of the CSV header. [default: detected]",
     )
     @click.option(
         "--columns",
@@ -30,7 +33,10 @@ def csv_flags(command: Callable[..., None]) -> Callable[..., None]:
         help="The CSV column names. Without --header-line, the input has no header.",
     )
     @click.option(
-        "--encoding", default="", metavar="NAME", help="Such as cp1251. [default: detected]"
+        "--encoding",
+        default="",
+        metavar="NAME",
+        help="The text encoding, such as cp1251. [default: detected]",
     )
     @functools.wraps(command)
     def with_options(

@@ -20,12 +20,12 @@ from conveyor_sdk.readers.csv.text_lines import NotTextError, TextLines
 
 Value = str | dict[str, Any]
 LINES_TOGETHER = 1_000
-"""Of a file; a pipe may be idle for a long time after any line."""
+"""The batch size for files. Pipes are not batched, because they may be idle after any line."""
 _JSON_DOCUMENT = re.compile(r"\s*(\[|\{|\[\s*\{(.*,)?)\s*")
 
 
 class NoRecordError(ValueError):
-    """A line cannot become a record; the text says why."""
+    """A line cannot be converted into a record."""
 
 
 _Some = list[tuple[int, Value | NoRecordError]]
@@ -56,7 +56,7 @@ async def read(
         asyncio.run_coroutine_threadsafe(come.put(what), loop).result()
 
     def read_all() -> None:
-        with suppress(RuntimeError, CancelledError):  # the loop has ended
+        with suppress(RuntimeError, CancelledError):  # The event loop has closed.
             some: _Some = []
             end = None
             try:
@@ -82,9 +82,9 @@ async def read(
 def values(
     file: IO[bytes], *, as_csv: bool, options: CsvOptions = DETECTED
 ) -> Iterator[tuple[int, Value | NoRecordError]]:
-    """Yield each value with the number of its (last) line: text, or a row by the header's names.
+    """Yield each line of text or CSV row, with the number of its last line.
 
-    A row with more cells than the header is yielded as an error among the others.
+    A row with more cells than the header is yielded as an error instead of being raised.
 
     Raises:
         NoRecordError: The input is not text, or not CSV.
@@ -114,15 +114,15 @@ def values(
 
 
 def record_of(value: Value, *, key: str = "", time: str = "") -> Record[Any]:
-    """Return the record of a value.
+    """Build a record from a line or row.
 
     Args:
-        value: What it holds.
-        key: The field of a JSON object, or the column, that has the record's key.
-        time: The same of its event time: ISO 8601, in UTC if it names no zone.
+        value: The record's value.
+        key: The JSON field or CSV column that holds the record's key.
+        time: The field or column that holds the event time in ISO 8601. The default zone is UTC.
 
     Raises:
-        NoRecordError: There is no such field, or it holds no time.
+        NoRecordError: A field is missing, or the time is invalid.
     """
     fields: Any = value
     if isinstance(value, str) and (key or time):
@@ -142,7 +142,7 @@ def record_of(value: Value, *, key: str = "", time: str = "") -> Record[Any]:
 def _field(fields: Any, name: str) -> str:
     found = fields.get(name) if isinstance(fields, dict) else None
     if found is None:
-        raise NoRecordError(f"there is no {name!r} in it")
+        raise NoRecordError(f"the field {name!r} is missing")
     return found if isinstance(found, str) else json.dumps(found, ensure_ascii=False)
 
 
@@ -150,5 +150,7 @@ def _moment(text: str) -> datetime:
     try:
         found = datetime.fromisoformat(text.strip())
     except ValueError as error:
-        raise NoRecordError(f"{text!r} is no time; write it like 2026-01-31T12:00:00Z") from error
+        raise NoRecordError(
+            f"{text!r} is not a valid time; use the form 2026-01-31T12:00:00Z"
+        ) from error
     return found if found.tzinfo else found.replace(tzinfo=UTC)

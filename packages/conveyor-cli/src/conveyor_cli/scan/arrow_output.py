@@ -1,7 +1,7 @@
-"""Arrow tables as people and programs want them: a table, JSON, CSV, Parquet.
+"""Print Arrow tables as text, JSON, CSV or Parquet.
 
-JSON and CSV have bytes as text where they are text, and as `base64:…` where they are not; Parquet
-has them, and every type, as they are.
+JSON and CSV show bytes as text if they are printable, and as `base64:…` otherwise. Parquet
+preserves all types.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def print_arrow(
     missing: Mapping[str, str],
     escape_formulas: bool = True,
 ) -> None:
-    """Print rows; of these forms only JSON has room for what is missing."""
+    """Print the rows. Only JSON output includes `missing`."""
     if form == "parquet":
         write_table(rows, pa.PythonFile(sys.stdout.buffer, "w"))
         sys.stdout.buffer.flush()
@@ -53,12 +53,12 @@ def print_arrow(
 
 
 def is_binary_for_people(form: str) -> bool:
-    """Whether printing would fill a terminal with bytes."""
+    """Return whether the output would be binary data on a terminal."""
     return form == "parquet" and sys.stdout.isatty()
 
 
 def text_of(data: bytes) -> str:
-    """Return bytes as text if they are some, else in base64."""
+    """Return bytes as text if they are printable, or else in base64."""
     try:
         text = data.decode()
     except UnicodeDecodeError:
@@ -69,7 +69,7 @@ def text_of(data: bytes) -> str:
 
 
 def _in_text(rows: pa.Table) -> pa.Table:
-    """Return a table of which every cell can stand in CSV."""
+    """Convert the columns that Arrow cannot write as CSV to strings."""
     for place, field in enumerate(rows.schema):
         if not _is_written_by_arrow(field.type):
             cells = (_plain(cell) for cell in rows.column(place).to_pylist())
@@ -95,13 +95,13 @@ def _without_formulas(rows: pa.Table) -> pa.Table:
 
 
 def _plain(cell: Any) -> Any:
-    """Return a cell as JSON can have it."""
+    """Convert a cell to a JSON-compatible value."""
     if isinstance(cell, bytes):
         return text_of(cell)
     if isinstance(cell, datetime):
         return cell.isoformat().replace("+00:00", "Z")
     if isinstance(cell, Decimal) and cell.as_tuple().exponent == 0:
-        return int(cell)  # sums of whole numbers come from SQL so
+        return int(cell)  # SQL returns sums of integers as decimals.
     if isinstance(cell, dict):
         return {str(name): _plain(one) for name, one in cell.items()}
     if isinstance(cell, list):

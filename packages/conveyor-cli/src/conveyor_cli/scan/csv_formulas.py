@@ -1,6 +1,6 @@
-"""Keeps spreadsheets from evaluating CSV cells as formulas.
+"""Keep spreadsheets from evaluating CSV cells as formulas.
 
-Keys, payloads and error messages come from records, so anyone who can send a record chooses them.
+Keys, payloads and error messages come from records, so anyone who can send a record controls them.
 """
 
 import re

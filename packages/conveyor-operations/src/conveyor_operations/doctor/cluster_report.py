@@ -1,8 +1,8 @@
-"""What `conveyor report` gathers: the cluster as its routers tell it, without what is secret.
+"""Collect the contents of `conveyor report`: the cluster's status, without secrets.
 
-Left out are records, and every value of a `config`, where users keep passwords; references to
-secrets stay, since they name one and have none. Reasons of failures are in: they are what a report
-is for, and may quote data, which is why people are asked to look before they pass it on.
+The report omits records and all `config` values, which may contain passwords. References to secrets
+are kept, because they only name the secret. Error messages are kept because they are the point of a
+report. They may quote data, so users are asked to review the report before sharing it.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ HIDDEN = "(left out)"
 _FINE = frozenset({"Completed", "Stopped"})
 
 Files = dict[str, str]
-"""Texts by the name of their file."""
+"""File contents by file name."""
 
 
 async def gather(client: RouterAdminClient, endpoints: Sequence[str]) -> Files:
-    """Return the files of a report; what cannot be asked now is named in it.
+    """Return the files of a report. Data that is unavailable is noted in the report.
 
     Raises:
-        ControlError: no router answers.
+        ControlError: No router responds.
     """
     view = await look(client, endpoints, "", "", problems=True)
     resources: dict[str, Any] = {}
@@ -45,7 +45,7 @@ async def gather(client: RouterAdminClient, endpoints: Sequence[str]) -> Files:
             found = (await client.list(kind)).resources
             resources[kind] = [resource_data(one) for one in found]
         except ControlError as error:
-            resources[kind] = f"not known: {error.message}"
+            resources[kind] = f"unavailable: {error.message}"
     return {
         "summary.txt": "\n".join([*_about(view), *_explained(view), ""]),
         "routers.json": _text([_router(member) for member in view.members]),
@@ -55,7 +55,7 @@ async def gather(client: RouterAdminClient, endpoints: Sequence[str]) -> Files:
 
 
 def resource_data(resource: Resource) -> dict[str, Any]:
-    """Return a resource with its document opened, and without the values of any `config`."""
+    """Return a resource with its document parsed and all `config` values redacted."""
     data: dict[str, Any] = MessageToDict(resource)
     if resource.document:
         data["document"] = json.loads(resource.document)
@@ -64,7 +64,7 @@ def resource_data(resource: Resource) -> dict[str, Any]:
 
 
 def hidden(value: Any) -> Any:
-    """Return data without what stands in a `config`, wherever that is."""
+    """Redact the values of every `config` mapping, at any depth."""
     if isinstance(value, list):
         return [hidden(one) for one in value]
     if not isinstance(value, dict):
@@ -78,25 +78,25 @@ def hidden(value: Any) -> Any:
 
 
 def _reference(value: object) -> object:
-    """Return a value that is nothing but a reference to a secret, and hide any other."""
+    """Keep a value that is only a reference to a secret, and redact any other."""
     is_one = isinstance(value, str) and value.startswith("${") and value.find("}") == len(value) - 1
     return value if is_one else HIDDEN
 
 
 def _about(view: ClusterView) -> Iterator[str]:
     yield f"Conveyor, {time.strftime('%Y-%m-%d %H:%M:%S %z')}"
-    yield f"here: Python {platform.python_version()} on {platform.platform()}"
+    yield f"client: Python {platform.python_version()} on {platform.platform()}"
     names = {one.name: one.version for one in distributions() if one.name.startswith("conveyor")}
     yield "; ".join(f"{name} {version}" for name, version in sorted(names.items()))
     yield f"{len(view.members)} routers, {len(view.sidecars)} sidecars"
     if view.hindrance:
-        yield f"nothing can be agreed on: {view.hindrance}"
+        yield f"the routers cannot commit changes: {view.hindrance}"
     for found in examined(view):
         yield f"{found.severity}: {found.subject}: {found.problem}"
 
 
 def _explained(view: ClusterView) -> Iterator[str]:
-    """Say of pipelines that are not at their end what `conveyor why` says."""
+    """Yield the `conveyor why` explanation for pipelines that are not completed or stopped."""
     open_ones = [one for one in view.pipelines if one.summary.phase not in _FINE]
     for status in open_ones[:EXPLAINED_MAX]:
         sentence = with_disks(explain(status), view).sentence

@@ -1,6 +1,6 @@
-"""Finds transforms whose instances remember different things, because each has its own database.
+"""Find transforms whose instances use separate databases and therefore split their state.
 
-Each of them counts only what comes to it. Nothing fails by that, and sums are wrong.
+Each instance then counts only the records that it receives. Nothing fails, but totals are wrong.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from conveyor_operations.overview.cluster import ClusterView
 
 
 async def split_states(client: RouterAdminClient, view: ClusterView) -> list[Finding]:
-    """Return a finding for each such transform.
+    """Return a finding for each transform with split state.
 
-    Of instances that cannot be asked now, or not by this user, nothing is known.
+    Instances that are unreachable, or that this user may not query, are ignored.
     """
     services = [
         one.service
@@ -43,9 +43,9 @@ async def split_states(client: RouterAdminClient, view: ClusterView) -> list[Fin
                         databases.add(one.database)
             if len(databases) > 1:
                 what = (
-                    f"its {len(instances)} instances have {len(databases)} databases: each"
-                    " remembers only what came to it"
+                    f"its {len(instances)} instances use {len(databases)} databases, so each has "
+                    "only part of the state"
                 )
-                move = "give all of them one PostgreSQL database, or run one instance"
+                move = "give all instances the same PostgreSQL database, or run one instance"
                 found[about] = Finding(Severity.WARNING, about, what, move)
     return list(found.values())

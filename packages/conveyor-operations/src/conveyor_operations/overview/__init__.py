@@ -1,1 +1,1 @@
-"""What people are shown of a cluster, on a terminal or in a browser: gathered, judged, as data."""
+"""Collect and interpret the cluster's status, for the command line and the dashboard."""

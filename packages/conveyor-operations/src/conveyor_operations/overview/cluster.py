@@ -1,7 +1,7 @@
-"""One look at a cluster: its routers, pipelines and sidecars, and what hinders them.
+"""Take a snapshot of the cluster: its routers, pipelines and sidecars, and any outage.
 
-The routers are asked one by one, because each knows its own role and how far it has come; what
-only a leader knows is left out when none leads, and the view says so.
+Every router is queried, because only it knows its own role and progress. Without a leader, the view
+has no pipelines or sidecars, and records why.
 """
 
 import asyncio
@@ -18,12 +18,12 @@ from conveyor_operations.overview.figures import seconds_of
 from conveyor_operations.overview.listing import pipeline_statuses
 
 MEMBER_TIMEOUT_S = 2.5
-_RECOVER = "stop all routers, and `conveyor-raft recover` the one that has the most"
+_RECOVER = "stop all routers, and run `conveyor-raft recover` on the most up-to-date one"
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A router, and what it says of itself if it answers."""
+    """A router, with its status response if it responded."""
 
     address: str
     node_id: int | None = None
@@ -31,32 +31,34 @@ class Member:
     answer: wire.ClusterStatusResponse | None = None
     trouble: str = ""
     clock_ahead_s: float | None = None
-    """By how much its clock is before this machine's; None: it does not tell."""
+    """How far its clock is ahead of this machine's, or None if it does not report its clock."""
 
     @property
     def role(self) -> str:
-        """Its role, or that it does not answer."""
+        """The router's Raft role, or `unreachable`."""
         return "unreachable" if self.answer is None else self.answer.role.lower()
 
     @property
     def disk_obstacle(self) -> str:
-        """Why it cannot write at the moment; empty if it can, or does not answer."""
+        """Why the router cannot write to disk. Empty if it can, or if it did not respond."""
         return "" if self.answer is None else self.answer.disk_obstacle
 
     @property
     def suspicion(self) -> str:
-        """Why it votes for nobody, and after a semicolon what to do; empty if it votes."""
+        """Why the router does not vote, followed by a semicolon and the remedy. Empty if it
+        votes.
+        """
         return "" if self.answer is None else self.answer.suspicion
 
     @property
     def name(self) -> str:
-        """How it is called in sentences."""
+        """The router's name for use in messages."""
         return f"router {self.node_id}" if self.node_id else f"the router at {self.address}"
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
-    """One look at a cluster."""
+    """A snapshot of the cluster. `trouble` says why the leader's part is missing, if it is."""
 
     cluster: wire.ClusterStatusResponse
     members: Sequence[Member]
@@ -67,15 +69,15 @@ class ClusterView:
 
     @property
     def leader(self) -> Member | None:
-        """The router that leads, by its own word."""
+        """The router that reports itself as leader, with the highest term."""
         return _leading(self.members)
 
     @property
     def hindrance(self) -> str:
-        """Why nothing can be agreed on now; empty if it can."""
+        """Why the routers cannot commit changes, or an empty string if they can."""
         answering = sum(member.answer is not None for member in self.members)
         if answering and 2 * answering <= len(self.members):
-            return f"only {answering} of {len(self.members)} routers answer, which is no majority"
+            return f"only {answering} of {len(self.members)} routers respond, which is not a quorum"
         if self.unable_to_write and 2 * (answering - len(self.unable_to_write)) <= len(
             self.members
         ):
@@ -87,32 +89,32 @@ class ClusterView:
             voting = answering - len(self.suspects)
             if self.suspects and 2 * voting <= len(self.members):
                 return (
-                    f"only {voting} of {len(self.members)} routers vote, which is no majority; the"
-                    f" disk of {_names(self.suspects)} may have lost what it promised"
+                    f"only {voting} of {len(self.members)} routers vote, which is not a quorum; "
+                    f"the disk of {_names(self.suspects)} may have lost acknowledged writes"
                 )
-            return self.trouble or "no router leads"
+            return self.trouble or "there is no leader"
         return ""
 
     @property
     def suspects(self) -> list[Member]:
-        """The routers that vote for nobody, because they may have lost what they promised."""
+        """The routers that do not vote, because their disks may have lost acknowledged writes."""
         return [member for member in self.members if member.suspicion]
 
     @property
     def unable_to_write(self) -> list[Member]:
-        """The routers whose disk is full, or does not answer."""
+        """The routers whose disks are full or unresponsive."""
         return [member for member in self.members if member.disk_obstacle]
 
     @property
     def remedy(self) -> str:
-        """What an operator can do about the hindrance, or about routers that cannot write."""
+        """What an operator can do about the outage, or about routers that cannot write."""
         if self.leader is None and self.suspects and 2 * len(self.suspects) >= len(self.members):
             known = {member.suspicion.partition("; ")[2] for member in self.suspects} - {""}
-            return f"this does not heal by itself: {'; else '.join([*sorted(known), _RECOVER])}"
+            return f"this needs manual recovery: {'; otherwise '.join([*sorted(known), _RECOVER])}"
         if not self.unable_to_write:
-            return "a majority of the routers must run and reach each other"
+            return "a majority of the routers must be running and able to reach each other"
         names = _names(self.unable_to_write)
-        return f"free space on the disk of {names}, or mend it; it then goes on by itself"
+        return f"free space on the disk of {names}, or repair it; writes then resume automatically"
 
 
 def _names(members: Sequence[Member]) -> str:
@@ -133,19 +135,19 @@ async def look(
     problems: bool = True,
     in_full_max: int = 0,
 ) -> ClusterView:
-    """Ask all routers for themselves and the leader for the rest.
+    """Query every router for its own status, and the leader for pipelines and sidecars.
 
-    What is not shown of pipelines can be left out, which is quicker: their `problems`, and with
-    more pipelines than `in_full_max` their instances and positions.
+    Two options make the query faster. `problems=False` omits the pipelines' problems. With more
+    than `in_full_max` pipelines, their instances and positions are omitted.
 
     Raises:
-        NotFoundError: the pipeline that was named does not exist.
+        NotFoundError: The named pipeline does not exist.
     """
     members, (pipelines, sidecars, trouble) = await asyncio.gather(
         ask_all(client, endpoints), _ask_leader(client, namespace, pipeline, problems, in_full_max)
     )
     if _leading(members) is None and not trouble:
-        members = await ask_all(client, endpoints)  # one was elected while the leader was asked
+        members = await ask_all(client, endpoints)  # A leader was elected in the meantime.
     return view_of(members, pipelines, sidecars, trouble)
 
 
@@ -166,7 +168,7 @@ def view_of(
     sidecars: Sequence[wire.Resource] = (),
     trouble: str = "",
 ) -> ClusterView:
-    """Put together what was just asked: the cluster is as its leader sees it, else the newest."""
+    """Build a view from responses. Cluster facts come from the leader, or the newest member."""
     answers = [member.answer for member in members if member.answer is not None]
     leader = _leading(members)
     newest = max(answers, key=lambda a: (a.term, a.applied_index), default=None)
@@ -179,7 +181,7 @@ def view_of(
 async def _ask_leader(
     client: RouterAdminClient, namespace: str, pipeline: str, problems: bool, in_full_max: int
 ) -> tuple[Sequence[wire.PipelineStatusResponse], Sequence[wire.Resource], str]:
-    """Return pipelines and sidecars, or why the leader tells nothing of them."""
+    """Return the pipelines and sidecars, and the error message if the leader did not list them."""
     pipelines: Sequence[wire.PipelineStatusResponse] = ()
     sidecars: Sequence[wire.Resource] = ()
     try:
@@ -195,12 +197,12 @@ async def _ask_leader(
 
 
 async def ask_all(client: RouterAdminClient, endpoints: Sequence[str]) -> list[Member]:
-    """Ask the members that the first router to answer names, else the given addresses."""
+    """Query every member that the first responding router names, or else the given addresses."""
     asked = await asyncio.gather(*(_ask(client, Member(address)) for address in endpoints))
     known = next((member.answer for member in asked if member.answer is not None), None)
     if known is None:
         return list(asked)
-    if not known.members:  # the cluster is being formed
+    if not known.members:  # The cluster is still forming.
         return list(asked)
     answered = {member.node_id: member for member in asked if member.answer is not None}
     named = [
@@ -216,11 +218,11 @@ async def ask_all(client: RouterAdminClient, endpoints: Sequence[str]) -> list[M
 
 
 async def _ask(client: RouterAdminClient, member: Member) -> Member:
-    """The member with its answer; one that has answered already is not asked again."""
+    """Query a member's status, unless it has already responded."""
     if member.answer is not None:
         return member
     if not member.address:
-        return replace(member, trouble="no client address is known of it yet")
+        return replace(member, trouble="its client address is not known yet")
     try:
         async with asyncio.timeout(MEMBER_TIMEOUT_S):
             asked_at = time.time()
@@ -232,26 +234,26 @@ async def _ask(client: RouterAdminClient, member: Member) -> Member:
     except ControlError as error:
         return replace(member, trouble=error.message)
     except TimeoutError:
-        return replace(member, trouble=f"no answer within {MEMBER_TIMEOUT_S:g} s")
+        return replace(member, trouble=f"no response within {MEMBER_TIMEOUT_S:g} s")
 
 
 def dashboard_url(router: wire.ClusterStatusResponse) -> str:
-    """Return where browsers find a router's dashboard; empty if it has none."""
+    """Return the URL of a router's dashboard, or an empty string if it has none."""
     address = router.dashboard_address
     return router.dashboard_url or (address and f"http://{address}/")
 
 
 def told_tables(view: ClusterView) -> dict[str, wire.ToldTable]:
-    """The last that any router told each sidecar of its table."""
+    """Return, for each sidecar, the latest routing table confirmation that any router sent."""
     told = [one for member in view.members if member.answer for one in member.answer.told_tables]
     told.sort(key=lambda one: (one.sidecar_id, one.at.ToNanoseconds()))
     return {one.sidecar_id: one for one in told}
 
 
 def incomplete_since(status: wire.PipelineStatusResponse, now: float | None = None) -> str:
-    """From when on everything is in the counters, in local time; empty: it always was.
+    """Return the local time since which the counters are complete; empty if they always were.
 
-    The date is left out if it is that of `now`.
+    The date is omitted if it is the same as that of `now`.
     """
     since = seconds_of(status.counters_since)
     if status.counters_complete or since is None:
@@ -262,5 +264,5 @@ def incomplete_since(status: wire.PipelineStatusResponse, now: float | None = No
 
 
 def uncommitted(status: wire.PipelineStatusResponse) -> int:
-    """How many records have ended and may be read again, as their position is not committed."""
+    """Count the acknowledged records that may be read again, as their position is uncommitted."""
     return sum(stage.total.uncommitted for stage in status.stages)

@@ -1,4 +1,4 @@
-"""A cluster and what is in it as data, for programs: keys keep their meaning."""
+"""Convert cluster status into plain data for JSON and YAML output. The keys are stable."""
 
 from typing import Any
 
@@ -18,7 +18,7 @@ VERDICTS = {
 
 
 def summary_data(summary: wire.PipelineSummary) -> Data:
-    """Phase and reason of a pipeline."""
+    """Return a pipeline's phase and the reason for it."""
     return {
         "enabled": summary.enabled,
         "phase": summary.phase,
@@ -28,7 +28,7 @@ def summary_data(summary: wire.PipelineSummary) -> Data:
 
 
 def service_data(resource: Any) -> Data:
-    """A registered service as data."""
+    """Return a registered service as plain data."""
     service = resource.service
     description = service.description
     return {
@@ -58,7 +58,7 @@ def service_data(resource: Any) -> Data:
 
 
 def sidecar_data(resource: Any) -> Data:
-    """A sidecar as data."""
+    """Return a sidecar as plain data."""
     sidecar: sidecar_pb2.Sidecar = resource.sidecar
     return {
         "kind": "Sidecar",
@@ -87,7 +87,7 @@ def sidecar_data(resource: Any) -> Data:
 
 
 def span_data(span: wire.AuditSpan) -> Data:
-    """One span as data."""
+    """Return one audit period as plain data."""
     return {
         "edge": span.edge,
         "verdict": VERDICTS.get(span.verdict, "unknown"),
@@ -104,7 +104,7 @@ def span_data(span: wire.AuditSpan) -> Data:
 
 
 def cluster_data(view: ClusterView) -> Data:
-    """The routers, and what they agree on."""
+    """Return the routers and their Raft state as plain data."""
     cluster, leader = view.cluster, view.leader
     return {
         "id": cluster.cluster_id or None,
@@ -121,7 +121,7 @@ def cluster_data(view: ClusterView) -> Data:
 
 
 def structured(view: ClusterView) -> Data:
-    """The view for programs."""
+    """Return the whole view as plain data."""
     return {
         "kind": "Status",
         "cluster": cluster_data(view),
@@ -170,7 +170,7 @@ def _member_data(item: Member) -> Data:
 
 
 def status_data(status: wire.PipelineStatusResponse) -> Data:
-    """A pipeline's status as data."""
+    """Return a pipeline's status as plain data."""
     since = status.counters_since
     return {
         "pipeline": status.pipeline,
@@ -221,7 +221,7 @@ def _edge_data(edge: EdgeAccount) -> Data:
 
 
 def rate_of(stage: wire.StageStatus) -> float | None:
-    """How many records a second go into a stage; None while that is not known."""
+    """Return a stage's input rate in records per second, or None if it is not known yet."""
     return stage.records_per_second if stage.HasField("records_per_second") else None
 
 

@@ -1,4 +1,4 @@
-"""Ask the routers why one pipeline is slow or stuck; they may be the reason themselves."""
+"""Query the routers to explain a slow or stuck pipeline. The routers may be the cause."""
 
 import asyncio
 import time
@@ -15,7 +15,9 @@ POLL_S = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """The answer, and what it was found in: without a leader the view has no pipeline."""
+    """An explanation and the view that it is based on. Without a leader, the view has no
+    pipeline.
+    """
 
     explanation: Explanation
     view: ClusterView
@@ -24,11 +26,11 @@ class Diagnosis:
 async def diagnose(
     client: RouterAdminClient, endpoints: Sequence[str], name: str, namespace: str = ""
 ) -> Diagnosis:
-    """Return why a pipeline is slow or stuck, or that it is neither.
+    """Explain why a pipeline is slow or stuck, or report that it is neither.
 
     Raises:
-        NotFoundError: there is no such pipeline.
-        ControlError: no router answers, or the leader does not and nothing says why.
+        NotFoundError: The pipeline does not exist.
+        ControlError: No router responds, or the leader is unavailable for an unknown reason.
     """
     try:
         status = await client.pipeline_status(name, namespace=namespace)
@@ -59,7 +61,7 @@ async def explain_pipeline(
 
 
 def _awaits_first_report(diagnosis: Diagnosis) -> bool:
-    """Whether the answer depends on a heartbeat that is due, as just after an election."""
+    """Return whether the explanation depends on a heartbeat that is due, as after an election."""
     silent = [one for status in diagnosis.view.pipelines for one in status.silent_sidecars]
     return diagnosis.explanation.unknown and not any(
         one.stages and one.HasField("silent_ms") for one in silent

@@ -1,4 +1,4 @@
-"""Figures, moments and states in the words in which people read them."""
+"""Format numbers, times and states for display."""
 
 from typing import Any
 
@@ -8,11 +8,11 @@ from conveyor_grpc.wire import registry_pb2
 from conveyor_sdk.wire.info_pb2 import Kind
 
 Data = dict[str, Any]
-"""What becomes JSON."""
+"""Plain data that can be serialized as JSON."""
 
 
 def age(seconds: float | None) -> str:
-    """How long ago, in the unit that says most: ``3s``, ``12m``, ``5h``, ``2d``."""
+    """Format a duration in the most useful unit: `3s`, `12m`, `5h` or `2d`."""
     if seconds is None:
         return "-"
     seconds = max(0.0, seconds)
@@ -28,39 +28,39 @@ def typed_name(pipeline: str) -> str:
 
 
 def dead_letters_command(pipeline: str) -> str:
-    """Return the command that lists the dead letters of a pipeline, which is named by its id."""
+    """Return the command that lists the dead letters of the pipeline with this ID."""
     return f"conveyor dlq ls {typed_name(pipeline)}"
 
 
 def count(number: float) -> str:
-    """A number with its thousands apart."""
-    if 0 < number < 0.1:  # a rate that is not zero never reads as zero
+    """Format a number with thousands separators."""
+    if 0 < number < 0.1:  # Never round a nonzero rate to zero.
         return f"{max(number, 0.01):.2f}"
     return f"{number:,.0f}" if number >= 10 or number == int(number) else f"{number:.1f}"
 
 
 def seconds_of(moment: Timestamp) -> float | None:
-    """Seconds since 1970, or None when the field was not set."""
+    """Return a timestamp as Unix seconds, or None if the field is unset."""
     return moment.seconds + moment.nanos / 1e9 if moment.seconds or moment.nanos else None
 
 
 def age_of(moment: Timestamp, now: float) -> str:
-    """How long ago a moment was."""
+    """Format the time that has passed since a timestamp."""
     seconds = seconds_of(moment)
     return age(None if seconds is None else now - seconds)
 
 
 def iso_of(moment: Timestamp) -> str | None:
-    """The moment as RFC 3339 text, or None when the field was not set."""
+    """Return a timestamp in RFC 3339 format, or None if the field is unset."""
     return None if seconds_of(moment) is None else moment.ToJsonString()
 
 
 def health_word(health: registry_pb2.ServiceHealth.ValueType) -> str:
-    """``Healthy``, ``Degraded``, ``Unhealthy`` or ``Unknown``."""
+    """Return `Healthy`, `Degraded`, `Unhealthy` or `Unknown`."""
     name = registry_pb2.ServiceHealth.Name(health).removeprefix("SERVICE_HEALTH_")
     return "Unknown" if name == "UNSPECIFIED" else name.capitalize()
 
 
 def kind_word(kind: Kind.ValueType) -> str:
-    """``Source``, ``Transform``, ``Sink`` or ``Lookup``."""
+    """Return `Source`, `Transform`, `Sink` or `Lookup`."""
     return Kind.Name(kind).removeprefix("KIND_").capitalize()

@@ -1,4 +1,4 @@
-"""What routers list, and the statuses of pipelines."""
+"""Fetch resource lists and pipeline statuses from the routers."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -13,7 +13,7 @@ Fetch = Callable[[RouterAdminClient, str, str], Awaitable[list[Any]]]
 
 
 def listed(*kinds: str) -> Fetch:
-    """Fetch resources of kinds; a name given keeps that one, in ``default`` if not told."""
+    """Return a fetcher for resources of these kinds, filtered by name if one is given."""
 
     async def fetch(client: RouterAdminClient, namespace: str, name: str) -> list[Any]:
         answers = await asyncio.gather(*(client.list(kind, namespace=namespace) for kind in kinds))
@@ -24,7 +24,7 @@ def listed(*kinds: str) -> Fetch:
 
 
 def names_of(resource: admin_pb2.Resource) -> tuple[str, ...]:
-    """What a resource may be called: services by their id and by the name they describe."""
+    """Return the names that select a resource. A service matches both its ID and its name."""
     if resource.HasField("service"):
         return resource.name, resource.service.description.name
     return (resource.name,)
@@ -33,10 +33,10 @@ def names_of(resource: admin_pb2.Resource) -> tuple[str, ...]:
 def chosen(
     found: list[Any], name: str, names_of: Callable[[Any], tuple[str, ...]], kind: str
 ) -> list[Any]:
-    """Those with the name, or all when none is given.
+    """Return the resources with this name, or all of them if the name is empty.
 
     Raises:
-        NotFoundError: there is none of this name; the message names the nearest.
+        NotFoundError: No resource has this name. The message suggests the closest one.
     """
     if not name:
         return found
@@ -59,10 +59,10 @@ async def pipeline_statuses(
     problems: bool = True,
     in_full_max: int = 0,
 ) -> list[admin_pb2.PipelineStatusResponse]:
-    """The status of each pipeline, in the order of their names.
+    """Return the status of each pipeline, ordered by name.
 
-    Those of many are without `problems` if these are not wanted, and as brief as `in_full_max` says
-    (`RouterAdminClient.list_pipelines`).
+    When all pipelines are listed, `problems` and `in_full_max` limit the detail; see
+    `RouterAdminClient.list_pipelines`.
     """
     if name:
         resources = await listed("Pipeline")(client, namespace, name)

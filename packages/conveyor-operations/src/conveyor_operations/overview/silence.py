@@ -1,4 +1,4 @@
-"""Describes sidecars without a current report, whose figures are unknown rather than zero."""
+"""Describe sidecars without a current report, whose figures are unknown rather than zero."""
 
 from conveyor_grpc.wire.admin_pb2 import PipelineStatusResponse, SilentSidecar
 from conveyor_operations.overview.figures import Data, age, count
@@ -18,8 +18,8 @@ def silence_sentence(silent: SilentSidecar) -> str:
     silence = age(silent.silent_ms / 1_000)
     if silent.removed:
         return (
-            f"{name} left the cluster {silence} ago with {letters}; start it with its data"
-            " directory to reach them"
+            f"{name} left the cluster {silence} ago with {letters}; start it with its data "
+            "directory to access them"
         )
     said = f"{name} has not reported " + (
         f"for {silence}" if silent.HasField("silent_ms") else "to this leader yet"
@@ -31,7 +31,7 @@ def silence_sentence(silent: SilentSidecar) -> str:
 
 
 def silence_data(silent: SilentSidecar) -> Data:
-    """Return a silent sidecar as data."""
+    """Return a silent sidecar as plain data."""
     return {
         "sidecar": silent.sidecar_id,
         "silent_ms": silent.silent_ms if silent.HasField("silent_ms") else None,

@@ -1,4 +1,4 @@
-"""How far stages are in event time, and which partition they wait for, in words."""
+"""Describe each stage's progress in event time, and the partition that holds it back."""
 
 from conveyor_grpc.wire.admin_pb2 import PipelineStatusResponse
 from conveyor_grpc.wire.sidecar_pb2 import StageCounters, StageWatermark
@@ -7,13 +7,13 @@ from conveyor_sdk.wire.frame_pb2 import WATERMARK_STATUS_ACTIVE, WatermarkStatus
 
 
 def behind(total: StageCounters, now: float) -> str | None:
-    """How long ago everything that a stage has not ended may have happened."""
+    """Return how far a stage's watermark lags behind the clock, or None if it is unknown."""
     known = total.watermark.HasField("event_time")
     return age_of(total.watermark.event_time, now) if known else None
 
 
 def watermark_data(total: StageCounters) -> Data | None:
-    """A stage's watermark for programs; None where nobody says anything of it."""
+    """Return a stage's watermark as plain data, or None if it reports none."""
     if not total.HasField("watermark"):
         return None
     watermark = total.watermark
@@ -26,7 +26,7 @@ def watermark_data(total: StageCounters) -> Data | None:
 
 
 def holder(status: PipelineStatusResponse) -> str | None:
-    """The partition that holds the pipeline's watermark; None: nobody is waited for."""
+    """Describe the partition that holds back the pipeline's watermark, if there is one."""
     held = [
         (stage.total.watermark, stage.stage)
         for stage in status.stages
@@ -44,5 +44,5 @@ def holder(status: PipelineStatusResponse) -> str | None:
 
 
 def _event_time(watermark: StageWatermark) -> tuple[bool, int]:
-    """What is not known yet is before everything."""
+    """Return a sort key in which an unknown watermark comes first."""
     return watermark.HasField("event_time"), watermark.event_time.ToNanoseconds()

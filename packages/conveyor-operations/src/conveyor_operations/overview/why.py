@@ -1,15 +1,14 @@
-"""Why a pipeline is slow or stuck: rules over its status, from the sinks to the sources.
+"""Explain why a pipeline is slow or stuck, by applying rules to its status.
 
-What for. When a sink stops, everything before it stops, too: queues fill, credit dries up, the
-source reads no more. A table of counters then shows trouble everywhere. But a stage that waits for
-the next one is a victim; the culprit is the stage nearest to the sinks that has a reason of its
-own. So the walk begins at the sinks, and a stage whose consumers take nothing more is not asked.
+When a sink stops, backpressure stops everything upstream: queues fill, credit runs out, and the
+source stops reading. The counters then show trouble at every stage. A stage that waits for a
+downstream stage is only a victim. The cause is the stage closest to the sinks that has a problem of
+its own, so the rules walk from the sinks to the sources and skip stages under backpressure.
 
-The rules are pure: a status goes in, findings come out. Each rule looks at one stage or one edge
-and names what it saw with its figures. What *blocks* (no service, dead letters that cannot be
-stored, a consumer that cannot be reached) comes before what merely *slows* (records that are tried
-again, calls that take long, a stage that is busy), wherever the two stand. A silent sidecar comes
-before both, because the figures of its stages are stale.
+The rules are pure functions. Each examines one stage or edge and returns a cause with its figures.
+Causes that block (no service, dead letters that cannot be stored, an unreachable consumer) rank
+above causes that only slow the pipeline (retries, slow calls, a busy stage), wherever they occur. A
+silent sidecar ranks above both, because the figures of its stages are stale.
 """
 
 from collections.abc import Iterator, Mapping
@@ -29,29 +28,29 @@ from conveyor_operations.overview.silence import silence_sentence, unknown_stage
 from conveyor_operations.overview.watermarks import holder
 
 SLOW_CALL_MS = 1_000
-"""A call to a service that takes longer is worth a word."""
+"""A call to a service is reported as slow after this time."""
 OLD_MS = 10_000
-"""A record that has not ended after it is."""
+"""An unacknowledged record is reported as old after this time."""
 STUCK_MS = 10_000
-"""A stage is stuck when its calls have failed for so long without one record succeeding."""
+"""A stage is stuck when its calls have failed for this long without one record succeeding."""
 ALL_RECORDS_MIN = 5
-"""Fewer dead letters in a row do not show that every record fails."""
+"""The minimum sample for the claim that every record is dead-lettered or filtered."""
 WAITS_FOR_SECRET = ("waits for ${env:", "waits for ${file:")
-"""How a sidecar says that it does not know a secret."""
+"""The prefixes of the error with which a sidecar reports a missing secret."""
 LEAVES_OUT = " leaves out "
-"""How routers say that a stage runs without instances that have another database."""
+"""The phrase with which routers report instances excluded for having a different database."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """One reason.
+    """One reason why a pipeline is slow or stuck.
 
     Attributes:
-        place: The stage or edge.
-        sentence: What is wrong there.
-        evidence: The figures that say so.
-        blocks: Nothing passes there, or some records never will.
-        unknown: There is no current report from there.
+        place: The affected stage or edge.
+        sentence: A description of the problem.
+        evidence: The figures that support it.
+        blocks: Whether no records pass there, or some records never will.
+        unknown: Whether the cause is that a sidecar has no current report.
     """
 
     place: str
@@ -63,15 +62,16 @@ class Cause:
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """The answer: one sentence, its evidence, and what else was seen.
+    """The result of `why`: the main cause, its evidence, and any other causes.
 
     Attributes:
-        sentence: The answer.
-        evidence: The figures that say so.
-        others: Further reasons.
-        culprit: The stage or edge that is the reason, or `routers`; empty: there is none.
-        blocks: Nothing passes there, or some records never will.
-        unknown: The answer is that a sidecar has no current report.
+        sentence: The explanation, in one sentence.
+        evidence: The figures that support it.
+        others: Further causes.
+        culprit: The stage or edge that is the cause, `routers`, or an empty string if there is no
+            problem.
+        blocks: Whether no records pass there, or some records never will.
+        unknown: Whether the cause is that a sidecar has no current report.
     """
 
     sentence: str
@@ -84,7 +84,7 @@ class Explanation:
 
 @dataclass(frozen=True, slots=True)
 class _Graph:
-    """The lanes by the stages that they join, and the stages that nobody runs."""
+    """The edges into and out of each stage, and the stages that have no instance."""
 
     into: Mapping[str, list[EdgeAccount]] = field(default_factory=dict)
     out_of: Mapping[str, list[EdgeAccount]] = field(default_factory=dict)
@@ -109,7 +109,7 @@ class _Graph:
         return cls(into, out_of, vacant)
 
     def is_victim(self, stage: str) -> bool:
-        """Whether a stage waits for others: they give it no credit, do not answer, or are away."""
+        """Return whether a downstream stage grants no credit, is unreachable or has no instance."""
         return any(
             edge.lanes_starved
             or edge.lanes_open < edge.lanes
@@ -119,7 +119,7 @@ class _Graph:
 
 
 def explain(status: PipelineStatusResponse) -> Explanation:
-    """Say in one sentence why a pipeline is slow or stuck, or that it is neither."""
+    """Explain why a pipeline is slow or stuck, or report that it is neither."""
     found = _resting(status) if status.summary.paused_for else _explain_records(status)
     return replace(
         found,
@@ -129,43 +129,45 @@ def explain(status: PipelineStatusResponse) -> Explanation:
 
 
 def _unreachable_letters(status: PipelineStatusResponse) -> Iterator[Cause]:
-    """Silent sidecars that run no stage, and only hold dead letters."""
+    """Yield silent sidecars that run no stage but hold dead letters."""
     for silent in status.silent_sidecars:
         if not silent.stages:
             yield Cause("dead letters", silence_sentence(silent), unknown=True)
 
 
 def checkpoint_findings(status: PipelineStatusResponse) -> Iterator[Cause]:
-    """Yield what is wrong with a pipeline's checkpoints. None of it holds records back."""
+    """Yield the problems with a pipeline's checkpoints. None of them delays records."""
     for one in status.checkpoints:
         if one.failure:
             yield Cause(
                 "checkpoints",
-                f"no checkpoint is stored in {one.place}, and records do not wait for it: "
+                f"cannot store a checkpoint in {one.place} (records are not affected): "
                 f"{one.failure}",
             )
         elif one.slow:
             yield Cause(
-                "checkpoints", f"{one.place} is slow: checkpoints wait for it, and records do not"
+                "checkpoints", f"{one.place} is slow: checkpoints are delayed, but records are not"
             )
         elif is_overdue(one):
             yield Cause(
                 "checkpoints",
-                f"a checkpoint is overdue in {one.place}: one was taken every "
+                f"a checkpoint is overdue in {one.place}: the interval is "
                 f"{age(one.every_ms / 1_000)}",
             )
 
 
 def _resting(status: PipelineStatusResponse) -> Explanation:
-    """A pipeline that is paused for a checkpoint, and who has not come to rest."""
+    """Explain a pause for a checkpoint, and name the stage that has not drained yet."""
     said = f"{status.pipeline} {pause_words(status.summary)}"
-    after = "it goes on by itself, within a minute if the command that takes it was killed"
+    after = "it resumes automatically, within a minute even if the checkpoint command was killed"
     if status.summary.phase == "Stopped":
         return Explanation(said, (after,))
     busy = [stage for stage in reversed(status.stages) if stage.total.open_records]
     held = tuple(f"stage {stage.stage}: {line}" for stage in busy for line in _held(stage))
     if not busy:
-        waits = "its positions to be committed" if uncommitted(status) else "word from its sidecars"
+        waits = (
+            "its positions to be committed" if uncommitted(status) else "a report from its sidecars"
+        )
         return Explanation(f"{said}, and waits for {waits}", (after,))
     findings = ranked_findings(status)
     last = busy[0].stage
@@ -204,16 +206,16 @@ def _explain_records(status: PipelineStatusResponse) -> Explanation:
 
 
 def ranked_findings(status: PipelineStatusResponse) -> list[Cause]:
-    """Return all findings, the worst first; the order of the walk is kept within each rank."""
+    """Return all causes, the worst first. Within a rank, downstream stages come first."""
     found = [*_silences(status), *_findings(status), *loss_findings(status)]
     return sorted(found, key=lambda finding: (not finding.unknown, not finding.blocks))
 
 
 def _silences(status: PipelineStatusResponse) -> Iterator[Cause]:
-    """Sidecars that run stages and have no current report."""
+    """Yield sidecars that run stages and have no current report."""
     for silent in status.silent_sidecars:
         if silent.stages:
-            check = "check that its process runs and can reach the routers: `conveyor get sidecars`"
+            check = "check that it is running and can reach the routers: `conveyor get sidecars`"
             wait = "its next heartbeat is due within seconds"
             advice = check if silent.HasField("silent_ms") else wait
             yield Cause(silent.stages[0], silence_sentence(silent), (advice,), unknown=True)
@@ -241,7 +243,7 @@ def loss_findings(status: PipelineStatusResponse) -> Iterator[Cause]:
                 stage.stage,
                 f"stage {stage.stage} drops records on an edge with `slow: drop`: "
                 f"{count(recent.dropped)} {window}",
-                (received, "the stage downstream does not keep up; dropped records are lost"),
+                (received, "the downstream stage cannot keep up; dropped records are lost"),
             )
 
 
@@ -254,21 +256,25 @@ def stuck_findings(status: PipelineStatusResponse) -> Iterator[Cause]:
 
 
 def explain_outage(view: ClusterView) -> Explanation:
-    """Say what it means for every pipeline that the routers cannot agree on anything now."""
+    """Explain what it means for every pipeline that the routers cannot commit changes."""
     answering = sum(member.answer is not None for member in view.members)
     tables = told_tables(view).values()
     ages = [view.taken_at - table.at.ToNanoseconds() / 1e9 for table in tables]
-    evidence = [f"{answering} of {len(view.members)} routers answer"]
+    evidence = [f"{answering} of {len(view.members)} routers respond"]
     if ages:
-        evidence.append(f"{len(ages)} sidecars go on, the oldest table is {age(max(ages))} old")
+        evidence.append(
+            f"{len(ages)} sidecars keep running; the oldest routing table is {age(max(ages))} old"
+        )
     waiting = sum(uncommitted(status) for status in view.pipelines)
     if waiting:
-        evidence.append(f"{count(waiting)} records have ended and wait for their positions")
+        evidence.append(
+            f"{count(waiting)} acknowledged records wait for their positions to be committed"
+        )
     if view.unable_to_write or view.suspects:
         evidence.append(view.remedy)
     return Explanation(
-        f"{view.hindrance}: records go on moving, but positions wait to be committed, and nobody "
-        "takes the place of a sidecar that fails",
+        f"{view.hindrance}: records keep flowing, but positions cannot be committed, and the work "
+        "of a failed sidecar cannot be reassigned",
         tuple(evidence),
         culprit="routers",
         blocks=True,
@@ -276,7 +282,9 @@ def explain_outage(view: ClusterView) -> Explanation:
 
 
 def with_disks(found: Explanation, view: ClusterView) -> Explanation:
-    """Add what routers suffer from that cannot write: the answer itself if too few can."""
+    """Add routers that cannot write to disk. They become the main cause if they break the
+    quorum.
+    """
     hindered = view.unable_to_write
     if not hindered:
         return found
@@ -291,7 +299,7 @@ def with_disks(found: Explanation, view: ClusterView) -> Explanation:
 
 
 def _findings(status: PipelineStatusResponse) -> Iterator[Cause]:
-    """What the rules find, sinks first."""
+    """Apply the rules to every stage and edge, starting at the sinks."""
     graph, unknown = _Graph.of(status), unknown_stages(status)
     for stage in reversed(status.stages):
         if stage.stage in graph.vacant:
@@ -310,13 +318,16 @@ def _findings(status: PipelineStatusResponse) -> Iterator[Cause]:
     for span in status.imbalances:
         yield Cause(
             span.edge,
-            f"edge {span.edge} does not deliver what is sent on it: {span.reason}",
-            (f"{count(span.missing)} records missing, {count(span.surplus)} too many; sent again",),
+            f"edge {span.edge} did not deliver exactly the records that were sent: {span.reason}",
+            (
+                f"{count(span.missing)} records missing, {count(span.surplus)} surplus; they "
+                "are redelivered",
+            ),
         )
 
 
 def _own(stage: StageStatus, graph: _Graph) -> list[Cause]:
-    """What is wrong with a stage itself, the worst first."""
+    """Return the problems of the stage itself, the worst first."""
     if (secret := _secret(stage)) is not None:
         return [secret]
     stuck = _stuck(stage, graph)
@@ -329,14 +340,14 @@ def _own(stage: StageStatus, graph: _Graph) -> list[Cause]:
 
 
 def _with_backlog(finding: Cause, graph: _Graph) -> Cause:
-    """Add what waits on the edges into the stage of a finding."""
+    """Add the backlog of the stage's incoming edges to the evidence."""
     edges = graph.into.get(finding.place, ())
     backlogs = [backlog_sentence(edge) for edge in edges if edge.outstanding]
     return replace(finding, evidence=(*finding.evidence, *backlogs))
 
 
 def backlog_sentence(edge: EdgeAccount) -> str:
-    """Say how many records of an edge are not acknowledged, and for how long."""
+    """Describe how many records on an edge are unacknowledged, and for how long."""
     return (
         f"{count(edge.outstanding)} records are outstanding on edge {edge.edge}, the oldest for "
         f"{age(edge.oldest_outstanding_ms / 1_000)}"
@@ -346,7 +357,7 @@ def backlog_sentence(edge: EdgeAccount) -> str:
 def _vacant(stage: StageStatus, reason: str) -> Cause:
     return Cause(
         stage.stage,
-        f"stage {stage.stage} has no instance: no {stage.kind} {stage.service_name} can be used",
+        f"stage {stage.stage} has no instance: no {stage.kind} {stage.service_name} is available",
         (reason,) if repr(stage.stage) in reason else (),
         blocks=True,
     )
@@ -356,8 +367,8 @@ def _unreachable(edge: EdgeAccount) -> Cause:
     waiting, consumer = edge.lanes - edge.lanes_open, edge.edge.partition("->")[2]
     return Cause(
         edge.edge,
-        f"stage {consumer} does not take the lanes of edge {edge.edge}: its sidecar cannot be "
-        "reached, or has another table",
+        f"cannot connect to stage {consumer} on edge {edge.edge}: its sidecar is unreachable or "
+        "has a different routing table",
         (f"{waiting} of {edge.lanes} lanes are not open",),
         blocks=waiting == edge.lanes,
     )
@@ -367,8 +378,8 @@ def _unspilled(edge: EdgeAccount) -> Cause:
     consumer = edge.edge.partition("->")[2]
     return Cause(
         edge.edge,
-        f"edge {edge.edge} cannot spill and drops nothing, so it blocks: {edge.spill_refused}",
-        (f"stage {consumer} takes records more slowly than they come",),
+        f"edge {edge.edge} is blocked because it cannot spill to disk: {edge.spill_refused}",
+        (f"stage {consumer} processes records more slowly than they arrive",),
         blocks=True,
     )
 
@@ -378,7 +389,7 @@ def _set_aside(edge: EdgeAccount) -> Cause:
     first, *others = edge.set_aside
     return Cause(
         consumer,
-        f"an instance of stage {consumer} fails far more than the others: {first}",
+        f"an instance of stage {consumer} fails far more often than the others: {first}",
         (
             *others,
             "it is ejected until a probe succeeds; the other instances take over its records",
@@ -387,30 +398,31 @@ def _set_aside(edge: EdgeAccount) -> Cause:
 
 
 def _secret(stage: StageStatus) -> Cause | None:
-    """No service is called while its sidecar lacks a secret of its `config`."""
+    """Detect a missing secret. A sidecar does not call a service until its `config` is complete."""
     said = stage.total.last_error
     if not said.startswith(WAITS_FOR_SECRET):
         return None
     secret = said.removeprefix("waits for ")
     return Cause(
         stage.stage,
-        f"stage {stage.stage} waits for {secret}, which the sidecar beside {stage.service_name} "
-        "does not have",
-        ("the sidecar's log says what it looked for, and where", *_held(stage)),
+        f"stage {stage.stage} waits for {secret}, which the sidecar of service "
+        f"{stage.service_name} does not have",
+        ("the sidecar's log says where it looked for the secret", *_held(stage)),
         blocks=True,
     )
 
 
 def _deserted(stage: StageStatus) -> Cause | None:
-    """A service that went away leaves records behind."""
+    """Detect instances that have lost the connection to their service."""
     total = stage.total
     if not total.deserted:
         return None
     return Cause(
         stage.stage,
-        f"stage {stage.stage} waits for its service {stage.service_name}, which does not answer",
+        f"stage {stage.stage} waits for service {stage.service_name}, which does not respond",
         (
-            f"{total.deserted} of {len(stage.instances)} instances are without it",
+            f"{total.deserted} of {len(stage.instances)} instances have no connection to the "
+            "service",
             *([f"last error: {total.last_error}"] if total.last_error else []),
             *_held(stage),
         ),
@@ -419,26 +431,26 @@ def _deserted(stage: StageStatus) -> Cause | None:
 
 
 def _letters(stage: StageStatus) -> Cause | None:
-    """Records may only end as dead letters once these are on disk."""
+    """Detect dead letters that cannot be stored. They are acknowledged only once on disk."""
     refused = stage.total.letters_refused
     if not refused:
         return None
     said = stage.total.last_error.removeprefix("blocked: ") or "is the disk full?"
     return Cause(
         stage.stage,
-        f"stage {stage.stage} cannot store its dead letters, and drops nothing: {said}",
+        f"stage {stage.stage} is blocked because it cannot store its dead letters: {said}",
         (f"{count(refused)} records wait to be stored", *_held(stage)),
         blocks=True,
     )
 
 
 def is_stuck(counters: StageCounters) -> bool:
-    """Whether a stall is long, and older than every open call: so an earlier call has failed."""
+    """Return whether a long stall predates every open call, which means that a call has failed."""
     return counters.stalled_ms >= STUCK_MS and counters.stalled_ms > counters.oldest_call_ms
 
 
 def _stuck(stage: StageStatus, graph: _Graph) -> Cause | None:
-    """Calls fail or time out, and no record succeeds in between."""
+    """Detect calls that keep failing or timing out, with no success in between."""
     total = stage.total
     waits = not (total.calls_open or total.put_off) and graph.is_victim(stage.stage)
     if not is_stuck(total) or total.deserted or waits:
@@ -460,42 +472,42 @@ def _stuck(stage: StageStatus, graph: _Graph) -> Cause | None:
 
 
 def _completes_nothing(stage: StageStatus) -> bool:
-    """Whether no instance has made progress lately, as when the others wait for a stuck one."""
+    """Return whether no instance has made progress recently, as when all wait for a stuck one."""
     recent = stage.recent
     completed = recent.records_out + recent.filtered + recent.dead_lettered
     return recent.window_ms >= STUCK_MS and not completed
 
 
 def _retries(stage: StageStatus) -> Cause | None:
-    """The service refuses records, or is busy."""
+    """Detect a service that fails or reports that it is busy."""
     total = stage.total
     if not total.put_off:
         return None
     said = f": {total.last_error}" if total.last_error else ""
     return Cause(
         stage.stage,
-        f"service {stage.service_name} of stage {stage.stage} fails or is busy; records are tried "
-        f"again{said}",
+        f"service {stage.service_name} of stage {stage.stage} is failing or busy; records are "
+        f"being retried{said}",
         (f"{count(total.put_off)} records wait for their next attempt", *_held(stage)),
     )
 
 
 def _slow_call(stage: StageStatus) -> Cause | None:
-    """The service takes long."""
+    """Detect a call that has been in flight for a long time."""
     total = stage.total
     if total.oldest_call_ms < SLOW_CALL_MS:
         return None
     since = age(total.oldest_call_ms / 1000)
     return Cause(
         stage.stage,
-        f"service {stage.service_name} of stage {stage.stage} is slow: it has not answered a call "
-        f"for {since}",
-        (f"{total.calls_open} calls are under way", *_held(stage)),
+        f"service {stage.service_name} of stage {stage.stage} is slow: it has not responded to a "
+        f"call for {since}",
+        (f"{total.calls_open} calls are in flight", *_held(stage)),
     )
 
 
 def _unread(stage: StageStatus) -> Cause | None:
-    """A source cannot read what it should."""
+    """Detect a source that cannot read its partitions."""
     total = stage.total
     if not total.unread:
         return None
@@ -504,15 +516,15 @@ def _unread(stage: StageStatus) -> Cause | None:
         stage.stage,
         f"source {stage.service_name} of stage {stage.stage} cannot read{said}",
         (
-            f"{count(total.unread)} partitions are not read; they are asked for again and again",
-            "where the records at their positions are gone, `conveyor seek` reads on elsewhere",
+            f"{count(total.unread)} partitions cannot be read; the sidecar keeps retrying",
+            "if the records at their positions no longer exist, skip them with `conveyor seek`",
         ),
         blocks=True,
     )
 
 
 def _busy(stage: StageStatus, graph: _Graph) -> Iterator[Cause]:
-    """A stage that takes no more, or holds records for long, and can blame nobody."""
+    """Detect a stage that causes backpressure or holds old records, with no cause downstream."""
     edges, outgoing = graph.into.get(stage.stage, ()), graph.out_of.get(stage.stage, ())
     is_held_downstream = any(edge.oldest_outstanding_ms >= OLD_MS for edge in outgoing)
     starved = sum(edge.lanes_starved for edge in edges)
@@ -520,24 +532,25 @@ def _busy(stage: StageStatus, graph: _Graph) -> Iterator[Cause]:
     if starved:
         yield Cause(
             stage.stage,
-            f"stage {stage.stage} is the slowest: it takes records more slowly than they come",
+            f"stage {stage.stage} is the bottleneck: it processes records more slowly than they "
+            "arrive",
             (f"{starved} of {lanes} lanes to it wait for credit", *_held(stage)),
         )
     elif stage.kind != "Source" and stage.total.oldest_open_ms >= OLD_MS and not is_held_downstream:
-        yield Cause(stage.stage, f"stage {stage.stage} holds records for long", _held(stage))
+        yield Cause(stage.stage, f"stage {stage.stage} holds records for a long time", _held(stage))
 
 
 def _held(stage: StageStatus) -> tuple[str, ...]:
-    """What a stage has in its hands."""
+    """Describe the records in flight at a stage."""
     total = stage.total
     if not total.open_records:
         return ()
     oldest = age(total.oldest_open_ms / 1000)
-    return (f"{count(total.open_records)} records are open there, the oldest for {oldest}",)
+    return (f"{count(total.open_records)} records are in flight there, the oldest for {oldest}",)
 
 
 def _flowing(status: PipelineStatusResponse) -> Explanation:
-    """Nothing holds the pipeline back: its sources set the pace."""
+    """Describe a pipeline without a bottleneck, whose sources determine its throughput."""
     sources = [stage for stage in status.stages if stage.kind == "Source"]
     rates = [stage.records_per_second for stage in sources if stage.HasField("records_per_second")]
     names = ", ".join(stage.stage for stage in sources)
@@ -549,31 +562,31 @@ def _flowing(status: PipelineStatusResponse) -> Explanation:
     if idle:
         evidence: tuple[str, ...] = (f"{', '.join(idle)} has no partition to read",)
     elif rates:
-        evidence = (f"{count(sum(rates))} records a second come from {names}",)
+        evidence = (f"{count(sum(rates))} records per second come from {names}",)
     else:
-        evidence = (f"no rate of {names} is known yet",)
+        evidence = (f"the rate of {names} is not known yet",)
     evidence += tuple(
         f"stage {stage.stage} filtered out all {count(stage.recent.filtered)} records of the last "
         f"{age(stage.recent.window_ms / 1_000)}"
         for stage in status.stages
         if stage.recent.filtered >= ALL_RECORDS_MIN and not stage.recent.records_out
     )
-    said = f"nothing holds {status.pipeline} back: its sources set the pace"
+    said = f"{status.pipeline} has no bottleneck: its sources set the pace"
     if status.dead_letters_kept:
-        said += f", but {count(status.dead_letters_kept)} dead letters are kept"
+        said += f", but {count(status.dead_letters_kept)} dead letters are stored"
     return Explanation(said, (*evidence, *_not_delivered(status)))
 
 
 def _not_delivered(status: PipelineStatusResponse) -> tuple[str, ...]:
-    """The records that a pipeline has dead-lettered or dropped so far."""
+    """Describe the records that a pipeline has dead-lettered or dropped so far."""
     since = incomplete_since(status)
     known = f" (counts complete since {since})" if since else ""
     evidence: tuple[str, ...] = ()
     if dropped := sum(stage.total.dropped for stage in status.stages):
         evidence = (f"{count(dropped)} records were dropped{known}",)
     if dead := sum(stage.total.dead_lettered for stage in status.stages):
-        evidence = (*evidence, f"{count(dead)} records became dead letters{known}")
+        evidence = (*evidence, f"{count(dead)} records were dead-lettered{known}")
     if status.dead_letters_kept:
-        kept = f"{count(status.dead_letters_kept)} dead letters are kept"
+        kept = f"{count(status.dead_letters_kept)} dead letters are stored"
         evidence = (*evidence, f"{kept}; `{dead_letters_command(status.pipeline)}` shows them")
     return evidence
