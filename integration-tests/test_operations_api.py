@@ -70,7 +70,7 @@ async def test_a_script_operates_a_pipeline(tmp_path: Path) -> None:
             "1 sales the price list is missing\n",
             "1 redriven; complete: True\n",
             "\nswitched\n",
-            "default/shpo",
+            "did you mean 'shop'?",
         ):
             assert expected in output
         assert output.count("'email': '***'") == 3

@@ -10,9 +10,9 @@ import pytest
 
 from conveyor_operations.checkpoints import runs
 from conveyor_operations.checkpoints.file import SavedPosition
-from conveyor_operations.checkpoints.locations import listed, read, shelf_of
-from conveyor_operations.checkpoints.runs import Line, Run, RunFile, grown_together, merge, merged
-from conveyor_operations.checkpoints.shared import SharedHeader, SharedStage, Shelf
+from conveyor_operations.checkpoints.locations import checkpoint_store, listed, read
+from conveyor_operations.checkpoints.runs import Line, Run, RunFile, merge, merged, runs_to_merge
+from conveyor_operations.checkpoints.shared import CheckpointStore, SharedHeader, SharedStage
 from conveyor_operations.errors import (
     MissingError,
     OperationError,
@@ -45,7 +45,7 @@ def gone(key: str) -> Line:
     return entry(key)[:3]
 
 
-async def write(shelf: Shelf, second: int, made_of: Sequence[Run]) -> str:
+async def write(shelf: CheckpointStore, second: int, made_of: Sequence[Run]) -> str:
     """Write a checkpoint of one stage; return its name."""
     header = SharedHeader(
         pipeline=PIPELINE,
@@ -87,7 +87,7 @@ def test_little_is_written_twice() -> None:
     sizes, written = [100.0], 0.0
     for _ in range(100):
         sizes.append(1)
-        count = grown_together([round(one) for one in sizes])
+        count = runs_to_merge([round(one) for one in sizes])
         sizes[-count:] = [sum(sizes[-count:])]
         sizes[0] = min(sizes[0], 100)
         written += sizes[-1]
@@ -102,7 +102,7 @@ def test_what_no_checkpoint_names_goes(
     """Unless somebody takes a checkpoint, who may need it."""
     monkeypatch.setattr(runs, "PART_BYTES", 50)
     place = (tmp_path / "bucket").as_uri() if is_bucket else str(tmp_path / "folder")
-    shelf = shelf_of(place, PIPELINE)
+    shelf = checkpoint_store(place, PIPELINE)
 
     async def some() -> list[str]:
         saved = [
@@ -130,7 +130,7 @@ def test_what_no_checkpoint_names_goes(
 
 def test_a_damaged_part_is_named(tmp_path: Path) -> None:
     """Before anything is restored; what the checkpoint says of itself can still be read."""
-    shelf = shelf_of(str(tmp_path), PIPELINE)
+    shelf = checkpoint_store(str(tmp_path), PIPELINE)
 
     async def one() -> str:
         run = await shelf.runs.save(run_file(tmp_path / "a", [entry("a")]))
@@ -157,7 +157,7 @@ def test_what_a_checkpoint_names_never_leads_out(tmp_path: Path, run: str) -> No
     precious.write_text("mine")
     forged = Run.model_construct(name=run.format(here=tmp_path), entries=0, size=0, parts=[])
     for place in (str(tmp_path / "folder"), (tmp_path / "bucket").as_uri()):
-        name = asyncio.run(write(shelf_of(place, PIPELINE), 0, [forged]))
+        name = asyncio.run(write(checkpoint_store(place, PIPELINE), 0, [forged]))
         with (
             pytest.raises(OperationError, match=r"runs\.0\.name") as failed,
             read(name, states=True),
@@ -172,7 +172,7 @@ def test_what_a_checkpoint_names_never_leads_out(tmp_path: Path, run: str) -> No
 )
 def test_the_name_of_a_checkpoint_never_leads_out_of_its_bucket(tmp_path: Path, key: str) -> None:
     """Though there is one where it points."""
-    outside = asyncio.run(write(shelf_of((tmp_path / "outside").as_uri(), PIPELINE), 0, []))
+    outside = asyncio.run(write(checkpoint_store((tmp_path / "outside").as_uri(), PIPELINE), 0, []))
     (tmp_path / "bucket" / "a").mkdir(parents=True)
     key = key.format(here=tmp_path, key=outside.partition("#")[2])
     with pytest.raises(OperationError) as failed, read(f"{(tmp_path / 'bucket').as_uri()}#{key}"):

@@ -1,7 +1,7 @@
-"""The root span of a command, when traces are collected.
+"""The root trace span of a command.
 
-Set ``OTEL_EXPORTER_OTLP_ENDPOINT`` and one trace shows the command from here through the leader to
-the assignment that it led to. Without it nothing of OpenTelemetry's SDK is even imported.
+With `OTEL_EXPORTER_OTLP_ENDPOINT` set, one trace follows the command through the leader to the
+resulting assignment. Otherwise, the OpenTelemetry SDK is not imported.
 """
 
 import os
@@ -12,11 +12,11 @@ from contextlib import contextmanager
 
 @contextmanager
 def command_span(name: str) -> Iterator[None]:
-    """Trace what happens inside as one command; spans are sent before it returns."""
+    """Trace the enclosed code as one command, and flush the spans on exit."""
     if not any(variable.startswith("OTEL_") for variable in os.environ):
         yield
         return
-    # What most runs need not spend time on.
+    # These imports are slow, and most runs do not need them.
     from importlib.metadata import version  # noqa: PLC0415
 
     from opentelemetry import trace  # noqa: PLC0415

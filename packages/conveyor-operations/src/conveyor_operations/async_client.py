@@ -408,7 +408,7 @@ class AsyncClient:
                 with_document=document,
                 without=_strings(without),
             )
-        return RestoreResult(ref, restored.runs, restored.rested_s)
+        return RestoreResult(ref, restored.runs, restored.paused_s)
 
     async def switch(
         self,

@@ -1,11 +1,11 @@
-"""Who the user is to a secured cluster: the certificate that `conveyor login` has got.
+"""The user's identity in a secured cluster: the certificate from `conveyor login`.
 
-It lies in the user's own folder, and is renewed by any command once a third of its life is over. So
-whoever works with a cluster now and then stays logged in.
+The certificate is stored in the user's configuration directory. Any operation renews it once a
+third of its lifetime has passed, so a user who works with the cluster regularly stays logged in.
 
-Rules kept: with a certificate, commands speak TLS, and never in the clear with somebody who takes a
-router's place. Only what is on loopback and not one of the cluster's routers, such as a router that
-the user tries out, is spoken to in the clear. Without a certificate nothing of it is imported.
+With a certificate, connections use TLS and never fall back to plaintext, so an impostor cannot take
+a router's place. The only exception is a loopback address that is not one of the cluster's routers,
+such as a local test router. Without a certificate, the TLS modules are not imported.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _log = logging.getLogger(__name__)
 
 
 def folder() -> Path:
-    """Return where the user's certificate is, or would be."""
+    """Return the directory for the user's certificate. It may not exist."""
     if given := os.environ.get(VARIABLE):
         return Path(given).expanduser()
     base = os.environ.get("XDG_CONFIG_HOME") or "~/.config"
@@ -45,7 +45,7 @@ def folder() -> Path:
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """Somebody who is known to a cluster."""
+    """A user's credentials, and the addresses of the cluster's routers."""
 
     credentials: Credentials
     routers: tuple[str, ...]
@@ -53,10 +53,10 @@ class Login:
 
 @functools.cache
 def login() -> Login | None:
-    """Return who the user is; None: nobody in particular.
+    """Load the user's identity, or return None if the user is not logged in.
 
     Raises:
-        OperationError: there is a certificate, and it cannot be used.
+        RejectedError: The certificate exists but cannot be used.
     """
     place = folder()
     if not (place / "certificate.pem").is_file():
@@ -71,14 +71,15 @@ def login() -> Login | None:
         credentials = Credentials(IdentityFiles.within(place), cluster.trust_domain)
     except (IdentityError, OSError, ValueError) as error:
         raise RejectedError(
-            f"your certificate cannot be used: {error}",
-            f"`conveyor login` gets a new one; `conveyor logout` forgets it ({place})",
+            f"cannot use your certificate: {error}",
+            f"get a new one with `conveyor login`, or delete it from {place} with `conveyor "
+            "logout`",
         ) from error
     return Login(credentials, cluster.routers)
 
 
 async def stay_logged_in(channel: LeaderChannel) -> None:
-    """Get the next certificate if it is time; that it fails is no failure of the command."""
+    """Renew the certificate if it is due. A failure is logged and does not fail the operation."""
     known = login()
     if known is None or not known.credentials.is_old:
         return
@@ -91,7 +92,7 @@ async def stay_logged_in(channel: LeaderChannel) -> None:
 
 
 def to_routers(endpoints: Sequence[str]) -> CallSecurity | None:
-    """Return how to speak with routers; None: in the clear."""
+    """Return the TLS settings for these routers, or None for plaintext."""
     known = login()
     if known is None or all(is_loopback(one) and one not in known.routers for one in endpoints):
         return None
@@ -101,7 +102,7 @@ def to_routers(endpoints: Sequence[str]) -> CallSecurity | None:
 
 
 def sidecar_channel(endpoint: str) -> LeaderChannel:
-    """Return a channel to a sidecar, in the clear only where `to_routers` allows it, too."""
+    """Return a channel to a sidecar. It is plaintext only on loopback or without a certificate."""
     known = login()
     if known is None or is_loopback(endpoint):
         return plain_sidecar_channel(endpoint)

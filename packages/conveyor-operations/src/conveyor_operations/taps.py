@@ -1,4 +1,4 @@
-"""Records that pass: gathered from all sidecars, and as data."""
+"""Tap the records that flow through a pipeline's sidecars, and convert them into plain data."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MASK = "***"
 
 
 def masked(value: Any, fields: Collection[str]) -> Any:
-    """Return a JSON value with these fields hidden, wherever they stand."""
+    """Return a JSON value with these fields hidden at any depth."""
     if isinstance(value, dict):
         return {
             name: MASK if name in fields else masked(one, fields) for name, one in value.items()
@@ -31,9 +31,10 @@ def masked(value: Any, fields: Collection[str]) -> Any:
 
 
 def as_data(tapped: wire.TappedRecord, fields: Collection[str]) -> dict[str, Any]:
-    """Return a record as data: its value if that is JSON, else its text, or its bytes in hex.
+    """Return a tapped record as plain data. Its value is parsed JSON, text, or hexadecimal.
 
-    With fields to hide, a value that has none, because it is no object, is hidden as a whole.
+    If there are fields to hide and the value is neither an object nor an array, the whole value is
+    hidden.
     """
     record = tapped.record
     value: Any = text_of(record.payload)
@@ -56,32 +57,32 @@ def as_data(tapped: wire.TappedRecord, fields: Collection[str]) -> dict[str, Any
 
 
 AGAIN_S = 1.0
-"""After so long a sidecar that went away is asked once more."""
+"""The delay before reconnecting to a sidecar."""
 LOOK_MAX_S = 600.0
-"""So long one looks if one does not say how long."""
+"""The default duration of a tap."""
 WAITING_MAX = 16
-"""Messages of sidecars that wait for whoever looks; more wait at the sidecars."""
+"""How many batches are buffered for a slow consumer. Further ones wait at the sidecars."""
 
 OnTrouble = Callable[[str, ControlError], None]
-"""Takes the address of a sidecar that does not tell what passes, and why; it is asked again."""
+"""Receives the address and error of a sidecar that cannot be tapped. The tap keeps retrying."""
 
 
 async def stages_shown(
     client: RouterAdminClient, namespace: str, name: str, stage: str
 ) -> Sequence[str]:
-    """Return the stages whose records show what passes a stage; none stands for all.
+    """Return the stages to tap in order to observe `stage`. An empty result means all stages.
 
-    Of a source these are the stages behind it.
+    For a source, these are its direct downstream stages.
 
     Raises:
-        NotFoundError: there is no such pipeline, or it has no such stage.
+        NotFoundError: The pipeline or the stage does not exist.
     """
     resource = await client.get("Pipeline", name, namespace=namespace)
     if not stage:
         return ()
     pipeline = parse_document(resource.document)
     if not isinstance(pipeline, Pipeline):
-        raise NotFoundError(f"{name!r} is no pipeline")
+        raise NotFoundError(f"{name!r} is not a pipeline")
     kinds = {one.id: one for one in pipeline.stages}
     if stage not in kinds:
         close = nearest(stage, kinds)
@@ -112,23 +113,23 @@ def require_reached(unreachable: Collection[str]) -> None:
     if unreachable:
         raise UnavailableError(
             f"records may be missing: no connection to {', '.join(sorted(unreachable))}",
-            "check that the sidecars run and are reachable from here: `conveyor get sidecars`",
+            "check that the sidecars are running and reachable from here: `conveyor get sidecars`",
         )
 
 
 async def passing(
     sidecars: Iterable[str], request: wire.TapRequest, connect: Connect, on_trouble: OnTrouble
 ) -> AsyncGenerator[wire.TappedRecords, None]:
-    """Yield what passes at these sidecars, until this is closed.
+    """Yield batches of tapped records from these sidecars, until the generator is closed.
 
     Args:
-        sidecars: Their addresses.
-        request: What to look at.
-        connect: Returns a channel to one of them.
-        on_trouble: Hears of each that goes away, before nothing is yielded for it.
+        sidecars: The sidecars' addresses.
+        request: The pipeline, stages and filter.
+        connect: Returns a channel to a sidecar.
+        on_trouble: Called when a sidecar fails. An empty batch is then yielded.
 
     Raises:
-        InvalidRequestError: the request's filter is none.
+        InvalidRequestError: The request's filter is invalid.
     """
     seen: asyncio.Queue[wire.TappedRecords | Exception] = asyncio.Queue(WAITING_MAX)
 

@@ -21,7 +21,7 @@ CERTIFICATE, KEY = "ca.pem", "ca-key.pem"
         "conveyor authority ./ca", "conveyor authority ./ca --from-backup s3://backups/prod"
     )
 )
-@click.argument("folder", type=PathParam(file_okay=False))
+@click.argument("folder", metavar="DIRECTORY", type=PathParam(file_okay=False))
 @click.option(
     "--from-backup",
     "source",

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class _Place(NamedTuple):
+class _BackupLocation(NamedTuple):
     """A directory or bucket that holds backups, and the documents changed since the latest one."""
 
     backups: ClusterBackups
@@ -304,7 +304,7 @@ def offline_backup(source: str, number: int | None) -> Iterator[_Parts]:
         yield run(_told(_fetched(place, source, Path(folder), number, None)))
 
 
-def _source(source: str, number: int | None) -> _Place | None:
+def _source(source: str, number: int | None) -> _BackupLocation | None:
     """Return the location of the backups, or None if `source` is an existing file."""
     place = _place(source)
     if place is None and number is not None:
@@ -352,7 +352,7 @@ async def _take_file(
         return await asyncio.to_thread(with_attachments, taken, attachments, request.file)
 
 
-def _place(text: str) -> _Place | None:
+def _place(text: str) -> _BackupLocation | None:
     """Open a directory or bucket of backups, or return None if `text` names a file."""
     if text.strip() in {"", "-"}:
         raise click.UsageError("give a file, a directory or a URL")
@@ -368,12 +368,12 @@ def _place(text: str) -> _Place | None:
     return None
 
 
-def _opened(url: str) -> _Place:
+def _opened(url: str) -> _BackupLocation:
     # This import is slow, and a backup to a single file does not need it.
     from conveyor_control.backups.document_catalog import DocumentCatalog  # noqa: PLC0415
 
     store = open_store(url)
-    return _Place(ClusterBackups(store), DocumentCatalog(store))
+    return _BackupLocation(ClusterBackups(store), DocumentCatalog(store))
 
 
 def _check_new_file(name: str) -> None:
@@ -388,7 +388,7 @@ def _check_new_file(name: str) -> None:
 
 
 async def _fetched(
-    place: _Place | None, name: str, folder: Path, number: int | None, reach: Reach | None
+    place: _BackupLocation | None, name: str, folder: Path, number: int | None, reach: Reach | None
 ) -> _Parts:
     """Download a backup to a file. The latest backup also gets any newer documents.
 
@@ -423,13 +423,13 @@ def _all_of(path: Path, header: BackupHeader) -> _Parts:
     return _Parts(path, header.created_at_ms, header.created_at_ms, header)
 
 
-async def _newer(place: _Place, index: int) -> CatalogManifest | None:
+async def _newer(place: _BackupLocation, index: int) -> CatalogManifest | None:
     """Return the documents saved after the backup at log position `index`, if any."""
     documents = await place.documents.newest()
     return documents if documents is not None and documents.token > index else None
 
 
-async def _listed(place: _Place) -> tuple[list[ArchivedFile], CatalogManifest | None]:
+async def _listed(place: _BackupLocation) -> tuple[list[ArchivedFile], CatalogManifest | None]:
     """Return the backups, and the documents that were saved after the last one."""
     versions = await place.backups.archive.versions()
     try:

@@ -65,13 +65,15 @@ def checkpoint() -> None:
     ),
 )
 @click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
-@click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
+@click.option(
+    "-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True, help="The namespace."
+)
 @click.option(
     "--to",
     "target",
     default=f"{FOLDER}/",
     show_default=True,
-    metavar="FILE|FOLDER/|URL",
+    metavar="FILE|DIRECTORY/|URL",
     help="A new file, or a directory or s3://BUCKET/PREFIX for incremental checkpoints.",
 )
 @click.option(
@@ -108,7 +110,7 @@ def trigger(
     saver = Saver(PipelineRef(namespace, pipeline), target, _say, every_s or 0.0)
     if not saver.is_incremental and (every_s or keep):
         raise click.UsageError(f"--every and --keep need a directory or a URL, such as {target}/")
-    end_in_order()
+    stop_gracefully_on_sigterm()
     reporter = saver.reporter
 
     def taken() -> None:
@@ -145,7 +147,7 @@ def _repeat(
         raise click.exceptions.Exit(int(ExitCode.INTERRUPTED)) from None
 
 
-def end_in_order() -> None:
+def stop_gracefully_on_sigterm() -> None:
     """Handle SIGTERM like Ctrl-C, so that a pipeline paused by this process is resumed."""
     if threading.current_thread() is threading.main_thread():
         # A script's `&` makes the process ignore SIGINT, which would disable SIGTERM below too.
@@ -174,7 +176,7 @@ def _say(line: str) -> None:
 @checkpoint.command(
     epilog=examples("conveyor checkpoint ls", "conveyor checkpoint ls s3://backups/prod"),
 )
-@click.argument("place", default=f"{FOLDER}", metavar="[FOLDER|URL]")
+@click.argument("place", default=f"{FOLDER}", metavar="[DIRECTORY|URL]")
 @connected_command
 def ls(context: CommandContext, *, place: str) -> None:
     """List the checkpoints in a directory or bucket, newest first, without contacting a cluster."""
@@ -296,7 +298,7 @@ def restore_command(
         if not yes and sys.stdin.isatty():
             click.confirm(f"Restore pipeline {place.name} to {moment}?", abort=True, err=True)
         progress = Progress(_say)
-        runs, rested_s, _ = context.run(
+        runs, paused_s, _ = context.run(
             lambda client: restore(
                 client,
                 found,
@@ -316,7 +318,7 @@ def restore_command(
             "pipeline": str(place),
             "name": saved,
             "enabled": runs,
-            "rested_seconds": round(rested_s, 3),
+            "rested_seconds": round(paused_s, 3),
         }
         print_data(data, context.output)
 

@@ -34,7 +34,9 @@ _KINDS = {f"{kind.lower()}s": kind for kind in DOCUMENT_KINDS}
 )
 @click.argument("kind", type=KindParam(_KINDS), required=False)
 @click.argument("name", required=False, metavar="[[NAMESPACE/]NAME]")
-@click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
+@click.option(
+    "-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True, help="The namespace."
+)
 @click.option(
     "-f",
     "--filename",
@@ -89,8 +91,8 @@ def delete(
         deadline = time.monotonic() + (context.timeout_s if wait and not dry_run else 0)
         return answers, [await _gone(client, key, deadline) for key in keys]
 
-    patient = context.with_extra_time(FORECAST_S) if dry_run else context
-    answers, gone = patient.run(work)
+    extended = context.with_extra_time(FORECAST_S) if dry_run else context
+    answers, gone = extended.run(work)
     words = [_outcome(answer, done, dry_run) for answer, done in zip(answers, gone, strict=True)]
     if context.output != "table":
         data = {"kind": "DeleteResult", "dry_run": dry_run, **_data(keys, words, answers)}

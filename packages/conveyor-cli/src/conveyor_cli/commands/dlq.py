@@ -64,7 +64,13 @@ def _selecting(function: Command) -> Command:
     for option in reversed(
         (
             click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE"),
-            click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True),
+            click.option(
+                "-n",
+                "--namespace",
+                default=DEFAULT_NAMESPACE,
+                show_default=True,
+                help="The namespace.",
+            ),
             click.option("--stage", default="", help="Select only this stage's dead letters."),
             click.option(
                 "--group", default="", help="Select only this group; see `conveyor dlq ls`."
@@ -132,7 +138,7 @@ def ls(
         data = {"kind": "DeadLetterGroups", "pipeline": wanted.pipeline, "groups": view}
         complete = bool(answers.given) and not answers.away
         print_data({**data, "away": away, "complete": complete}, context.output)
-    say_away(answers.away)
+    report_unavailable(answers.away)
     require_responses(wanted.pipeline, answers.away, asked=bool(answers.given))
 
 
@@ -145,7 +151,9 @@ def ls(
 )
 @click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
 @click.argument("letter", metavar="LETTER|GROUP")
-@click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
+@click.option(
+    "-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True, help="The namespace."
+)
 @connected_command
 @qualified_pipeline
 def show(context: CommandContext, *, pipeline: str, letter: str, namespace: str) -> None:
@@ -177,7 +185,7 @@ def show(context: CommandContext, *, pipeline: str, letter: str, namespace: str)
         return chosen, whole[0] if whole else wire.Letter(), [*away, *read.away]
 
     chosen, found, away = context.run(work)
-    say_away(away)
+    report_unavailable(away)
     if not found.pipeline:
         require_responses(name, away)
         raise CommandFailed(
@@ -268,7 +276,7 @@ def redrive(
     if dry_run:
         data = {"dry_run": True, "letters": total.sent, "repeated": total.repeated, **left}
         _print_result(context, data, letter_views.would_be_redriven(total))
-        say_away(away)
+        report_unavailable(away)
         require_responses(wanted.pipeline, away)
         return
     data = {
@@ -282,7 +290,7 @@ def redrive(
     _print_result(context, data, letter_views.redriven(total))
     if total.reason:
         click.secho(f"latest failure: {shown(total.reason)}", fg="yellow", err=True)
-    say_away(away)
+    report_unavailable(away)
     exit_if_partial(away, total.sent - total.ended + total.stray)
 
 
@@ -337,7 +345,7 @@ def drop(
     dropped = context.run(work)
     _print_result(context, {"letters": sum(dropped.given.values())}, "dropped")
     away = [*unseen, *dropped.away]
-    say_away(away)
+    report_unavailable(away)
     exit_if_partial(away)
 
 
@@ -382,7 +390,7 @@ def _named(text: str) -> tuple[int, str]:
         raise click.UsageError(str(error)) from None
 
 
-def say_away(away: Sequence[Holder]) -> None:
+def report_unavailable(away: Sequence[Holder]) -> None:
     """Print the sidecars that did not respond to standard error."""
     for holder in away:
         had = f"; it last reported about {holder.letters} dead letters" if holder.letters else ""

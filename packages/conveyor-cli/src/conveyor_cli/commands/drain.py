@@ -13,7 +13,7 @@ from conveyor_cli.errors import CommandFailed, ExitCode
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_raft.cli.lazy_group import examples
 
-PATIENCE_S = 40.0
+DRAIN_TIMEOUT_S = 40.0
 """The default timeout. It exceeds the 25 s that the routers give a source to drain."""
 INTERVAL_S = 0.25
 
@@ -32,7 +32,7 @@ INTERVAL_S = 0.25
 @click.option(
     "--wait/--no-wait",
     default=True,
-    help=f"Wait up to --timeout for the drain to finish. [default: wait, {PATIENCE_S:g} s]",
+    help=f"Wait up to --timeout for the drain to finish. [default: wait, {DRAIN_TIMEOUT_S:g} s]",
 )
 @connected_command
 def drain(context: CommandContext, *, sidecar: str, cancel: bool, wait: bool) -> None:
@@ -43,7 +43,7 @@ def drain(context: CommandContext, *, sidecar: str, cancel: bool, wait: bool) ->
     until it restarts. A sidecar also drains automatically on SIGTERM. With WORKERS, all of the
     sidecar's processes are drained.
     """
-    patience_s = context.timeout_s if context.timeout_given else PATIENCE_S
+    timeout_s = context.timeout_s if context.timeout_given else DRAIN_TIMEOUT_S
 
     async def work(client: RouterAdminClient) -> list[str]:
         nonlocal sidecar
@@ -55,27 +55,27 @@ def drain(context: CommandContext, *, sidecar: str, cancel: bool, wait: bool) ->
         workers = {one.name for one in known if one.sidecar.worker_of == sidecar}
         for name in (sidecar, *sorted(workers)):
             await client.drain_sidecar(name, cancel=cancel)
-        return await _wait(client, {sidecar, *workers}, patience_s) if wait and not cancel else []
+        return await _wait(client, {sidecar, *workers}, timeout_s) if wait and not cancel else []
 
     left = context.run(work)
     outcome = "works again" if cancel else "is draining" if left or not wait else "is drained"
     if context.output == "table":
-        click.echo(f"sidecar {sidecar} {outcome}")
+        click.echo(f"sidecar {sidecar} {'accepts work again' if cancel else outcome}")
     else:
         data = {"kind": "DrainResult", "sidecar": sidecar, "outcome": outcome, "left": left}
         print_data(data, context.output)
     if left:
         raise CommandFailed(
-            f"after {patience_s:g} s the sidecar still runs {', '.join(left)}",
+            f"after {timeout_s:g} s the sidecar still runs {', '.join(left)}",
             ExitCode.UNKNOWN,
             "the drain continues; start another instance of any stage that only this sidecar can "
             f"run, or cancel with `conveyor drain {sidecar} --cancel`",
         )
 
 
-async def _wait(client: RouterAdminClient, processes: set[str], patience_s: float) -> list[str]:
+async def _wait(client: RouterAdminClient, processes: set[str], timeout_s: float) -> list[str]:
     """Print the remaining assignments whenever they change; return those left at the end."""
-    deadline = time.monotonic() + patience_s
+    deadline = time.monotonic() + timeout_s
     told: list[str] = []
     while True:
         left = [_name(one) for one in await assignments(client, "", "") if _runs(one, processes)]

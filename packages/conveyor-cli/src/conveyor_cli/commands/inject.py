@@ -11,7 +11,7 @@ import click
 from conveyor_cli.commands.apply import files_option
 from conveyor_cli.errors import CommandFailed, shown
 from conveyor_cli.inject import pods as injection
-from conveyor_cli.inject.kubernetes_text import TextMistake, rewritten
+from conveyor_cli.inject.kubernetes_text import YamlTextError, rewritten
 from conveyor_cli.inject.sidecar_container import SECRET_VOLUME, SidecarContainer
 from conveyor_config import ConfigError
 from conveyor_config.errors import FileUnreadable
@@ -102,9 +102,27 @@ def _secrets(ctx: click.Context, parameter: click.Parameter, given: Sequence[str
         "conveyor-ca, with the routers' CA certificate as ca.crt."
     ),
 )
-@click.option("--port", default=9091, show_default=True, type=click.IntRange(1, 65_535))
-@click.option("--metrics-port", default=9101, show_default=True, type=click.IntRange(1, 65_535))
-@click.option("--health-port", default=9102, show_default=True, type=click.IntRange(1, 65_535))
+@click.option(
+    "--port",
+    help="The sidecar's data port.",
+    default=9091,
+    show_default=True,
+    type=click.IntRange(1, 65_535),
+)
+@click.option(
+    "--metrics-port",
+    help="The sidecar's metrics port.",
+    default=9101,
+    show_default=True,
+    type=click.IntRange(1, 65_535),
+)
+@click.option(
+    "--health-port",
+    help="The port for the readiness probe.",
+    default=9102,
+    show_default=True,
+    type=click.IntRange(1, 65_535),
+)
 def inject(
     *,
     paths: Sequence[str],
@@ -145,7 +163,7 @@ def inject(
     try:
         for name, text in _read(paths):
             texts.append(rewritten(text, name, change))
-    except (ConfigError, TextMistake, injection.PodMistake) as error:
+    except (ConfigError, YamlTextError, injection.PodError) as error:
         raise CommandFailed(str(error)) from None
     if not outcomes:
         raise CommandFailed(

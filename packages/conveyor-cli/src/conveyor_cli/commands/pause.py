@@ -17,7 +17,9 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
     )
 )
 @click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
-@click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
+@click.option(
+    "-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True, help="The namespace."
+)
 @connected_command
 @qualified_pipeline
 def pause(context: CommandContext, *, pipeline: str, namespace: str) -> None:
@@ -31,7 +33,9 @@ def pause(context: CommandContext, *, pipeline: str, namespace: str) -> None:
 
 @click.command(epilog=examples("conveyor resume flights"))
 @click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
-@click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
+@click.option(
+    "-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True, help="The namespace."
+)
 @connected_command
 @qualified_pipeline
 def resume(context: CommandContext, *, pipeline: str, namespace: str) -> None:

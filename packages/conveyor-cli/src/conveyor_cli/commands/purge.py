@@ -25,7 +25,9 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
 
 @click.command(epilog=examples("conveyor purge shop --dry-run", "conveyor purge shop --yes"))
 @click.argument("pipeline", metavar="[NAMESPACE/]PIPELINE")
-@click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
+@click.option(
+    "-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True, help="The namespace."
+)
 @click.option(
     "--incarnation",
     type=click.IntRange(min=0),

@@ -18,8 +18,8 @@ from conveyor_raft.cli.lazy_group import examples
 from conveyor_sdk import PushClient, PushError, PushOutcome, Record, Reject, SdkError
 from conveyor_sdk.readers.csv.reader import CsvOptions
 
-UNDER_WAY_MAX = 2_000
-SAID_MAX = 5
+IN_FLIGHT_MAX = 2_000
+REPORTED_MAX = 5
 """How many rejected lines are reported individually, and how many dead-lettered lines."""
 
 
@@ -160,8 +160,8 @@ class _Pushing:
     def __init__(self) -> None:
         self.refused = 0
         self.outcomes: Counter[PushOutcome] = Counter()
-        self._room = asyncio.Semaphore(UNDER_WAY_MAX)
-        self._under_way: set[asyncio.Task[None]] = set()
+        self._room = asyncio.Semaphore(IN_FLIGHT_MAX)
+        self._in_flight: set[asyncio.Task[None]] = set()
         self._failed: BaseException | None = None
         self._told_s = time.monotonic()
 
@@ -183,7 +183,7 @@ class _Pushing:
     def refuse(self, number: int, error: Exception) -> None:
         """Count a rejected line, and report it if it is among the first few."""
         self.refused += 1
-        if self.refused <= SAID_MAX:
+        if self.refused <= REPORTED_MAX:
             click.echo(f"line {number}: {shown(str(error))}", err=True)
 
     async def begin(self, client: PushClient, number: int, record: Record[object]) -> None:
@@ -192,14 +192,14 @@ class _Pushing:
         if self._failed is not None:
             raise self._failed
         task = asyncio.create_task(self._push(client, number, record))
-        self._under_way.add(task)
-        task.add_done_callback(self._under_way.discard)
+        self._in_flight.add(task)
+        task.add_done_callback(self._in_flight.discard)
         self._tell()
 
     async def end(self) -> None:
         """Wait for all records in flight."""
-        while self._under_way:
-            await asyncio.wait(self._under_way, timeout=1.0)
+        while self._in_flight:
+            await asyncio.wait(self._in_flight, timeout=1.0)
             self._tell()
         if self._failed is not None:
             raise self._failed
@@ -208,7 +208,7 @@ class _Pushing:
         try:
             outcome = await client.push(record)
             self.outcomes[outcome] += 1
-            if outcome is PushOutcome.DEAD_LETTERED and self.outcomes[outcome] <= SAID_MAX:
+            if outcome is PushOutcome.DEAD_LETTERED and self.outcomes[outcome] <= REPORTED_MAX:
                 click.echo(f"line {number}: dead-lettered", err=True)
         except Reject as error:
             self.refuse(number, error)

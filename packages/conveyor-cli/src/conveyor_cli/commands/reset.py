@@ -23,7 +23,9 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
 @click.option(
     "--stage", "stages", multiple=True, required=True, help="The transform to reset. Repeatable."
 )
-@click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
+@click.option(
+    "-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True, help="The namespace."
+)
 @click.option("--dry-run", is_flag=True, help="Report what would happen without changing anything.")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @connected_command

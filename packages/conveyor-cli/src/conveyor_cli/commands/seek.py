@@ -73,7 +73,9 @@ class PositionParam(click.ParamType[str]):
     multiple=True,
     help="The partition to move. Repeatable. [default: all]",
 )
-@click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
+@click.option(
+    "-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True, help="The namespace."
+)
 @click.option(
     "--reset-state",
     is_flag=True,

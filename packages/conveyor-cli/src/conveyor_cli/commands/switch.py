@@ -8,7 +8,7 @@ import click
 
 from conveyor_cli.arguments.durations import DurationParam
 from conveyor_cli.commands.apply import files_option
-from conveyor_cli.commands.checkpoint import end_in_order, wait_option
+from conveyor_cli.commands.checkpoint import stop_gracefully_on_sigterm, wait_option
 from conveyor_cli.context import CommandContext, connected_command
 from conveyor_cli.display.apply_outcomes import problem_lines
 from conveyor_cli.display.data_effects import allow_reset_option, effect_lines
@@ -41,7 +41,7 @@ from conveyor_raft.cli.lazy_group import examples
     "target",
     default="savepoints/",
     show_default=True,
-    metavar="FOLDER|URL",
+    metavar="DIRECTORY|URL",
     help="Where to store the savepoint: a directory or s3://BUCKET/PREFIX.",
 )
 @click.option(
@@ -102,7 +102,7 @@ def switch(
     )
     for warning in manifests.warnings:
         _say(str(warning))
-    end_in_order()
+    stop_gracefully_on_sigterm()
 
     async def work(client: RouterAdminClient) -> SwitchResult:
         try:

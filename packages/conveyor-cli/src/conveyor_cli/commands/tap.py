@@ -33,7 +33,9 @@ from conveyor_registry.model import DEFAULT_NAMESPACE
     ),
 )
 @click.argument("place", metavar="[NAMESPACE/]PIPELINE[/STAGE]")
-@click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True)
+@click.option(
+    "-n", "--namespace", default=DEFAULT_NAMESPACE, show_default=True, help="The namespace."
+)
 @click.option("--limit", type=click.IntRange(1), help="Stop after this many records.")
 @click.option(
     "--for",
@@ -78,7 +80,7 @@ def tap(
     command connects to the sidecars directly, so their addresses must be reachable from this
     machine.
     """
-    look = _Look(context, limit, fields)
+    look = _TapPrinter(context, limit, fields)
 
     async def work(client: RouterAdminClient) -> None:
         pipeline, stages = await _target(client, place, namespace)
@@ -144,7 +146,7 @@ async def _target(
 
 
 @dataclass
-class _Look:
+class _TapPrinter:
     """Prints tapped records and counts them."""
 
     context: CommandContext

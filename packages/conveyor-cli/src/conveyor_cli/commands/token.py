@@ -45,7 +45,13 @@ def token() -> None:
 )
 @click.option("--reader", "role", flag_value="reader", help="For people with read-only access.")
 @click.option("--namespace", default="", help="Restrict access to this namespace.")
-@click.option("--uses", type=click.IntRange(1, 1_000_000), default=1, show_default=True)
+@click.option(
+    "--uses",
+    help="How often the token can be used.",
+    type=click.IntRange(1, 1_000_000),
+    default=1,
+    show_default=True,
+)
 @click.option(
     "--ttl",
     type=DurationParam(),

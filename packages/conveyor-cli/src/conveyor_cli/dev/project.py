@@ -74,5 +74,5 @@ def _head(file: Path) -> str:
     try:
         with file.open("rb") as opened:
             return opened.read(HEAD_BYTES).decode("utf-8", errors="replace")
-    except OSError:  # gone since it was listed, or not ours to read
+    except OSError:  # The file was deleted after it was listed, or is not readable.
         return ""

@@ -1,4 +1,4 @@
-"""A manifest for services that have none: a chain of source, transforms and sink."""
+"""Suggest a manifest for a project without one: a chain of source, transforms and sink."""
 
 from __future__ import annotations
 

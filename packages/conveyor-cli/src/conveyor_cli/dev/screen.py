@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 NAME_WIDTH = 14
 PAUSE_S = (1.0, 30.0)
 """The initial and maximum interval between status lines that differ only in their counters."""
-PATIENCE_S = 5.0
+PENDING_GRACE_S = 5.0
 """A pipeline is briefly pending whenever its services start, so only a longer wait is shown."""
 
 _COLOURS = ("cyan", "magenta", "blue", "yellow", "green")
@@ -41,7 +41,7 @@ class Screen:
         self._console = console_for_output()
         self._live: Live | None = None
         self._names: dict[str, str] = {}
-        self._told: dict[str, _Told] = {}
+        self._told: dict[str, _LastStatus] = {}
 
     def __enter__(self) -> Screen:
         if self._console.is_terminal:
@@ -77,7 +77,7 @@ class Screen:
             return
         for one in pipelines:
             now = time.monotonic()
-            if self._told.setdefault(one.pipeline, _Told(now)).is_due(one, now):
+            if self._told.setdefault(one.pipeline, _LastStatus(now)).is_due(one, now):
                 self.say(one.pipeline.removeprefix("default/"), _line(one))
 
     def sum_up(self, pipelines: Sequence[wire.PipelineStatusResponse]) -> None:
@@ -94,7 +94,7 @@ class Screen:
         self._live.console.print(RichText.from_ansi(line, overflow="fold"))
 
 
-class _Told:
+class _LastStatus:
     """Tracks the last status line of a pipeline, to decide when the next one is due."""
 
     def __init__(self, now: float) -> None:
@@ -108,7 +108,7 @@ class _Told:
         """Return whether to print the status now, and if so, record it as printed."""
         if status.summary.phase != "Pending":
             self._waits_since = now
-        elif now < self._waits_since + PATIENCE_S:
+        elif now < self._waits_since + PENDING_GRACE_S:
             return False
         line, state = _line(status), (status.summary.phase, _trouble(status))
         if line == self._line:

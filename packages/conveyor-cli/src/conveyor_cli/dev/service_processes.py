@@ -20,6 +20,7 @@ from conveyor_sdk.carrier.accepting import stop_accepting
 STOP_S = 10.0
 POLL_S = 0.05
 LAST_WORDS_S = 0.2
+"""How long to wait for a report that arrives after its process has exited."""
 SAID_BYTES_MAX = 16 * 1024 * 1024
 """The size limit for a process's report, which may contain a long stack trace."""
 

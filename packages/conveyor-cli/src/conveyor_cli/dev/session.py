@@ -27,8 +27,8 @@ from conveyor_cli.dev.project import Project, find, near
 from conveyor_cli.dev.proposal import proposed
 from conveyor_cli.dev.screen import Screen
 from conveyor_cli.dev.service_processes import ServiceProcesses
-from conveyor_cli.dev.state_directory import NAME as STATE_FOLDER
-from conveyor_cli.dev.state_directory import state_folder
+from conveyor_cli.dev.state_directory import NAME as STATE_DIRECTORY
+from conveyor_cli.dev.state_directory import state_directory
 from conveyor_cli.errors import shown
 from conveyor_cli.processes import (
     LocalCluster,
@@ -50,7 +50,7 @@ from conveyor_sdk.push_client import sidecar_address
 
 SIDECAR_VARIABLE = "SIDECAR_ENDPOINT"
 ROUTER_PORT, RAFT_PORT, SIDECAR_PORT, DASHBOARD_PORT = 50_051, 50_052, 9_091, 8_080
-LOOK_S = 0.1
+POLL_S = 0.1
 """The polling interval for process output."""
 VIEW_S = 0.5
 """The polling interval for pipeline status."""
@@ -89,7 +89,7 @@ class DevSession:
         self._port = port
         self._screen = screen
         self._folder = find(path).folder
-        self._cluster = LocalCluster(self._folder / STATE_FOLDER)
+        self._cluster = LocalCluster(self._folder / STATE_DIRECTORY)
         self._stamps: dict[Path, Stamps] = {}
         self._renewing: dict[Path, asyncio.Task[None]] = {}
         self._applied: Stamps | None = None
@@ -107,7 +107,7 @@ class DevSession:
             ProcessFailedError: The router or the sidecar exited.
         """
         with (
-            state_folder(self._folder) as state,
+            state_directory(self._folder) as state,
             # Socket paths are limited to about 100 bytes, which the project's path may exceed.
             tempfile.TemporaryDirectory(prefix="conveyor-") as sockets,
             guard() as self._guard,
@@ -123,7 +123,7 @@ class DevSession:
                 record = state / "pipelines.json"
                 self._manifests = AppliedManifests(self._admin, self._screen, record)
                 await self._until(stopping)
-                self._screen.say("conveyor", f"stopping; progress is saved in {STATE_FOLDER}")
+                self._screen.say("conveyor", f"stopping; progress is saved in {STATE_DIRECTORY}")
                 await self._stop()
         self._screen.say("conveyor", "stopped")
 
@@ -303,9 +303,9 @@ class DevSession:
         self._stamps[file] = begun | _stamps_of(set(loaded.files) - known)
         if loaded.error:
             self._screen.say(file.name, shown(loaded.error), "red")
-            goes_on = "the previous version of its services keeps running"
+            resumes = "the previous version of its services keeps running"
             waits = "its services are not running; the file is reloaded when it changes"
-            text = goes_on if self._services.run_from(file) else waits
+            text = resumes if self._services.run_from(file) else waits
             self._screen.say(file.name, text, "yellow")
             return
         names = ", ".join(f"{kind} {name}" for kind, name in loaded.services)
@@ -342,7 +342,7 @@ class DevSession:
     async def _follow_logs(self) -> None:
         while True:
             self._say_output()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     def _say_output(self) -> None:
         """Print the output that services have written since the last poll."""
@@ -354,7 +354,7 @@ class DevSession:
     async def _follow_processes(self) -> None:
         """Report services that have exited. Fail if the router or the sidecar has exited."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             for process in (self._router, self._sidecar):
                 if process.exit_code == EXIT_ADDRESS:
                     raise PortTakenError(_why_ended(process))

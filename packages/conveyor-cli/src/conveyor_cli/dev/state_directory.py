@@ -13,7 +13,7 @@ NAME = ".conveyor"
 
 
 @contextmanager
-def state_folder(project: Path) -> Iterator[Path]:
+def state_directory(project: Path) -> Iterator[Path]:
     """Create the state directory if necessary, and lock it until the context or process exits.
 
     Raises:

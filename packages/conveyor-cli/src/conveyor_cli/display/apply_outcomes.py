@@ -59,7 +59,8 @@ def outcome_lines(
     """Yield the outcome for each document, followed by its changed keys."""
     for manifest, old, answer in zip(manifests, before, response.documents, strict=True):
         outcome = outcome_word(answer)
-        word = click.style(outcome, fg=_COLOURS.get(outcome), dim=outcome not in _COLOURS)
+        label = "rejected" if outcome == "refused" else outcome  # JSON keeps the released value.
+        word = click.style(label, fg=_COLOURS.get(outcome), dim=outcome not in _COLOURS)
         version = f" (version {answer.version})" if answer.version else ""
         note = " (dry run)" if dry_run else ""
         yield f"{manifest.document.key} {word}{version}{_phase(answer)}{note}"

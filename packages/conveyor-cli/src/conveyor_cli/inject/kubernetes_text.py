@@ -18,7 +18,7 @@ _LIST = re.compile(r"^( *)(?:- )?[^\s#-][^\n]*:[ \t]*\n(?:[ \t]*#.*\n)*( *)- ", 
 _MAPPING = re.compile(r"^( *)[^\s#-][^\n]*:[ \t]*\n(?:[ \t]*#.*\n)*( +)[^\s#-]", re.MULTILINE)
 
 
-class TextMistake(Exception):  # noqa: N818
+class YamlTextError(Exception):
     """The text is not valid YAML. The message gives the position and the reason."""
 
 
@@ -31,7 +31,7 @@ def rewritten(text: str, name: str, change: Callable[[Any], bool]) -> str:
         change: Modifies a parsed document in place, and returns whether it changed anything.
 
     Raises:
-        TextMistake: A document is not valid YAML.
+        YamlTextError: A document is not valid YAML.
     """
     parts = _BETWEEN.split(text.removeprefix("\ufeff"))
     line = 1
@@ -57,9 +57,9 @@ def _changed(text: str, name: str, line: int, change: Callable[[Any], bool]) -> 
         at = line + (error.problem_mark.line if error.problem_mark else 0)
         template = re.search(r"^[^#\n]*\{\{", text, re.MULTILINE)
         hint = "; render Helm templates first, with `helm template`" if template else ""
-        raise TextMistake(f"{name}:{at}: {error.problem or 'invalid YAML'}{hint}") from None
+        raise YamlTextError(f"{name}:{at}: {error.problem or 'invalid YAML'}{hint}") from None
     except YAMLError as error:
-        raise TextMistake(f"{name}:{line}: {error}") from None
+        raise YamlTextError(f"{name}:{line}: {error}") from None
     if not change(document):
         return text
     written = io.StringIO()

@@ -42,7 +42,7 @@ POD_AT: dict[str, tuple[str, ...]] = {
 _DISCOVERED = range(50_051, 50_061)
 
 
-class PodMistake(Exception):  # noqa: N818
+class PodError(Exception):
     """A sidecar cannot be added to the workload as it is. The message says what to change."""
 
 
@@ -70,7 +70,7 @@ def inject(workload: Data, sidecar: SidecarContainer) -> InjectionResult:
     """Add a sidecar to the workload's pods, or update the existing one.
 
     Raises:
-        PodMistake: The pods already have a manually added sidecar, use its ports, or are malformed.
+        PodError: The pods already have a manually added sidecar, use its ports, or are malformed.
     """
     name, template = _named(workload), _template(workload)
     pod = template["spec"]
@@ -83,7 +83,7 @@ def inject(workload: Data, sidecar: SidecarContainer) -> InjectionResult:
         one["name"] for one in (*(pod.get("volumes") or ()), *(c["metadata"] for c in claims))
     }
     if sidecar.data_volume and sidecar.data_volume not in volumes:
-        raise PodMistake(f"{name} has no volume {sidecar.data_volume!r}")
+        raise PodError(f"{name} has no volume {sidecar.data_volume!r}")
     _refuse_conflicts(name, pod["containers"], sidecar)
     sidecar = replace(sidecar, secrets=tuple(dict.fromkeys((*_secrets(pod), *sidecar.secrets))))
     before = copy.deepcopy(template)
@@ -106,7 +106,7 @@ def remove(workload: Data) -> InjectionResult:
     """Remove everything that `inject` added.
 
     Raises:
-        PodMistake: The workload has no valid pod template.
+        PodError: The workload has no valid pod template.
     """
     name, template = _named(workload), _template(workload)
     pod = template["spec"]
@@ -136,7 +136,7 @@ def _template(workload: Data) -> Data:
     pod = found.get("spec") if isinstance(found, dict) else None
     if not isinstance(pod, dict) or not isinstance(pod.get("containers"), list):
         path = ".".join([*POD_AT[workload["kind"]], "spec", "containers"])
-        raise PodMistake(f"{_named(workload)} has no list at {path}")
+        raise PodError(f"{_named(workload)} has no list at {path}")
     return found  # type: ignore[no-any-return]
 
 
@@ -149,11 +149,11 @@ def _refuse_conflicts(name: str, containers: list[Data], sidecar: SidecarContain
     for container in containers:
         other = container.get("name")
         if _program(container) == NAME:
-            raise PodMistake(f"{name} already has a sidecar container, {other!r}; remove it first")
+            raise PodError(f"{name} already has a sidecar container, {other!r}; remove it first")
         for port in container.get("ports") or ():
             for option, own in ports.items():
                 if port.get("containerPort") == own:
-                    raise PodMistake(
+                    raise PodError(
                         f"container {other!r} of {name} uses port {own}; choose another port for "
                         f"the sidecar with {option}"
                     )

@@ -1,8 +1,8 @@
 """The tables of `conveyor scan`, and how their rows are read from the running cluster.
 
-What a sidecar knows is asked of the sidecar itself, so the rows are of this moment; the routers say
-which sidecars there are. A scan is over all of them or fails with the name of the one that is away,
-see `conveyor_control.scan.merged_scan`.
+The routers list the sidecars, and each sidecar is queried directly, so the rows are current. A scan
+either covers all sidecars or fails and names the unavailable one; see
+`conveyor_control.scan.merged_scan`.
 """
 
 from __future__ import annotations
@@ -37,19 +37,21 @@ _MOMENT = pa.timestamp("ms", "UTC")
 
 
 class Wanted(NamedTuple):
-    """What is asked of a table."""
+    """The columns, condition and row limit of a scan."""
 
     columns: Sequence[str] | None = None
     where: str | None = None
     limit: int | None = None
 
     def of(self, schema: pa.Schema) -> RowSelection:
-        """Return what picks it; raise `FilterError` if it does not fit the table."""
+        """Return the row selection for a table. Raise `FilterError` if it does not fit the
+        schema.
+        """
         return RowSelection(schema, self.columns, self.where, self.limit)
 
     @property
     def pinned(self) -> Mapping[str, str]:
-        """Columns that can have one text only."""
+        """The columns that the condition restricts to a single string."""
         return {} if self.where is None else pinned_texts(parse_filter(self.where))
 
 
@@ -57,7 +59,7 @@ Rows = AsyncGenerator[list[Row]]
 
 
 class ScanTable(NamedTuple):
-    """A table: its columns, which of them people see first, and where the rows are."""
+    """A table: its schema, the columns shown by default, and the source of its rows."""
 
     help: str
     schema: pa.Schema
@@ -68,7 +70,7 @@ class ScanTable(NamedTuple):
     async def sources(
         self, client: RouterAdminClient, wanted: Wanted, timeout_s: float
     ) -> Mapping[str, Open]:
-        """Return who has rows, by name, and how to read them."""
+        """Return a function that opens the row stream of each source, by the source's name."""
         if self.of_routers is not None:
             rows = await self.of_routers(client)
             return {"the routers": partial(_open_rows, self.schema, rows, wanted)}
@@ -79,7 +81,7 @@ class ScanTable(NamedTuple):
 
 
 class PickedRows:
-    """The rows of one source that are wanted, in batches: a `BatchStream`."""
+    """A `BatchStream` of the selected rows from one source."""
 
     assignment_version: int | None = None
 
@@ -96,7 +98,7 @@ class PickedRows:
                 return
 
     async def aclose(self) -> None:
-        """Ask for no more."""
+        """Stop reading."""
         await self._rows.aclose()
 
 
@@ -112,29 +114,29 @@ async def _open_rows(
 async def _open_sidecar(
     table: ScanTable, sidecar: Sidecar, wanted: Wanted, timeout_s: float, _version: int | None
 ) -> PickedRows:
-    """Ask a sidecar who it is and what it has counted, then read on as rows are wanted."""
+    """Connect to a sidecar and verify its identity. Its rows are then read on demand."""
     rows = _sidecar_rows(table, sidecar, wanted, timeout_s)
-    await anext(rows)  # it has answered
+    await anext(rows)  # Wait until the sidecar has responded.
     return PickedRows(table.schema, rows, wanted)
 
 
 async def _sidecar_rows(
     table: ScanTable, sidecar: Sidecar, wanted: Wanted, timeout_s: float
 ) -> Rows:
-    """Yield nothing as soon as the sidecar answers, and then its rows."""
+    """Yield an empty batch as soon as the sidecar responds, and then its rows."""
     name, endpoint = shown(sidecar.sidecar_id), shown(sidecar.endpoint)
     try:
         async with sidecar_channel(sidecar.endpoint) as channel:
             accounts = await AccountsClient(channel, timeout_s=timeout_s).read()
             if accounts.sidecar_id != sidecar.sidecar_id:
                 successor = shown(accounts.sidecar_id)
-                raise ScanError(f"sidecar {name} is gone; {successor} runs at {endpoint} now")
+                raise ScanError(f"sidecar {name} has been replaced by {successor} at {endpoint}")
             yield []
             assert table.of_sidecar is not None
             async for rows in table.of_sidecar(channel, accounts, wanted, timeout_s):
                 yield rows
     except UnreachableError as error:
-        raise ScanError(f"sidecar {name} cannot be reached at {endpoint}") from error
+        raise ScanError(f"cannot connect to sidecar {name} at {endpoint}") from error
     except ControlError as error:
         raise ScanError(f"sidecar {name} at {endpoint}: {error.message}") from error
 
@@ -145,7 +147,7 @@ async def _sidecar_rows(
 async def _dead_letters(
     channel: LeaderChannel, accounts: ReadAccountsResponse, wanted: Wanted, timeout_s: float
 ) -> Rows:
-    """Read letters page by page; the sidecar leaves out what surely does not fit."""
+    """Read dead letters page by page, pushing down the pipeline and stage conditions."""
     client, pinned = DeadLettersClient(channel, timeout_s=timeout_s), wanted.pinned
     at_most = wanted.limit or 0 if wanted.where is None else 0
     for held in accounts.dead_letters:
@@ -252,7 +254,7 @@ async def _positions(client: RouterAdminClient) -> list[Row]:
     ]
 
 
-# ---------------------------------------------------------------------- all of them
+# table definitions
 
 
 def _schema(**types: pa.DataType) -> pa.Schema:
@@ -283,7 +285,7 @@ LEDGERS = _schema(
 
 SCAN_TABLES: dict[str, ScanTable] = {
     "dead_letters": ScanTable(
-        "records that could not get through, with the reason",
+        "records that a stage could not process, with the reason",
         _schema(
             letter=_TEXT,
             sidecar=_TEXT,
@@ -312,13 +314,13 @@ SCAN_TABLES: dict[str, ScanTable] = {
         of_sidecar=_dead_letters,
     ),
     "ledgers": ScanTable(
-        "what each sidecar has sent on each edge, and what became of it",
+        "how many records each sidecar has sent on each edge, and their outcomes",
         LEDGERS,
         ("pipeline", "edge", "sidecar", "sent", "confirmed", "returned", "missing", "problem"),
         of_sidecar=_ledgers,
     ),
     "positions": ScanTable(
-        "how far each partition of each source is committed",
+        "the committed position of each source partition",
         _schema(
             pipeline=_TEXT,
             stage=_TEXT,
@@ -333,7 +335,7 @@ SCAN_TABLES: dict[str, ScanTable] = {
         of_routers=_positions,
     ),
     "watermarks": ScanTable(
-        "how far each stage is in event time, and whom it waits for",
+        "each stage's progress in event time, and the partition that holds it back",
         _schema(
             pipeline=_TEXT,
             stage=_TEXT,

@@ -1,1 +1,1 @@
-"""Checkpoints of pipelines: files with positions, and with what transforms remember."""
+"""Take, store and restore checkpoints of a pipeline's positions and transform state."""

@@ -1,12 +1,14 @@
-r"""The file of a checkpoint: JSON lines, compressed by gzip.
+r"""The single-file checkpoint format: gzip-compressed JSON lines.
 
-    {"conveyor_checkpoint": 1, "pipeline": "default/shop", ...}         the header
-    ["per-hour", "windows 1h", "\"tea\"", 1767225600000000, ..., "17"]  an entry of a stage's state
-    ...
-    {"entries": 1204, "sha256": "..."}                                  of all lines before
+```text
+{"conveyor_checkpoint": 1, "pipeline": "default/shop", ...}         the header
+["per-hour", "windows 1h", "\"tea\"", 1767225600000000, ..., "17"]  one state entry
+...
+{"entries": 1204, "sha256": "..."}                                  covers all earlier lines
+```
 
-Entries stand in the order of the stages in the header. A file without its last line is not whole:
-whoever wrote it was interrupted.
+Entries are in the order of the stages in the header. A file without the last line is incomplete,
+because its writer was interrupted.
 """
 
 from __future__ import annotations
@@ -36,31 +38,31 @@ from conveyor_sdk.values import json_text
 SUFFIX = ".checkpoint"
 FORMAT = 1
 _COMPRESSION = 1
-"""The quickest: state is read while its pipeline rests."""
+"""The fastest level, because state may be read while the pipeline is paused."""
 
 
 class CheckpointError(Exception):
-    """A file is no checkpoint, or not a whole one; the text says which and why."""
+    """A file is not a checkpoint, or is incomplete or corrupt."""
 
 
 class SavedPart(BaseModel):
-    """Something that a checkpoint says."""
+    """Base class for the JSON objects in a checkpoint. Unknown keys are ignored."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
 
 class SavedPosition(SavedPart):
-    """Where a partition of a source stood; `position` None: at the beginning."""
+    """The position of a source partition. A `position` of None means the beginning."""
 
     stage: str
     partition: str
     ordinal: int = 0
     position: str | None = None
-    """In hexadecimal."""
+    """The source's position bytes in hexadecimal."""
 
     @classmethod
     def of(cls, position: Position) -> SavedPosition:
-        """Return what a router has told."""
+        """Convert from the protocol message."""
         known = position.position.hex() if position.HasField("position") else None
         return cls(
             stage=position.stage,
@@ -70,7 +72,7 @@ class SavedPosition(SavedPart):
         )
 
     def message(self) -> Position:
-        """Return it as a router takes it."""
+        """Convert to the protocol message."""
         found = Position(stage=self.stage, partition=self.partition, ordinal=self.ordinal)
         if self.position is not None:
             found.position = bytes.fromhex(self.position)
@@ -78,29 +80,31 @@ class SavedPosition(SavedPart):
 
 
 class SavedStage(SavedPart):
-    """A transform whose state is in the file."""
+    """A transform whose state is in the checkpoint."""
 
     stage: str
     service: str
     own_tables: bool = False
-    """It also writes tables by itself, which are not."""
+    """Whether the handler also writes its own tables, which the checkpoint does not include."""
 
 
 class Header(SavedPart):
-    """What a checkpoint is of."""
+    """A checkpoint's metadata: the pipeline, its document, its positions and its stateful
+    stages.
+    """
 
     conveyor_checkpoint: int = FORMAT
     pipeline: str
-    """With its namespace."""
+    """The pipeline's name, as `NAMESPACE/NAME`."""
     taken_ms: int
     document: Mapping[str, Any]
-    """The pipeline's, as it was."""
+    """The pipeline's document at the time of the checkpoint."""
     positions: Sequence[SavedPosition] = Field(default=())
     stages: Sequence[SavedStage] = Field(default=())
     incarnation: int = 0
-    """Of the pipeline; 0 in checkpoints from before stages could be renamed."""
+    """The pipeline's incarnation; 0 in checkpoints that predate stage renames."""
     storage_ids: Mapping[str, str] = Field(default_factory=dict)
-    """By stage, where it differs from the ID: it identifies a stage that is renamed later."""
+    """Each storage ID that differs from its stage's ID. It identifies the stage after a rename."""
 
     @model_serializer(mode="wrap")
     def _without_unused(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
@@ -112,21 +116,21 @@ H = TypeVar("H", bound=Header)
 
 
 def parsed(name: str, text: bytes, kind: type[H], number: int) -> H:
-    """Return what a checkpoint is of, by its first line.
+    """Parse a checkpoint's header line.
 
     Args:
-        name: Of the checkpoint.
-        text: The line.
-        kind: Of the header.
-        number: Of the latest format that it can have.
+        name: The checkpoint's name, for error messages.
+        text: The header line.
+        kind: The header class.
+        number: The newest format version that `kind` can read.
 
     Raises:
-        CheckpointError: It is none, or a later release has written it.
+        CheckpointError: The line is not a header, or a newer release wrote it.
     """
     found = _json(name, text)
     known = found.get("conveyor_checkpoint") if isinstance(found, dict) else None
     if not isinstance(known, int):
-        raise CheckpointError(f"{name} is no checkpoint of a pipeline")
+        raise CheckpointError(f"{name} is not a pipeline checkpoint")
     if known > number:
         raise CheckpointError(f"{name} was written by a later release of Conveyor")
     try:
@@ -141,11 +145,11 @@ def _json(name: str, line: bytes) -> Any:
     try:
         return json_text.loads(line)
     except ValueError as error:
-        raise CheckpointError(f"{name} is no checkpoint") from error
+        raise CheckpointError(f"{name} is not a checkpoint") from error
 
 
 class Entry(NamedTuple):
-    """One entry of a stage's state, as `conveyor_sdk.state` keeps it."""
+    """One entry of a stage's state, as `conveyor_sdk.state` stores it."""
 
     stage: str
     name: str
@@ -156,11 +160,11 @@ class Entry(NamedTuple):
 
 
 class CheckpointWriter(AbstractContextManager["CheckpointWriter"]):
-    """Writes a file, which is there when all of it is; a context manager.
+    """A context manager that writes a checkpoint file atomically.
 
     Args:
-        path: It is replaced if it exists.
-        header: The first line.
+        path: The destination. An existing file is replaced.
+        header: The checkpoint's metadata.
     """
 
     def __init__(self, path: Path, header: Header) -> None:
@@ -175,7 +179,7 @@ class CheckpointWriter(AbstractContextManager["CheckpointWriter"]):
         self._write(json_text.dumps(header.model_dump(mode="json")))
 
     def add(self, stage: str, entries: Iterable[Sequence[object]]) -> None:
-        """Write entries of a stage: the fields of `Entry` but for the first."""
+        """Write a stage's entries, each with the fields of `Entry` except `stage`."""
         lines = [json_text.dumps([stage, *one]) for one in entries]
         self.entries += len(lines)
         self._write(*lines)
@@ -191,7 +195,7 @@ class CheckpointWriter(AbstractContextManager["CheckpointWriter"]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Finish the file, or leave none if anything was raised."""
+        """Move the finished file into place, or discard it after an exception."""
         try:
             if error is None:
                 told = {"entries": self.entries, "sha256": self._digest.hexdigest()}
@@ -206,16 +210,16 @@ class CheckpointWriter(AbstractContextManager["CheckpointWriter"]):
 
 
 class Checkpoint:
-    """A file that was read to its end once, and is whole.
+    """A single-file checkpoint. The constructor reads the whole file to verify its checksum.
 
     Attributes:
-        path: Of the file.
-        header: What it is of.
-        entries: How many each stage has.
+        path: The file.
+        header: The checkpoint's metadata.
+        entries: The number of state entries for each stage.
 
     Raises:
-        CheckpointError: It is not.
-        OSError: It cannot be read.
+        CheckpointError: The file is incomplete or corrupt.
+        OSError: The file cannot be read.
     """
 
     def __init__(self, path: Path) -> None:
@@ -234,27 +238,27 @@ class Checkpoint:
             last = line
         told = {"entries": sum(self.entries.values()), "sha256": digest.hexdigest()}
         if not last or _json(f"{path}", last) != told:
-            raise CheckpointError(f"{path} is not whole: its end is missing, or it was changed")
+            raise CheckpointError(f"{path} is corrupt: it was truncated or modified")
 
     @property
     def size(self) -> int:
-        """How large it is."""
+        """The file's size in bytes."""
         return self.path.stat().st_size
 
     new_bytes = size
-    """It shares nothing."""
+    """Equal to `size`, because a single file shares no data with other checkpoints."""
 
     @property
     def stages(self) -> Sequence[str]:
-        """Those of which it has something."""
+        """The stages that have state entries."""
         return [*self.entries]
 
     def mark_of(self, stage: str) -> str:
-        """Return nothing: nobody was told of its moment."""
+        """Return an empty string, because services keep no mark for a single-file checkpoint."""
         return ""
 
     async def fetch(self, stages: Collection[str]) -> None:
-        """Do nothing: all of it is here."""
+        """Do nothing, because the file already contains all state."""
 
     def of_stage(self, stage: str) -> Iterator[Entry]:
         """Yield the entries of a stage."""
@@ -271,10 +275,10 @@ class Checkpoint:
             with gzip.open(self.path) as file:
                 yield from file
         except (EOFError, gzip.BadGzipFile, zlib.error) as error:
-            raise CheckpointError(f"{self.path} is no checkpoint, or a part is missing") from error
+            raise CheckpointError(f"{self.path} is not a checkpoint, or is truncated") from error
 
     def _entry(self, line: bytes) -> Entry:
         found = _json(f"{self.path}", line)
         if not isinstance(found, list) or len(found) != len(Entry._fields):
-            raise CheckpointError(f"{self.path} has a line that is no entry: {line[:80]!r}")
+            raise CheckpointError(f"{self.path} has an invalid entry: {line[:80]!r}")
         return Entry(*found)

@@ -1,9 +1,10 @@
-"""Where checkpoints are kept: each in a file of its own, or many in a folder or a bucket.
+"""Find and open checkpoints in single files, directories and buckets.
 
-A file is named by its path. In a folder or a bucket, checkpoints share what has not changed
-(`shared`). One in a bucket is named by the bucket's URL and its key there:
-`s3://backups/prod#default/shop/20261221T160000Z.checkpoint`. So whoever lists them can take a name
-from there. The first release with checkpoints kept whole ones there, with a number instead.
+A local checkpoint is named by its path. In a directory or bucket, checkpoints share unchanged data
+(see `shared`). A checkpoint in a bucket is named by the bucket's URL and its key, as in
+`s3://backups/prod#default/shop/20261221T160000Z.checkpoint`, so a name can be copied from a bucket
+listing. The first release with checkpoints stored self-contained files in buckets, and named them
+by number.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ from conveyor_operations.checkpoints.file import SUFFIX, Checkpoint, CheckpointE
 from conveyor_operations.checkpoints.shared import (
     FORMAT,
     READ_AT_ONCE,
+    CheckpointStore,
     SharedCheckpoint,
-    Shelf,
     header_of,
 )
 from conveyor_operations.errors import (
@@ -39,63 +40,63 @@ from conveyor_operations.errors import (
 T = TypeVar("T")
 AnyCheckpoint = Checkpoint | SharedCheckpoint
 CALL_S = 60.0
-"""So long a part may take, which has 4 MiB."""
+"""The timeout for one storage request, which transfers at most one 4 MiB part."""
 _VERSIONS = "/versions/"
-_MOVE = "`conveyor checkpoint ls` shows what there is"
+_LIST_HINT = "run `conveyor checkpoint ls` to list the checkpoints"
 
 
 class StoredCheckpoint(NamedTuple):
-    """A checkpoint as it is listed."""
+    """A checkpoint in a listing."""
 
     name: str
-    """By which it is restored."""
+    """The path or URL to pass to `restore`."""
     pipeline: str
-    """Empty: it is damaged."""
+    """The pipeline as `NAMESPACE/NAME`, or an empty string if the checkpoint is corrupt."""
     taken_ms: int
     new_bytes: int
-    """What was written for it."""
+    """The bytes written for this checkpoint."""
     size: int
-    """With what it shares."""
+    """The size in bytes, including data shared with other checkpoints."""
 
 
 def is_bucket(place: str) -> bool:
-    """Whether a place is a URL; else it is a path."""
+    """Return whether a location is a URL rather than a path."""
     return "://" in place
 
 
-def shelf_of(place: str, pipeline: str) -> Shelf:
-    """Return where a folder or a bucket has the checkpoints of a pipeline.
+def checkpoint_store(place: str, pipeline: str) -> CheckpointStore:
+    """Return the part of a directory or bucket that holds one pipeline's checkpoints.
 
     Raises:
-        OperationError: The URL names no bucket.
+        RejectedError: The URL is invalid.
     """
     prefix = f"{pipeline}/"
     name = f"{place}#{prefix}" if is_bucket(place) else f"{Path(place)}/{prefix}"
-    return Shelf(_store(place), prefix, name)
+    return CheckpointStore(_store(place), prefix, name)
 
 
 def listed(place: str) -> Sequence[StoredCheckpoint]:
-    """Return the checkpoints in a folder or a bucket, the newest first.
+    """Return the checkpoints in a directory or bucket, newest first.
 
     Raises:
-        OperationError: There is no such folder, or the bucket cannot be read.
+        OperationError: The directory does not exist, or the bucket cannot be read.
     """
     if not (is_bucket(place) or Path(place).is_dir()):
-        raise MissingError(f"there is no folder {place}")
+        raise MissingError(f"directory {place} does not exist")
     found = told(_in_bucket(place)) if is_bucket(place) else list(_in_folder(Path(place)))
     return sorted(found, key=lambda one: one.taken_ms, reverse=True)
 
 
 @contextmanager
 def read(name: str, *, states: bool = False) -> Iterator[AnyCheckpoint]:
-    """Open a checkpoint, wherever it is.
+    """Open a checkpoint in any location.
 
     Args:
-        name: Of it.
-        states: What transforms remember is fetched at once.
+        name: The checkpoint's path or URL.
+        states: Download the state of all stages immediately.
 
     Raises:
-        OperationError: There is none, or it is not whole.
+        OperationError: The checkpoint does not exist, or is corrupt.
     """
     with _workspace() as directory:
         yield told(_load(name, directory, states=states))
@@ -126,14 +127,14 @@ async def _load(name: str, directory: Path, *, states: bool) -> AnyCheckpoint:
     elif await asyncio.to_thread(Path(name).is_file):
         found = await asyncio.to_thread(_opened, Path(name), directory)
     else:
-        raise MissingError(f"there is no file {name}", _MOVE)
+        raise MissingError(f"file {name} does not exist", _LIST_HINT)
     if states:
         await found.fetch(found.stages)
     return found
 
 
 def told(work: Awaitable[T]) -> T:
-    """Await it, and tell a failure of a bucket in the words of a command."""
+    """Run `work` in a new event loop, and convert storage errors into `OperationError`."""
 
     async def awaited() -> T:
         with store_failures():
@@ -144,13 +145,13 @@ def told(work: Awaitable[T]) -> T:
 
 @contextmanager
 def store_failures() -> Iterator[None]:
-    """Tell a failure of a folder or a bucket in the words of a command."""
+    """Convert the errors of a directory or bucket into `OperationError`."""
     try:
         yield
     except UnreadableObject as error:
-        raise MissingError(str(error), _MOVE) from error
+        raise MissingError(str(error), _LIST_HINT) from error
     except StoreError as error:
-        move = "mend that, or name another place"
+        move = "fix the problem, or choose another location"
         raise UnavailableError(str(error), move) from error
 
 
@@ -162,15 +163,15 @@ def _store(place: str) -> ControlStore:
 
 
 def _opened(path: Path, folder: Path) -> AnyCheckpoint:
-    """Return the checkpoint of a file; `folder` takes its states, if they are elsewhere."""
+    """Open a local checkpoint. An incremental one copies its state into `folder` on demand."""
     if not _is_shared(path):
         return Checkpoint(path)
     found = SharedCheckpoint(f"{path}", header_of(f"{path}", path.read_bytes()))
-    return found.fetched_from(Shelf(_store(f"{path.parent}"), "", "").runs, folder)
+    return found.fetched_from(CheckpointStore(_store(f"{path.parent}"), "", "").runs, folder)
 
 
 def _is_shared(path: Path) -> bool:
-    """Whether the states of a checkpoint lie beside its file."""
+    """Return whether the file is the header of an incremental checkpoint."""
     try:
         with gzip.open(path) as file:
             header = json.loads(file.readline())
@@ -183,14 +184,14 @@ async def _fetched(name: str, folder: Path) -> AnyCheckpoint:
     url, _, place = name.partition("#")
     pipeline, _, moment = place.rpartition("/")
     if not moment:
-        raise UnreadableObject(f"{name} names no checkpoint, but where some are")
+        raise UnreadableObject(f"{name} is a location of checkpoints, not a checkpoint")
     try:
         check_object(f"{pipeline}/{moment}", b"")
     except ValueError as error:
-        raise UnreadableObject(f"{name!r:.200} names no checkpoint: {error}") from None
+        raise UnreadableObject(f"{name!r:.200} is not a valid checkpoint name: {error}") from None
     if pipeline and moment.isdecimal():
         return await _numbered(name, Archive(_store(url), pipeline), moment, folder)
-    shelf = shelf_of(url, pipeline)
+    shelf = checkpoint_store(url, pipeline)
     return (await shelf.read(moment)).fetched_from(shelf.runs, folder)
 
 
@@ -200,7 +201,7 @@ async def _numbered(name: str, archive: Archive, number: str, folder: Path) -> C
         if f"{one.number}" == number:
             await archive.fetch(one, copy)
             return Checkpoint(copy)
-    raise UnreadableObject(f"there is no checkpoint {name}")
+    raise UnreadableObject(f"checkpoint {name} does not exist")
 
 
 def _in_folder(folder: Path) -> Iterator[StoredCheckpoint]:

@@ -1,7 +1,7 @@
-"""Having a pipeline rest while its checkpoint is taken or restored.
+"""Pause and drain a pipeline while a checkpoint is taken or restored.
 
-The pause is one that ends by itself (`short_pause`) and is renewed as long as this process lives.
-So a command that is killed leaves no pipeline paused for longer than a minute.
+The pause expires automatically (see `short_pause`), and this process renews it as long as it lives.
+If the process is killed, the pipeline therefore resumes within a minute.
 """
 
 from __future__ import annotations
@@ -32,53 +32,55 @@ from conveyor_registry.model.short_pause import holder_of, label_text
 
 PAUSE_S = 60
 RENEW_S = 20.0
-LOOK_AGAIN_S = 0.05
-LOOK_SOON_S = 0.01
-"""A pipeline that has come to rest waits for the next look: so in the first `SOON_S`."""
-SOON_S = 2.0
+POLL_S = 0.05
+FAST_POLL_S = 0.01
+"""The polling interval in the first `FAST_POLL_PERIOD_S`. Polling delay adds to the length of the pause."""
+FAST_POLL_PERIOD_S = 2.0
 SWITCH_TRIES = 5
-_AT_REST = frozenset({"Stopped", "Completed"})
+_STOPPED_PHASES = frozenset({"Stopped", "Completed"})
 
 
-async def document_now(client: RouterAdminClient, place: PipelineRef) -> dict[str, Any]:
-    """Return the document of a pipeline, as routers have it."""
-    resource = await client.get("Pipeline", place.name, namespace=place.namespace)
+async def document_now(client: RouterAdminClient, ref: PipelineRef) -> dict[str, Any]:
+    """Fetch a pipeline's current document from the routers."""
+    resource = await client.get("Pipeline", ref.name, namespace=ref.namespace)
     document: dict[str, Any] = json.loads(resource.document)
     return document
 
 
 def _is_paused_for(document: Mapping[str, Any], holder: str) -> bool:
-    """Tell whether a pipeline pauses for this holder; without one: until somebody resumes it."""
+    """Return whether `holder` has paused the pipeline. An empty holder means an indefinite
+    pause.
+    """
     paused = not document["spec"].get("enabled", True)
     return paused and holder_of(document["metadata"].get("labels", {})) == holder
 
 
 class PipelinePause:
-    """A pipeline that rests.
+    """A pause of one pipeline.
 
     Attributes:
-        status: At rest.
-        goes_on: Whether it goes on afterwards.
+        status: The pipeline's status after it has drained.
+        resumes: Whether the pipeline resumes when the pause ends.
     """
 
     def __init__(
         self,
         client: RouterAdminClient,
-        place: PipelineRef,
+        ref: PipelineRef,
         status: admin_pb2.PipelineStatusResponse,
     ) -> None:
         self.status = status
-        self.goes_on = status.summary.enabled
+        self.resumes = status.summary.enabled
         self._client = client
-        self._place = place
-        self._holder = f"checkpoint {uuid4().hex[:12]}" if self.goes_on else ""
+        self._ref = ref
+        self._holder = f"checkpoint {uuid4().hex[:12]}" if self.resumes else ""
 
     async def pause(self) -> None:
-        """Have it read no more, for a minute."""
+        """Pause the pipeline for one minute."""
         await self._switch(enabled=False, pause=label_text(PAUSE_S, self._holder))
 
     async def renew(self) -> None:
-        """Have the pause go on for as long as this is awaited, unless somebody has ended it."""
+        """Renew the pause until cancelled, unless another client has ended it."""
         for renewed in count(1):
             await asyncio.sleep(RENEW_S)
             if not self._holder:
@@ -89,46 +91,49 @@ class PipelinePause:
                 )
 
     async def stay(self) -> None:
-        """Have it rest until somebody resumes it, whatever becomes of this process.
+        """Make the pause indefinite, so that it outlasts this process.
 
         Raises:
-            OperationError: Somebody has resumed it, or paused it for something else.
+            UnavailableError: Another client has resumed the pipeline or taken over the pause.
         """
         if self._holder:
             try:
                 await self._switch(enabled=False, is_held=True)
             except OtherPauseError as error:
-                raise UnavailableError(str(error), "repeat the command") from error
-        self.goes_on, self._holder = False, ""
+                raise UnavailableError(str(error), "retry") from error
+        self.resumes, self._holder = False, ""
 
     async def resume(self) -> None:
-        """Have it go on, unless somebody else has paused or resumed it meanwhile."""
+        """Resume the pipeline, unless another client has paused or resumed it in the meantime."""
         with contextlib.suppress(OtherPauseError):
             await self._switch(enabled=True, is_held=True)
 
     async def check(self) -> None:
-        """Refuse to go on if it has read anything since it came to rest.
+        """Check that the pipeline has stayed paused since it drained.
 
         Raises:
-            OperationError: Somebody has resumed it.
+            UnavailableError: Another client has resumed the pipeline.
         """
-        self._check(await document_now(self._client, self._place))
+        self._check(await document_now(self._client, self._ref))
 
-    async def go_on_as(self, document: bytes, allow_reset: Sequence[str] = ()) -> None:
-        """Have it go on with another document, in one step.
+    async def resume_with(self, document: bytes, allow_reset: Sequence[str] = ()) -> None:
+        """Apply a new document and resume the pipeline in one atomic step.
 
         Raises:
-            OperationError: Somebody has resumed it or paused it, or applies something all the time.
-            ControlError: The routers refuse the document, or cannot take it now.
+            OperationError: Another client has paused or resumed the pipeline, or keeps applying
+                changes.
+            ControlError: The routers rejected the document or are unavailable.
         """
-        client, place = self._client, self._place
-        if not self.goes_on:
-            raise RejectedError(f"somebody has paused {place}", "resume it, then repeat this")
+        client, ref = self._client, self._ref
+        if not self.resumes:
+            raise RejectedError(
+                f"pipeline {ref} was paused by another client", "resume it, then retry"
+            )
         for _ in range(SWITCH_TRIES):
-            found = await client.get_at_revision("Pipeline", place.name, namespace=place.namespace)
+            found = await client.get_at_revision("Pipeline", ref.name, namespace=ref.namespace)
             self._check(json.loads(found.resource.document))
             with contextlib.suppress(ConflictError):
-                refusal = f"pipeline {place.name} stays as it is"
+                refusal = f"pipeline {ref.name} was not changed"
                 await apply_one(
                     client,
                     document,
@@ -136,21 +141,20 @@ class PipelinePause:
                     expected_revision=found.revision,
                     allow_reset=allow_reset,
                 )
-                self.goes_on, self._holder = False, ""
+                self.resumes, self._holder = False, ""
                 return
-        raise UnavailableError("others apply documents all the time", "repeat the command")
+        raise UnavailableError("the change kept conflicting with concurrent applies", "retry")
 
     def _check(self, document: Mapping[str, Any]) -> None:
         if not _is_paused_for(document, self._holder):
             raise UnavailableError(
-                f"somebody has resumed {self._place} meanwhile, so its state and its positions do"
-                " not belong together",
-                "repeat the command",
+                f"another client resumed {self._ref}, so its state and positions are inconsistent",
+                "retry",
             )
 
     async def _switch(self, *, enabled: bool, pause: str = "", is_held: bool = False) -> None:
-        """Have it run or rest, though others apply something at the same moment."""
-        name = self._place.name
+        """Pause or resume the pipeline, retrying on conflicts with concurrent applies."""
+        name = self._ref.name
         for _ in range(SWITCH_TRIES):
             try:
                 await self._enable(enabled=enabled, pause=pause, is_held=is_held)
@@ -161,19 +165,19 @@ class PipelinePause:
                     raise
                 raise IndeterminateError(
                     f"pipeline {name} stays paused: {error.message}",
-                    f"`conveyor resume {name}`",
+                    f"run `conveyor resume {name}`",
                 ) from error
             return
         raise IndeterminateError(
-            f"pipeline {name} is changed all the time by others",
-            f"`conveyor status {name}` says whether it is paused",
+            f"the change to pipeline {name} kept conflicting with concurrent applies",
+            f"run `conveyor status {name}` to check whether it is paused",
         )
 
     async def _enable(self, *, enabled: bool, pause: str, is_held: bool) -> None:
         await enable(
             self._client,
-            self._place.namespace,
-            self._place.name,
+            self._ref.namespace,
+            self._ref.name,
             enabled=enabled,
             pause=pause,
             holder=self._holder if is_held else None,
@@ -182,89 +186,90 @@ class PipelinePause:
 
 @asynccontextmanager
 async def pausing(
-    client: RouterAdminClient, place: PipelineRef, drain_timeout_s: float, *, drained: bool
+    client: RouterAdminClient, ref: PipelineRef, drain_timeout_s: float, *, drained: bool
 ) -> AsyncIterator[PipelinePause]:
-    """Have a pipeline rest meanwhile. One that was paused stays so.
+    """Keep a pipeline paused inside the context. An already paused pipeline stays paused.
 
     Args:
-        client: Of the routers.
-        place: The pipeline.
-        drain_timeout_s: So long it may take to come to rest.
-        drained: All that it has read must have ended.
+        client: The client for the routers.
+        ref: The pipeline.
+        drain_timeout_s: How long the pipeline may take to stop.
+        drained: Require that every record read was acknowledged.
 
     Raises:
-        OperationError: It does not come to rest so, or not in time.
+        OperationError: The pipeline did not stop in time, or stopped without draining.
     """
-    rest = PipelinePause(client, place, await _left_alone(client, place, drain_timeout_s))
-    if drained and rest.goes_on:
-        _check_sources(rest.status)
-    renewing = asyncio.create_task(rest.renew()) if rest.goes_on else None
+    pause = PipelinePause(client, ref, await _wait_for_other_pause(client, ref, drain_timeout_s))
+    if drained and pause.resumes:
+        _check_sources(pause.status)
+    renewing = asyncio.create_task(pause.renew()) if pause.resumes else None
     try:
-        if rest.goes_on:
-            await rest.pause()
-        await _come_to_rest(client, place, rest, drain_timeout_s)
-        if drained and NOT_DRAINED in rest.status.summary.reason:
+        if pause.resumes:
+            await pause.pause()
+        await _wait_until_stopped(client, ref, pause, drain_timeout_s)
+        if drained and NOT_DRAINED in pause.status.summary.reason:
             raise UnavailableError(
-                f"pipeline {place.name} has stopped before all that it had read had ended:"
-                f" {rest.status.summary.reason}",
-                "let it run until it has caught up, then repeat the command",
+                f"pipeline {ref.name} stopped before its in-flight records had drained: "
+                f"{pause.status.summary.reason}",
+                "let it run until it has caught up, then retry",
             )
-        yield rest
+        yield pause
     finally:
         if renewing is not None:
             renewing.cancel()
             await asyncio.wait([renewing])
-        if rest.goes_on:
-            await rest.resume()
+        if pause.resumes:
+            await pause.resume()
 
 
-async def _left_alone(
-    client: RouterAdminClient, place: PipelineRef, drain_timeout_s: float
+async def _wait_for_other_pause(
+    client: RouterAdminClient, ref: PipelineRef, drain_timeout_s: float
 ) -> admin_pb2.PipelineStatusResponse:
-    """Return how a pipeline is when it does not rest for another checkpoint.
+    """Wait until no other checkpoint is pausing the pipeline, and return its status.
 
     Raises:
-        OperationError: It still does.
+        UnavailableError: The other pause outlasted the timeout.
     """
     end_s = time.monotonic() + drain_timeout_s
     while True:
-        status = await client.pipeline_status(place.name, namespace=place.namespace)
-        # Between the two answers the other pause may end, so the second has to say both.
-        if status.summary.enabled or _is_paused_for(await document_now(client, place), ""):
+        status = await client.pipeline_status(ref.name, namespace=ref.namespace)
+        # The other pause may end between the two requests, so the document must show both that the
+        # pipeline is paused and that the pause has no holder.
+        if status.summary.enabled or _is_paused_for(await document_now(client, ref), ""):
             return status
         if time.monotonic() > end_s:
             raise UnavailableError(
-                f"pipeline {place.name} rests for another checkpoint",
-                f"repeat the command when that is done, or `conveyor resume {place.name}`",
+                f"pipeline {ref.name} is paused for another checkpoint",
+                f"retry when that has finished, or run `conveyor resume {ref.name}`",
             )
-        await asyncio.sleep(LOOK_AGAIN_S)
+        await asyncio.sleep(POLL_S)
 
 
-async def _come_to_rest(
-    client: RouterAdminClient, place: PipelineRef, rest: PipelinePause, drain_timeout_s: float
+async def _wait_until_stopped(
+    client: RouterAdminClient, ref: PipelineRef, pause: PipelinePause, drain_timeout_s: float
 ) -> None:
     began_s = time.monotonic()
     while True:
-        rest.status = await client.pipeline_status(place.name, namespace=place.namespace)
-        if rest.status.summary.phase in _AT_REST:
+        pause.status = await client.pipeline_status(ref.name, namespace=ref.namespace)
+        if pause.status.summary.phase in _STOPPED_PHASES:
             break
         waited_s = time.monotonic() - began_s
-        if rest.status.summary.enabled or waited_s > SOON_S:
-            await rest.check()
+        if pause.status.summary.enabled or waited_s > FAST_POLL_PERIOD_S:
+            await pause.check()
         if waited_s > drain_timeout_s:
             raise UnavailableError(
-                f"pipeline {place.name} has not come to rest within {drain_timeout_s:g} s",
-                f"`conveyor why {place.name}` says why; --wait gives it more time",
+                f"pipeline {ref.name} did not drain within {drain_timeout_s:g} s",
+                f"run `conveyor why {ref.name}` to see the cause, or increase --wait",
             )
-        await asyncio.sleep(LOOK_AGAIN_S if waited_s > SOON_S else LOOK_SOON_S)
+        await asyncio.sleep(POLL_S if waited_s > FAST_POLL_PERIOD_S else FAST_POLL_S)
 
 
 def _check_sources(status: admin_pb2.PipelineStatusResponse) -> None:
-    """Refuse a pipeline of which nobody could say how far it has come when it stops."""
+    """Reject a pipeline with an unassigned source, because its drain cannot be verified."""
     for stage in status.stages:
         if stage.kind == "Source" and not stage.instances and status.summary.phase == "Running":
             raise UnavailableError(
-                f"source {stage.service_name} of stage {stage.stage} is not there, so nobody knows"
-                " what of its records is on its way",
-                "start it, then repeat the command",
+                f"source {stage.service_name} of stage {stage.stage} is not running, so its "
+                "in-flight records are unknown",
+                "start it, then retry",
             )

@@ -1,4 +1,4 @@
-"""How far long work is, told now and then."""
+"""Rate-limited progress messages for long operations."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ Say = Callable[[str], None]
 
 
 class Progress:
-    """Tells where work is that takes longer than some seconds.
+    """Reports the progress of work that takes more than a few seconds.
 
     Args:
-        say: Takes a line.
+        say: Receives each message. Call it directly for a message that must not be skipped.
     """
 
     def __init__(self, say: Say) -> None:
@@ -22,7 +22,7 @@ class Progress:
         self._told_s: float | None = None
 
     def tell(self, line: str) -> None:
-        """Say this, unless this is the beginning, or something was said a moment ago."""
+        """Report `line` if `TELL_S` has passed since the first call or the last report."""
         now_s = time.monotonic()
         if self._told_s is not None and now_s - self._told_s >= TELL_S:
             self.say(line)

@@ -1,12 +1,13 @@
-"""Where sources go on, in the words in which transforms note the records that they have handled.
+"""Compute the record IDs at which sources resume, so that transforms can check them.
 
-After a crash a source is read again from its committed position. Until it has come to where it was,
-transforms remember records that the positions do not have yet: a checkpoint of that moment would
-count them twice. Services with a database note which records they have handled, by lineage; so they
-can tell, if they are asked with the lineage of each partition's next record.
+After a crash, a source is read again from its committed position. Until it has caught up, the
+transforms' state includes records beyond that position, and a checkpoint taken then would count
+those records twice. A service with a database keeps deduplication records by record ID, so it can
+detect this when given the ID of each partition's next record.
 
-A lineage depends on the way that a record has come (`conveyor_sdk.carrier.lineage`): through which
-stages, and as which output of theirs. Not all ways are tried, but the first outputs of each stage.
+A record ID depends on the record's path (see `conveyor_sdk.carrier.lineage`): the stages that it
+passed, and its index among each stage's outputs. Only the first few outputs of each stage are
+tried.
 """
 
 from __future__ import annotations
@@ -21,18 +22,18 @@ from conveyor_sdk.carrier import LINEAGE_BYTES, Origin, lineage, mix
 from conveyor_sdk.carrier.lineage import cursor_id
 
 OUTPUTS_MAX = 4
-"""Of a transform's outputs for one record, so many are followed."""
+"""How many of a transform's outputs per record are followed."""
 WAYS_MAX = 64
-"""From one source to one stage."""
+"""The maximum number of paths from one source to one stage."""
 
 _Ways = Mapping[str, Sequence[int]]
-"""By source stage, the paths of records that come from there."""
+"""The paths of the records from each source stage."""
 
 
 def reached(
     pipeline: Pipeline, positions: Iterable[Position], storage_ids: Mapping[str, str] | None = None
 ) -> dict[str, list[bytes]]:
-    """Return, for each stage, the lineages that the next records of all partitions would have."""
+    """Return, for each stage, the IDs that the next record of every partition would have there."""
     known: dict[str, _Ways] = {}
     found: dict[str, list[bytes]] = {}
     places, ids = list(positions), storage_ids or {}
@@ -50,7 +51,7 @@ def reached(
 
 
 def _ways(pipeline: Pipeline, ids: Mapping[str, str], stage: str, known: dict[str, _Ways]) -> _Ways:
-    """Return the ways to a stage, and remember them."""
+    """Return the paths to a stage, and cache them in `known`."""
     if stage not in known:
         ways: dict[str, list[int]] = {}
         for edge in pipeline.edges:

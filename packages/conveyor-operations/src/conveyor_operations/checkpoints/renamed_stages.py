@@ -1,4 +1,4 @@
-"""Which stage of a pipeline a stage of a checkpoint is now, after any number of renames."""
+"""Match the stages of a checkpoint to a pipeline's current stages, across renames."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from conveyor_registry.model.storage_ids import identity
 
 
 def current_ids(header: Header, status: admin_pb2.PipelineStatusResponse) -> dict[str, str]:
-    """Return the current ID by the checkpoint's ID, for the stages that the pipeline still has.
+    """Map each saved stage ID to its current ID, for the stages that the pipeline still has.
 
-    Stages are matched by identity, and those that are left by ID. Identities mean nothing in
-    another pipeline, or in one that was deleted and applied again.
+    Stages are matched by storage identity first, and the remaining ones by ID. Identities are not
+    comparable with another pipeline, or with one that was deleted and applied again.
     """
     saved = {one.stage for one in header.stages} | {one.stage for one in header.positions}
     saved |= {one["id"] for one in header.document.get("spec", {}).get("stages", ())}

@@ -1,4 +1,4 @@
-"""Telling the routers how checkpoints fare, for `conveyor status` and `conveyor why`."""
+"""Report the outcome of checkpoints to the routers, for `conveyor status` and `conveyor why`."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.errors import ControlError
 from conveyor_grpc.wire.admin_pb2 import CheckpointReport
 from conveyor_operations.checkpoints.file import CheckpointError
-from conveyor_operations.checkpoints.locations import is_bucket, shelf_of, store_failures
+from conveyor_operations.checkpoints.locations import checkpoint_store, is_bucket, store_failures
 from conveyor_operations.checkpoints.progress import Say
-from conveyor_operations.checkpoints.shared import Shelf
+from conveyor_operations.checkpoints.shared import CheckpointStore
 from conveyor_operations.errors import (
     OperationError,
 )
@@ -24,19 +24,19 @@ from conveyor_operations.pipelines.reference import PipelineRef
 
 T = TypeVar("T")
 SLOW_S = 5.0
-"""A store that takes longer for one call is slow."""
+"""A store is reported as slow if one request takes longer than this."""
 TELL_S = 2.0
-"""Routers that take longer are not told."""
+"""The timeout for sending a report. A report that times out is dropped."""
 
 
 class Reporter:
-    """Speaks for the checkpoints of one pipeline in one place.
+    """Reports on the checkpoints of one pipeline in one location.
 
     Args:
-        pipeline: Whose they are.
-        target: The folder or the bucket.
-        say: Takes a line for whoever has typed the command.
-        every_s: So often one is taken; 0: once.
+        pipeline: The pipeline.
+        target: The directory or bucket.
+        say: Receives messages for the user.
+        every_s: The interval between checkpoints, or 0 for a single checkpoint.
     """
 
     def __init__(self, pipeline: PipelineRef, target: str, say: Say, every_s: float = 0.0) -> None:
@@ -45,18 +45,18 @@ class Reporter:
         self._say = say
         name = target.partition("?")[0]
         if not is_bucket(target):
-            name = os.path.abspath(os.path.expanduser(target))  # noqa: PTH100, PTH111 - never fail
+            name = os.path.abspath(os.path.expanduser(target))  # noqa: PTH100, PTH111 - cannot raise
         self._report = CheckpointReport(place=name, every_ms=round(every_s * 1_000))
         self._stored_s: float | None = None
         self._is_slow = False
-        """In the checkpoint that is being taken."""
+        """Whether the store has been slow during the current checkpoint."""
 
     @contextlib.asynccontextmanager
     async def attempt(self, client: RouterAdminClient) -> AsyncIterator[None]:
-        """Enclose one checkpoint, and tell how it has ended; see `stored`.
+        """Enclose one checkpoint and report its outcome. On success, call `stored` inside.
 
         Raises:
-            OperationError: Also for a failure of the store.
+            OperationError: The checkpoint or the store failed.
         """
         self._is_slow = False
         try:
@@ -70,33 +70,33 @@ class Reporter:
             raise
         await self._ended(client, "")
 
-    def shelf(self, client: RouterAdminClient) -> Shelf:
-        """Return where they are; if that is slow, it is told.
+    def shelf(self, client: RouterAdminClient) -> CheckpointStore:
+        """Return the checkpoints' location, wrapped so that slow requests are reported.
 
         Raises:
-            OperationError: The URL names no bucket.
+            RejectedError: The URL is invalid.
         """
 
         async def slow() -> None:
             if not self._is_slow:
                 self._is_slow = self._report.slow = True
-                self._say(f"{self._report.place} is slow: no answer for {SLOW_S:g} s")
+                self._say(f"{self._report.place} is slow: no response for {SLOW_S:g} s")
                 await self.tell(client)
 
-        shelf = shelf_of(self._target, f"{self._pipeline}")
+        shelf = checkpoint_store(self._target, f"{self._pipeline}")
         return shelf._replace(store=_WatchedStore(shelf.store, slow))
 
-    def stored(self, rested_s: float) -> None:
-        """Note that one is there, and for how long the pipeline has rested for it."""
-        self._stored_s, self._report.rested_ms = time.monotonic(), round(rested_s * 1_000)
+    def stored(self, paused_s: float) -> None:
+        """Record that a checkpoint was stored, and how long the pipeline was paused for it."""
+        self._stored_s, self._report.rested_ms = time.monotonic(), round(paused_s * 1_000)
 
     async def stop(self, client: RouterAdminClient) -> None:
-        """Tell that no further one is to be expected."""
+        """Report that periodic checkpoints have stopped, so that none becomes overdue."""
         self._report.every_ms = 0
         await self.tell(client)
 
     async def tell(self, client: RouterAdminClient) -> None:
-        """Tell how it stands, if the routers listen."""
+        """Send the current report, ignoring any failure."""
         if self._stored_s is not None:
             self._report.stored_ago_ms = round((time.monotonic() - self._stored_s) * 1_000)
         with contextlib.suppress(ControlError, TimeoutError):
@@ -111,7 +111,7 @@ class Reporter:
 
 
 class _WatchedStore:
-    """A `ControlStore`, and something that is done when a call of it takes long."""
+    """Wraps a `ControlStore`, and calls `slow` when a request takes too long."""
 
     def __init__(self, store: ControlStore, slow: Callable[[], Awaitable[None]]) -> None:
         self._store = store

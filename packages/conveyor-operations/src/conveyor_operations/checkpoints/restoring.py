@@ -1,4 +1,4 @@
-"""Having a pipeline go on from a checkpoint."""
+"""Restore a pipeline from a checkpoint."""
 
 from __future__ import annotations
 
@@ -14,7 +14,12 @@ from conveyor_operations.checkpoints.locations import AnyCheckpoint, store_failu
 from conveyor_operations.checkpoints.pause import pausing
 from conveyor_operations.checkpoints.progress import Progress, Say
 from conveyor_operations.checkpoints.renamed_stages import current_ids
-from conveyor_operations.checkpoints.stage_states import Spot, StageState, instances_now, states_of
+from conveyor_operations.checkpoints.stage_states import (
+    EntryKey,
+    StageState,
+    instances_now,
+    states_of,
+)
 from conveyor_operations.checkpoints.taking import positions_of
 from conveyor_operations.errors import (
     OperationError,
@@ -28,103 +33,106 @@ from conveyor_registry.model import DocumentRefused, Pipeline, document_of
 
 
 class Restored(NamedTuple):
-    """What has become of a pipeline."""
+    """The result of a restore."""
 
     runs: bool
-    """It was not paused before, and is not now."""
-    rested_s: float
+    """Whether the pipeline was running before the restore, and has therefore resumed."""
+    paused_s: float
     before: admin_pb2.PipelineStatusResponse
-    """How it was when it had come to rest."""
+    """The pipeline's status after it had stopped, before anything was restored."""
 
 
 async def restore(
     client: RouterAdminClient,
     checkpoint: AnyCheckpoint,
-    place: PipelineRef,
+    ref: PipelineRef,
     drain_timeout_s: float,
     progress: Progress,
     *,
     with_document: bool,
     without: Collection[str] = (),
 ) -> Restored:
-    """Have a pipeline go on from a checkpoint.
+    """Reset a pipeline's positions and state to a checkpoint.
 
-    A transform that knows what has changed since the checkpoint is sent only that.
+    A transform that tracks its changes since the checkpoint receives only the changed entries.
 
     Args:
-        client: Of the routers.
-        checkpoint: To go on from.
-        place: The pipeline.
-        drain_timeout_s: So long it may take to come to rest.
-        progress: Hears how far this is.
-        with_document: It gets the checkpoint's document, too.
-        without: Stages of the checkpoint that it need not have any more.
+        client: The client for the routers.
+        checkpoint: The checkpoint to restore.
+        ref: The pipeline.
+        drain_timeout_s: How long the pipeline may take to stop.
+        progress: Receives progress messages.
+        with_document: Also apply the checkpoint's pipeline document.
+        without: Saved stages that the pipeline may lack.
 
     Raises:
-        OperationError: It cannot, and goes on as it was; or it stays paused with a part of it.
+        OperationError: The restore failed. If nothing had been changed yet, the pipeline resumes.
+            Otherwise it stays paused, partly restored.
     """
-    document, say = _document(checkpoint, place) if with_document else None, progress.say
+    document, say = _document(checkpoint, ref) if with_document else None, progress.say
     changing = False
     added: list[StageState] = []
-    if with_document:  # it is changed before anybody can say which states are needed
+    # Download everything first, because the document changes before the needed state is known.
+    if with_document:
         with store_failures():
             await checkpoint.fetch(checkpoint.stages)
     began_s = time.monotonic()
     try:
-        async with pausing(client, place, drain_timeout_s, drained=False) as rest:
-            ran, now = rest.goes_on, current_ids(checkpoint.header, rest.status)
+        async with pausing(client, ref, drain_timeout_s, drained=False) as pause:
+            ran, now = pause.resumes, current_ids(checkpoint.header, pause.status)
             if document is not None:
                 await _put_back(client, document, now, dry_run=True)
-                added = await _added_states(client, checkpoint, rest.status, now)
-                await rest.stay()
+                added = await _added_states(client, checkpoint, pause.status, now)
+                await pause.stay()
                 changing = True
                 stages = Pipeline.parse(document).stages
                 kept = {now.get(one.id) for one in stages if one.source is not None}
-                await _rewind_added_sources(client, kept, place, rest.status, say)
+                await _rewind_added_sources(client, kept, ref, pause.status, say)
                 await _put_back(client, document, now, dry_run=False)
                 now = {one.id: one.id for one in stages}
-            states = _by_saved_id(await states_of(client, place), now)
-            _check_stages(checkpoint, place, [*states, *without])
-            sources = await _sought(client, checkpoint, place, now, say)
-            differences = await _fetched(checkpoint, states, rest.status)
-            say(f"pipeline {place.name} is paused until all is restored")
-            await rest.stay()
+            states = _by_saved_id(await states_of(client, ref), now)
+            _check_stages(checkpoint, ref, [*states, *without])
+            sources = await _sought(client, checkpoint, ref, now, say)
+            differences = await _fetched(checkpoint, states, pause.status)
+            say(f"pipeline {ref.name} stays paused until the restore is complete")
+            await pause.stay()
             changing = True
-            # Nothing refuses any more; and a repeated command would not know these stages.
+            # Clear these now: all checks have passed, and a retry would no longer know these
+            # stages.
             await _clear(added, states, progress)
             added = []
             for name, stage in states.items():
-                await rest.check()
+                await pause.check()
                 await _restore_state(stage, checkpoint, name, differences[name], progress)
             for source, positions in sources.items():
-                await rest.check()
+                await pause.check()
                 await client.seek_back(
-                    place.name, namespace=place.namespace, stage=source, positions=positions
+                    ref.name, namespace=ref.namespace, stage=source, positions=positions
                 )
-            await rest.check()
-            changing, rest.goes_on = False, ran
-        return Restored(ran, time.monotonic() - began_s, rest.status)
+            await pause.check()
+            changing, pause.resumes = False, ran
+        return Restored(ran, time.monotonic() - began_s, pause.status)
     finally:
         if changing and added:
             names = ", ".join(sorted({one.stage.stage for one in added}))
-            say(f"what the later version remembers in {names} may be left in its databases")
+            say(f"the newer version's state for {names} may remain in its databases")
         if changing:
             say(
-                f"only a part of pipeline {place.name} is restored: repeat the command, then"
-                f" `conveyor resume {place.name}`"
+                f"pipeline {ref.name} is only partly restored: repeat the restore, then run "
+                f"`conveyor resume {ref.name}`"
             )
 
 
 async def _put_back(
     client: RouterAdminClient, document: bytes, now: Mapping[str, str], *, dry_run: bool
 ) -> None:
-    """Apply a checkpoint's document; `now` has the current ID of each of its stages."""
-    refusal = "the pipeline's document of that time is refused"
+    """Apply a checkpoint's document. `now` maps its stage IDs to the current ones."""
+    refusal = "the checkpoint's pipeline document was rejected"
     await apply_one(client, document, refusal, nothing_under_way=True, renames=now, dry_run=dry_run)
 
 
 def _by_saved_id(states: Iterable[StageState], now: Mapping[str, str]) -> dict[str, StageState]:
-    """Return states by their stage's ID in the checkpoint; the others by a name that it lacks."""
+    """Key the states by their saved stage ID. New stages get a key that no checkpoint has."""
     saved = {current: stage for stage, current in now.items()}
     return {saved.get(one.stage.stage, f"{one.stage.stage} (new)"): one for one in states}
 
@@ -133,9 +141,9 @@ async def _fetched(
     checkpoint: AnyCheckpoint,
     states: Mapping[str, StageState],
     status: admin_pb2.PipelineStatusResponse,
-) -> dict[str, set[Spot] | None]:
-    """Fetch what stages need of a checkpoint; return their `StageState.differences`."""
-    # A call that is still under way may change an entry after the differences are known.
+) -> dict[str, set[EntryKey] | None]:
+    """Download the state that the stages need, and return their `StageState.differences`."""
+    # A call that is still in flight could change an entry after the differences were computed.
     is_still = NOT_DRAINED not in status.summary.reason
     differences = {
         name: await stage.differences(checkpoint.mark_of(name)) if is_still else None
@@ -149,18 +157,19 @@ async def _fetched(
 async def _rewind_added_sources(
     client: RouterAdminClient,
     kept: Collection[str | None],
-    place: PipelineRef,
+    ref: PipelineRef,
     status: admin_pb2.PipelineStatusResponse,
     say: Say,
 ) -> None:
-    """Rewind the sources that are not `kept`: routers keep the positions of removed ones."""
-    for stage, partitions in (await positions_of(client, place, status)).items():
+    """Rewind the sources that are not `kept`, because routers keep a removed source's positions."""
+    for stage, partitions in (await positions_of(client, ref, status)).items():
         if stage not in kept:
             starts = [checkpoint_pb2.Position(partition=one.partition) for one in partitions]
-            await client.seek_back(
-                place.name, namespace=place.namespace, stage=stage, positions=starts
+            await client.seek_back(ref.name, namespace=ref.namespace, stage=stage, positions=starts)
+            say(
+                f"source {stage} is not in the checkpoint, and starts from the beginning if it is "
+                "added again"
             )
-            say(f"source {stage} is not in the checkpoint, and begins anew if it comes again")
 
 
 async def _added_states(
@@ -169,7 +178,7 @@ async def _added_states(
     status: admin_pb2.PipelineStatusResponse,
     now: Mapping[str, str],
 ) -> list[StageState]:
-    """Return where transforms may remember something that the checkpoint's pipeline had not."""
+    """Return the states of the transform instances that were added after the checkpoint."""
     known = {(now.get(one.stage), one.service) for one in checkpoint.header.stages}
     found = await instances_now(client, status)
     return [
@@ -183,9 +192,9 @@ async def _added_states(
 async def _clear(
     states: Sequence[StageState], restored: Mapping[str, StageState], progress: Progress
 ) -> None:
-    """Have stages remember nothing: if they come again, so do the records that they have had.
+    """Clear the state of these stages, because their records are replayed if they are added again.
 
-    A state that is to be `restored` is left alone, though another service has it, too.
+    A state that is about to be `restored` is skipped, even if another service shares it.
     """
     kept = {(one.stored_as, name_of(one.database)) for one in restored.values()}
     for state in states:
@@ -193,55 +202,58 @@ async def _clear(
             if await state.look() and (state.stored_as, name_of(state.database)) not in kept:
                 await state.replace((), progress)
         except (ControlError, OperationError) as error:
-            progress.say(f"stage {state.stage.stage} keeps what it remembers: {error.message}")
+            progress.say(f"cannot clear the state of stage {state.stage.stage}: {error.message}")
 
 
 async def _restore_state(
     state: StageState,
     checkpoint: AnyCheckpoint,
     saved: str,
-    differences: set[Spot] | None,
+    differences: set[EntryKey] | None,
     progress: Progress,
 ) -> None:
-    """Have a stage remember what it did; it is `saved` under this ID in the checkpoint.
+    """Restore one stage's state, which the checkpoint stores under the ID `saved`.
 
-    `differences` are as `StageState.differences` has them.
+    `differences` is the result of `StageState.differences`.
     """
     name = state.stage.stage
     mark = checkpoint.mark_of(saved)
     if differences is None:
         count = await state.replace(checkpoint.of_stage(saved), progress, mark=mark)
-        progress.say(f"{name} remembers {count} entries")
+        progress.say(f"{name}: restored {count} state entries")
         return
     if differences:
         entries = (one for one in checkpoint.of_stage(saved) if one[1:4] in differences)
         await state.replace(entries, progress, since=mark)
-    progress.say(f"{name} remembers what it did: {len(differences)} entries had changed since")
+    progress.say(
+        f"{name}: state restored; {len(differences)} entries had changed since the checkpoint"
+    )
 
 
-def _check_stages(checkpoint: AnyCheckpoint, place: PipelineRef, states: Collection[str]) -> None:
+def _check_stages(checkpoint: AnyCheckpoint, ref: PipelineRef, states: Collection[str]) -> None:
     if lost := [stage for stage in checkpoint.stages if stage not in states]:
         raise RejectedError(
-            f"pipeline {place.name} has no stage {', '.join(lost)} with a state, and the"
-            " checkpoint has what it remembers",
-            "--document restores the pipeline's document, too; --without STAGE leaves a stage out",
+            f"pipeline {ref.name} has no stateful stage {', '.join(lost)}, but the checkpoint "
+            "contains its state",
+            "use --document to also restore the pipeline's document, or --without STAGE to skip "
+            "a stage",
         )
 
 
-def _document(checkpoint: AnyCheckpoint, place: PipelineRef) -> bytes:
-    """Return the pipeline's document of then, paused.
+def _document(checkpoint: AnyCheckpoint, ref: PipelineRef) -> bytes:
+    """Return the checkpoint's pipeline document, with `enabled` set to false.
 
     Raises:
-        OperationError: This release cannot read it.
+        RejectedError: This release cannot read the document.
     """
     saved = checkpoint.header.document
-    metadata = {**saved.get("metadata", {}), "name": place.name, "namespace": place.namespace}
+    metadata = {**saved.get("metadata", {}), "name": ref.name, "namespace": ref.namespace}
     document = {**saved, "metadata": metadata, "spec": {**saved["spec"], "enabled": False}}
     try:
         return document_of(document).canonical()
     except DocumentRefused as error:
         raise RejectedError(
-            f"the pipeline's document of that time is none for this release: {error}",
+            f"this release cannot read the checkpoint's pipeline document: {error}",
             "restore without --document",
         ) from error
 
@@ -249,24 +261,25 @@ def _document(checkpoint: AnyCheckpoint, place: PipelineRef) -> bytes:
 async def _sought(
     client: RouterAdminClient,
     checkpoint: AnyCheckpoint,
-    place: PipelineRef,
+    ref: PipelineRef,
     now: Mapping[str, str],
     say: Say,
 ) -> dict[str, list[checkpoint_pb2.Position]]:
-    """Return where each source reads on.
+    """Return the position at which each partition of each source resumes.
 
     Raises:
-        OperationError: The routers do not know the partitions of one yet.
+        RejectedError: The routers do not know the partitions of a source yet.
     """
     saved: dict[str, dict[str, SavedPosition]] = {}
     for one in checkpoint.header.positions:
         saved.setdefault(one.stage, {})[one.partition] = one
-    status = await client.pipeline_status(place.name, namespace=place.namespace)
-    known = await positions_of(client, place, status)
+    status = await client.pipeline_status(ref.name, namespace=ref.namespace)
+    known = await positions_of(client, ref, status)
     if strange := {stage for stage in saved if now.get(stage) not in known}:
         raise RejectedError(
-            f"nobody knows the partitions of {', '.join(sorted(strange))} in pipeline {place.name}",
-            "let the pipeline run for a moment, then repeat the command",
+            f"the partitions of {', '.join(sorted(strange))} in pipeline {ref.name} are not "
+            "known yet",
+            "let the pipeline run for a moment, then retry",
         )
     saved = {now[stage]: positions for stage, positions in saved.items()}
     sought: dict[str, list[checkpoint_pb2.Position]] = {}
@@ -274,9 +287,12 @@ async def _sought(
         wanted = saved.get(stage, {})
         names = {one.partition for one in partitions}
         for name in names - wanted.keys():
-            say(f"partition {name} of {stage} is newer, and begins anew")
+            say(
+                f"partition {name} of {stage} is not in the checkpoint, and starts from the "
+                "beginning"
+            )
         for name in wanted.keys() - names:
-            say(f"partition {name} of {stage} is not known any more")
+            say(f"partition {name} of {stage} no longer exists")
         sought[stage] = [
             wanted.get(name, SavedPosition(stage=stage, partition=name)).message()
             for name in sorted(names)

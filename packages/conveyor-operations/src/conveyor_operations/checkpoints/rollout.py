@@ -113,7 +113,7 @@ class Rollout:
         if not reason:
             return result
         self.say(f"the new version failed: {reason}")
-        back = f"`{switching.way_back(savepoint)}`"
+        back = f"`{switching.rollback_command(savepoint)}`"
         is_pushed = trial.has_run and (was_pushed or switching.is_pushed(status))
         if is_pushed or not self.rollback:
             lost = ", which loses the records pushed since the savepoint" if is_pushed else ""

@@ -1,13 +1,16 @@
-r"""What a stage remembers, in a checkpoint that shares with others: runs of entries.
+r"""Runs: the files in which incremental checkpoints store a stage's state.
 
-The first run has the whole state, and each further one what has changed until the next checkpoint.
-So a checkpoint adds one run, and names those of the checkpoints before it. Runs that have grown
-together become one, the later ones first, so there are few of them and little is written twice.
+The first run holds the whole state, and each later run holds the changes up to the next checkpoint.
+A checkpoint therefore adds one run and refers to those of its predecessors. The newest runs are
+merged when they grow as large as the run before them, which keeps the number of runs small without
+rewriting much data.
 
-A run is a file of JSON lines, compressed by gzip, which lies beside the checkpoints in parts:
+A run is a gzip-compressed file of JSON lines, stored in parts next to the checkpoints:
 
-    ["windows 1h", "\"tea\"", 1767225600000000, 1767229200000000, "17"]    an entry
-    ["values", "\"x\"", 0]                                                 one that is there no more
+```text
+["windows 1h", "\"tea\"", 1767225600000000, 1767229200000000, "17"]    an entry
+["values", "\"x\"", 0]                                                 a tombstone
+```
 """
 
 from __future__ import annotations
@@ -34,32 +37,32 @@ PART_BYTES = 4 * 1024 * 1024
 PARTS_AT_ONCE = 4
 LINES_AT_ONCE = 5_000
 SMALL_PART_OF_ALL = 4
-"""Changes are kept apart from the whole state while they are less than this part of it."""
+"""Changes are merged into the first run when they reach its size divided by this number."""
 _READ_BYTES = 256 * 1024
 _COMPRESSION = 1
-"""The quickest: state is read while its pipeline rests."""
+"""The fastest level, because state may be read while the pipeline is paused."""
 
 Line = Sequence[Any]
 
 
 class Run(SavedPart):
-    """Where a run is."""
+    """A reference to a stored run."""
 
     name: str = Field(pattern=r"^[0-9a-f]{1,64}$")
-    """Files are named by it, so it leads nowhere, whoever has written the checkpoint."""
+    """Used in file names. The pattern keeps a crafted checkpoint from escaping its directory."""
     entries: int
     size: int
-    """In bytes, as it is stored."""
+    """The stored size in bytes."""
     parts: Sequence[str]
-    """The SHA-256 of each."""
+    """The SHA-256 digest of each part."""
 
 
 class RunFile(AbstractContextManager["RunFile"]):
-    """Writes a run into a file; a context manager.
+    """A context manager that writes a run to a local file.
 
     Attributes:
-        path: Of the file.
-        entries: How many lines it has.
+        path: The file.
+        entries: The number of lines written.
     """
 
     def __init__(self, path: Path) -> None:
@@ -69,11 +72,11 @@ class RunFile(AbstractContextManager["RunFile"]):
 
     @property
     def size(self) -> int:
-        """In bytes, when it is finished."""
+        """The size in bytes, which is valid once the file is closed."""
         return self.path.stat().st_size
 
     def add(self, entries: Iterable[StateEntry]) -> None:
-        """Write what a service has told."""
+        """Write the entries that a service returned."""
         self.write(
             [
                 (one.name, one.key, one.start)
@@ -84,26 +87,26 @@ class RunFile(AbstractContextManager["RunFile"]):
         )
 
     def write(self, lines: Sequence[Line]) -> None:
-        """Write lines as they are."""
+        """Write lines that are already in the run format."""
         self.entries += len(lines)
         self._file.write(b"\n".join([*map(json_text.dumps, lines), b""]))
 
     def __exit__(self, *_: object) -> None:
-        """Finish the file."""
+        """Close the file."""
         self._file.close()
 
 
 class StoredRuns(NamedTuple):
-    """The runs of one pipeline's checkpoints, in a folder or a bucket."""
+    """The runs of one pipeline's checkpoints, in a directory or bucket."""
 
     store: ControlStore
     prefix: str
 
     async def save(self, file: RunFile) -> Run:
-        """Copy a run there.
+        """Upload a run.
 
         Raises:
-            StoreError: It is not there, or nobody knows.
+            StoreError: The upload failed, or its outcome is unknown.
         """
         name = secrets.token_hex(12)
         digests: list[str] = []
@@ -120,11 +123,11 @@ class StoredRuns(NamedTuple):
         return Run(name=name, entries=file.entries, size=file.size, parts=digests)
 
     async def fetch(self, run: Run, path: Path) -> None:
-        """Copy a run into a file.
+        """Download a run to a file.
 
         Raises:
-            UnreadableObject: A part is missing or damaged.
-            StoreError: The store does not answer.
+            UnreadableObject: A part is missing or corrupt.
+            StoreError: The store does not respond.
         """
         with path.open("wb") as file:
             for first in range(0, len(run.parts), PARTS_AT_ONCE):
@@ -134,11 +137,11 @@ class StoredRuns(NamedTuple):
                 for key, part, digest in zip(keys, parts, digests, strict=True):
                     if part is None or hashlib.sha256(part).hexdigest() != digest:
                         fault = "missing" if part is None else "damaged"
-                        raise UnreadableObject(f"{key} is {fault}; take another checkpoint")
+                        raise UnreadableObject(f"{key} is {fault}; use another checkpoint")
                     file.write(part)
 
     async def parts(self) -> dict[str, list[str]]:
-        """Return the keys of all parts, by the name of their run."""
+        """Return the keys of all stored parts, by run name."""
         found: dict[str, list[str]] = {}
         for key in await self.store.list(f"{self.prefix}segments/"):
             found.setdefault(key.rpartition("/")[2].partition("-")[0], []).append(key)
@@ -149,20 +152,20 @@ class StoredRuns(NamedTuple):
 
 
 def merged(files: Sequence[Path], *, is_whole: bool = True) -> Iterator[Line]:
-    """Yield the lines that several runs come to, each entry once, as the last of them has it.
+    """Merge runs, and yield the latest version of each entry.
 
     Args:
-        files: Of the runs, in order.
-        is_whole: The first has a whole state; else what has gone stays noted.
+        files: The runs, oldest first.
+        is_whole: Whether the first run holds a whole state. If not, tombstones are kept.
 
     Raises:
-        CheckpointError: A file has lines that are none of a run.
+        CheckpointError: A file contains an invalid line.
     """
     seen: set[bytes] = set()
     for number in reversed(range(len(files))):
         for line in _lines(files[number]):
             if not isinstance(line, list) or len(line) not in (3, 5):
-                raise CheckpointError(f"a run has a line that is no entry: {line!r:.80}")
+                raise CheckpointError(f"a run has an invalid entry: {line!r:.80}")
             if len(files) > 1:
                 place = json_text.dumps(line[:3])
                 if place in seen:
@@ -174,19 +177,19 @@ def merged(files: Sequence[Path], *, is_whole: bool = True) -> Iterator[Line]:
 
 
 def _lines(path: Path) -> Iterator[object]:
-    """Yield what the lines of a run say; many are read at once, in a fraction of the time."""
+    """Yield the parsed lines of a run. Parsing many lines as one array is much faster."""
     with gzip.open(path) as file:
         while text := file.read(_READ_BYTES) + file.readline():
             try:
                 found = json_text.loads(b"[%b]" % text.rstrip(b"\n").replace(b"\n", b","))
             except ValueError as error:
-                raise CheckpointError(f"a run has a line that is no entry: {error}") from error
+                raise CheckpointError(f"a run has an invalid entry: {error}") from error
             assert isinstance(found, list)
             yield from found
 
 
 def merge(files: Sequence[Path], path: Path, *, is_whole: bool) -> RunFile:
-    """Write a run that several come to."""
+    """Merge several runs into a new run file."""
     left = merged(files, is_whole=is_whole)
     with RunFile(path) as written:
         while lines := [*islice(left, LINES_AT_ONCE)]:
@@ -194,8 +197,8 @@ def merge(files: Sequence[Path], path: Path, *, is_whole: bool) -> RunFile:
     return written
 
 
-def grown_together(sizes: Sequence[int]) -> int:
-    """Return how many of the last runs should become one, by their sizes; 1: none."""
+def runs_to_merge(sizes: Sequence[int]) -> int:
+    """Return how many of the newest runs to merge, given all sizes. 1 means no merge."""
     count, size = 1, sizes[-1]
     while count < len(sizes):
         before = sizes[-count - 1]

@@ -76,8 +76,8 @@ class Saver:
             found, taken = await take_shared(
                 client, self._pipeline, shelf, drain_timeout_s, progress
             )
-            self.reporter.stored(taken.rested_s)
-        return Saved(found.name, found, taken.rested_s)
+            self.reporter.stored(taken.paused_s)
+        return Saved(found.name, found, taken.paused_s)
 
     async def _save_file(self, client: RouterAdminClient, drain_timeout_s: float) -> Saved:
         path = self._path
@@ -87,8 +87,8 @@ class Saver:
             taken = await take_whole(
                 client, self._pipeline, path, drain_timeout_s, Progress(self._say)
             )
-            self.reporter.stored(taken.rested_s)
-        return Saved(f"{path}", await asyncio.to_thread(Checkpoint, path), taken.rested_s)
+            self.reporter.stored(taken.paused_s)
+        return Saved(f"{path}", await asyncio.to_thread(Checkpoint, path), taken.paused_s)
 
 
 @contextmanager

@@ -1,14 +1,16 @@
-"""Checkpoints that share what has not changed: in a folder or a bucket.
+"""Incremental checkpoints, which share unchanged data in a directory or bucket.
 
-    default/shop/20261221T160000Z.checkpoint    one line of JSON, compressed by gzip: what it is of,
-                                                and which runs its states are made of (`runs`)
-    default/shop/segments/RUN-000000            a part of a run
-    default/shop/writing/MILLISECONDS-NUMBER    somebody takes a checkpoint just now
+```text
+default/shop/20261221T160000Z.checkpoint    one gzip-compressed line of JSON: the header, which
+                                            lists the runs of each stage (see `runs`)
+default/shop/segments/RUN-000000            a part of a run
+default/shop/writing/MILLISECONDS-NUMBER    a marker: a checkpoint is being taken
+```
 
-A checkpoint is written last, so whatever it names is there. When checkpoints are removed, runs that
-no other one names go, too: unless somebody is writing, who may need them. Such a note begins before
-its writer looks at the checkpoints that there are, and those that go have gone before the notes are
-looked at. So a writer sees none whose runs are about to go.
+The header is written last, so every run that it refers to exists. Pruning deletes checkpoints and
+then their unreferenced runs, unless a marker shows an active writer that may need them. A writer
+creates its marker before it lists the checkpoints, and pruning deletes checkpoints before it lists
+the markers. A writer therefore never sees a checkpoint whose runs are about to be deleted.
 """
 
 from __future__ import annotations
@@ -40,35 +42,35 @@ from conveyor_sdk.values import json_text
 FORMAT = 2
 READ_AT_ONCE = 16
 WRITING_MS_MAX = 24 * 3_600_000
-"""A note of somebody who writes for longer is that of one who was killed."""
+"""A marker older than this is assumed to belong to a writer that was killed."""
 
 
 class SharedStage(SavedStage):
-    """A transform whose state is in runs."""
+    """A transform whose state is stored in runs."""
 
     mark: str = ""
-    """The moment, as the service knows it; see `conveyor_sdk.state.checkpoints.changes`."""
+    """The service's name for this point in time; see `conveyor_sdk.state.checkpoints.changes`."""
     changed: int = 0
-    """So many entries have changed since the checkpoint before; all, if there was none."""
+    """The number of entries changed since the previous checkpoint, or all if there was none."""
     runs: Sequence[Run] = Field(default=())
 
 
 class SharedHeader(Header):
-    """What such a checkpoint is of."""
+    """The header of an incremental checkpoint."""
 
     conveyor_checkpoint: int = FORMAT
     new_bytes: int = 0
-    """So much was written for it."""
+    """The bytes written for this checkpoint."""
     stages: Sequence[SharedStage] = Field(default=())
 
 
 class SharedCheckpoint:
-    """One that was read.
+    """An incremental checkpoint whose header has been read.
 
     Attributes:
-        name: By which it is restored.
-        header: What it is of.
-        entries: How many each stage has written for it.
+        name: The path or URL by which it is restored.
+        header: The checkpoint's metadata.
+        entries: The number of entries written for each stage.
     """
 
     def __init__(self, name: str, header: SharedHeader) -> None:
@@ -80,33 +82,33 @@ class SharedCheckpoint:
 
     @property
     def size(self) -> int:
-        """How large its states are together, as they are stored."""
+        """The stored size of all runs that the checkpoint refers to, in bytes."""
         return sum(run.size for stage in self.header.stages for run in stage.runs)
 
     @property
     def new_bytes(self) -> int:
-        """How much was written for it."""
+        """The bytes written for this checkpoint."""
         return self.header.new_bytes
 
     @property
     def stages(self) -> Sequence[str]:
-        """Those of which it has something."""
+        """The stages that have state entries."""
         return [one.stage for one in self.header.stages if one.runs]
 
     def mark_of(self, stage: str) -> str:
-        """Return the name of its moment, as the service of a stage knows it."""
+        """Return the mark under which a stage's service knows this checkpoint."""
         return next((one.mark for one in self.header.stages if one.stage == stage), "")
 
     def fetched_from(self, runs: StoredRuns, folder: Path) -> Self:
-        """Return it, with where its states are and a folder that can take copies of them."""
+        """Set where the runs are stored and where to download them, and return this checkpoint."""
         self._origin = runs, folder
         return self
 
     async def fetch(self, stages: Collection[str]) -> None:
-        """Copy the states of some stages here, for `of_stage`, unless they are here.
+        """Download the runs of these stages for `of_stage`, unless that was already done.
 
         Raises:
-            StoreError: They cannot be read, or are not whole.
+            StoreError: A run is unreadable or incomplete.
         """
         assert self._origin is not None
         runs, folder = self._origin
@@ -122,35 +124,37 @@ class SharedCheckpoint:
             yield Entry(stage, *line)
 
 
-class Shelf(NamedTuple):
-    """Where the checkpoints of one pipeline are."""
+class CheckpointStore(NamedTuple):
+    """The location of one pipeline's checkpoints in a directory or bucket."""
 
     store: ControlStore
     prefix: str
-    """Before their keys: `default/shop/`."""
+    """The prefix of their keys, such as `default/shop/`."""
     name: str
-    """Before their names: `checkpoints/default/shop/`, or `s3://backups/prod#default/shop/`."""
+    """The prefix of their names: `checkpoints/default/shop/` or
+    `s3://backups/prod#default/shop/`.
+    """
 
     @property
     def runs(self) -> StoredRuns:
-        """Their states."""
+        """The runs that hold the checkpoints' state."""
         return StoredRuns(self.store, self.prefix)
 
     async def read(self, moment: str) -> SharedCheckpoint:
-        """Return one, by the end of its name.
+        """Read a checkpoint's header, given the last component of its name.
 
         Raises:
-            UnreadableObject: There is none.
-            CheckpointError: It is none, or a later release has written it.
+            UnreadableObject: The checkpoint does not exist.
+            CheckpointError: The object is not a checkpoint, or a newer release wrote it.
         """
         body = await self.store.read(f"{self.prefix}{moment}")
         name = f"{self.name}{moment}"
         if body is None:
-            raise UnreadableObject(f"there is no checkpoint {name}")
+            raise UnreadableObject(f"checkpoint {name} does not exist")
         return SharedCheckpoint(name, header_of(name, body))
 
     async def newest(self, most: int) -> Sequence[SharedCheckpoint]:
-        """Return some, the newest first; those that are damaged or lack a part are left out."""
+        """Return up to `most` of the newest checkpoints, skipping corrupt or incomplete ones."""
         found = []
         parts = await self.runs.parts()
         for moment in sorted(await self._moments(), reverse=True)[:most]:
@@ -164,25 +168,28 @@ class Shelf(NamedTuple):
         return found
 
     async def add(self, header: SharedHeader) -> SharedCheckpoint:
-        """Write one, whose runs are there.
+        """Store the header of a checkpoint whose runs are already stored.
 
         Raises:
-            StoreError: It is not there, or nobody knows.
+            StoreError: The write failed, or its outcome is unknown.
         """
         body = gzip.compress(json_text.dumps(header.model_dump(mode="json")) + b"\n")
         for second in range(header.taken_ms // 1_000, header.taken_ms // 1_000 + 60):
             moment = time.strftime(f"%Y%m%dT%H%M%SZ{SUFFIX}", time.gmtime(second))
             if await self.store.create(f"{self.prefix}{moment}", body):
                 return SharedCheckpoint(f"{self.name}{moment}", header)
-        raise StoreUnavailable(f"{self.name} has a checkpoint of each second of a minute")
+        raise StoreUnavailable(
+            f"cannot name the checkpoint: {self.name} already has one for each of the next 60 "
+            "seconds"
+        )
 
     async def remove(self, checkpoint: SharedCheckpoint) -> None:
-        """Remove one; runs that no other one names go with the next `keep`."""
+        """Delete a checkpoint. The next `keep` deletes its unreferenced runs."""
         await self.store.delete([f"{self.prefix}{checkpoint.name.removeprefix(self.name)}"])
 
     @asynccontextmanager
     async def writing(self) -> AsyncIterator[None]:
-        """Keep others from removing runs meanwhile."""
+        """Keep other processes from deleting runs inside the context."""
         note = f"{self.prefix}writing/{time.time_ns() // 1_000_000}-{secrets.token_hex(6)}"
         await self.store.create(note, b"")
         try:
@@ -191,16 +198,16 @@ class Shelf(NamedTuple):
             await self.store.delete([note])
 
     async def keep(self, count: int) -> None:
-        """Remove all but the newest ones, and what none of them names.
+        """Delete all but the newest `count` checkpoints, and all unreferenced runs.
 
         Raises:
-            StoreError: Some of it is left for the next time.
-            CheckpointError: One cannot be read, so nobody knows what it names.
+            StoreError: A deletion failed. The next call completes it.
+            CheckpointError: A checkpoint is unreadable, so the runs that it needs are unknown.
         """
         moments = sorted(await self._moments(), reverse=True)
         await self.store.delete([f"{self.prefix}{one}" for one in moments[count:]])
         runs = await self.runs.parts()
-        if await self._somebody_writes():
+        if await self._has_active_writer():
             return
         left = await self._moments()
         for first in range(0, len(left), READ_AT_ONCE):
@@ -216,8 +223,8 @@ class Shelf(NamedTuple):
         names = [key.removeprefix(self.prefix) for key in keys]
         return [one for one in names if "/" not in one and one.endswith(SUFFIX)]
 
-    async def _somebody_writes(self) -> bool:
-        """Whether there is a note of it; those of the dead are removed."""
+    async def _has_active_writer(self) -> bool:
+        """Return whether a writer's marker exists, and delete expired markers."""
         notes = await self.store.list(f"{self.prefix}writing/")
         now_ms = time.time_ns() // 1_000_000
         old = [
@@ -230,13 +237,13 @@ class Shelf(NamedTuple):
 
 
 def header_of(name: str, body: bytes) -> SharedHeader:
-    """Return what a checkpoint says of itself.
+    """Parse the header of an incremental checkpoint.
 
     Raises:
-        CheckpointError: It is none, or a later release has written it.
+        CheckpointError: The object is not a checkpoint, or a newer release wrote it.
     """
     try:
         text = gzip.decompress(body)
     except (OSError, EOFError) as error:
-        raise CheckpointError(f"{name} is no checkpoint, or a part is missing") from error
+        raise CheckpointError(f"{name} is not a checkpoint, or is truncated") from error
     return parsed(name, text, SharedHeader, FORMAT)

@@ -1,4 +1,4 @@
-"""What transforms remember, as their sidecars tell it and take it."""
+"""Read and write the state of transforms through their sidecars."""
 
 from __future__ import annotations
 
@@ -29,39 +29,39 @@ from conveyor_sdk.wire import info_pb2
 from conveyor_sdk.wire import state_pb2 as wire
 
 BYTES_AT_ONCE = 3_000_000
-"""Of one message, which is one transaction: gRPC takes 4 MiB."""
+"""The size limit of one write, which is one transaction. gRPC allows 4 MiB per message."""
 _ENTRY_BYTES = 48
-"""What an entry takes in a message beside its texts, at most."""
+"""The maximum overhead of an entry in a message, in addition to its strings."""
 WRITE_TRIES = 60
-"""Of a minute each."""
+"""The attempts for one write. Each may take a minute."""
 DIFFERENCES_MAX = 250_000
-"""If more entries have changed since a checkpoint, all of it is written: they are in memory."""
+"""Above this many changed entries, the whole state is written, as their keys are held in memory."""
 
-Spot = tuple[str, str, int]
-"""Name, key and start of an entry."""
+EntryKey = tuple[str, str, int]
+"""The name, key and start that identify an entry."""
 
 
 class NotCaughtUpError(UnavailableError):
-    """The pipeline has not come to where it was before a crash."""
+    """The pipeline is still replaying records that it had processed before a crash."""
 
 
 class StageState:
-    """The state of one stage, at one of the instances that share it.
+    """One stage's state, accessed through one of the instances that share it.
 
     Args:
-        sidecar: Beside the instance.
-        instance: Of the transform.
-        place: The pipeline.
-        stage: Of it.
-        incarnation: Of the pipeline.
-        stored_as: The stage's storage ID; empty: its ID.
+        sidecar: The address of the instance's sidecar.
+        instance: The transform's service instance.
+        ref: The pipeline.
+        stage: The stage ID.
+        incarnation: The pipeline's incarnation.
+        stored_as: The stage's storage ID, if it differs from the stage ID.
     """
 
     def __init__(
         self,
         sidecar: str,
         instance: registry_pb2.Service,
-        place: PipelineRef,
+        ref: PipelineRef,
         stage: str,
         incarnation: int,
         *,
@@ -71,7 +71,7 @@ class StageState:
         self._sidecar = sidecar
         service = instance.description.name
         self._of: dict[str, Any] = {
-            "pipeline": str(place),
+            "pipeline": str(ref),
             "stage": self.stored_as,
             "service": service,
             "incarnation": incarnation,
@@ -83,15 +83,17 @@ class StageState:
         self._patches = False
 
     def is_in(self, database: str) -> bool:
-        """Whether `look` has found it in a stage's database; empty: the stage takes any."""
+        """Return whether `look` found the state in `database`. An empty name matches any
+        database.
+        """
         return database in {"", self.database.partition("@")[0]}
 
     async def look(self) -> bool:
-        """Learn where the state is; return whether there is any.
+        """Find out which database holds the state, and return whether the stage has state.
 
         Raises:
-            OperationError: It has a state, and does not tell.
-            ControlError: The instance cannot be asked now.
+            RejectedError: The service has a database but does not support reading its state.
+            ControlError: The instance is unavailable.
         """
         async with sidecar_channel(self._sidecar) as channel:
             behind_all = wire.StateEntry(name=chr(sys.maxunicode))
@@ -102,10 +104,10 @@ class StageState:
                 if not self._must_know:
                     return False
                 raise RejectedError(
-                    f"transform {self.stage.service} has a database, and cannot say what it"
-                    " remembers there",
-                    "bring its conveyor-sdk to the release of the cluster; without the SDK it has"
-                    " to serve StageState, as docs/other-languages.md says",
+                    f"transform {self.stage.service} has a database, but does not support reading "
+                    "its state",
+                    "upgrade its conveyor-sdk to the cluster's release; without the SDK, "
+                    "implement StageState as described in docs/other-languages.md",
                 ) from error
         self.database = found.database
         self.stage = self.stage.model_copy(update={"own_tables": found.own_tables})
@@ -119,20 +121,22 @@ class StageState:
         *,
         settle: bool = False,
     ) -> str | None:
-        """Name the present moment.
+        """Create a mark, from which the service tracks changes to the state.
 
         Args:
-            name: Of it.
-            known: Of others.
-            reached: Where the sources go on; see `reached`. None: records move.
-            settle: Though they do, the latest changes are to be read, too.
+            name: The name of the new mark.
+            known: Earlier marks that the caller could read changes from.
+            reached: The record IDs at which the sources resume (see `reached`), or None while
+                records are flowing.
+            settle: Include the most recent changes even though records are flowing.
 
         Returns:
-            From which of `known` it is known what has changed; empty: from none. None: the service
-            cannot tell what changes, so all is to be read while the pipeline rests.
+            The mark among `known` whose changes the service can list, or an empty string if there
+                is none. None means that the service does not track changes, so the whole state must
+                be read during the pause.
 
         Raises:
-            NotCaughtUpError: The stage has handled more than the sources' positions say.
+            NotCaughtUpError: The state includes records beyond the sources' positions.
         """
         request = wire.MarkStateRequest(
             **self._of,
@@ -149,27 +153,27 @@ class StageState:
                 return None
         if found.ahead:
             raise NotCaughtUpError(
-                f"transform {self.stage.service} remembers records that its sources read again, as"
-                " after a crash, so its state and the positions do not belong together",
-                "let the pipeline run until it has caught up, then repeat the command",
+                f"the state of transform {self.stage.service} includes records that its sources "
+                "are still replaying, as after a crash, so it is inconsistent with the positions",
+                "let the pipeline run until it has caught up, then retry",
             )
         self._patches = found.patches
         return found.since if found.noted else None
 
     async def forget(self, names: Sequence[str]) -> None:
-        """Say that nobody will ask for changes since some moments any more. It may fail."""
+        """Let the service stop tracking changes for these marks. Failures are ignored."""
         request = wire.MarkStateRequest(**self._of, forget=names)
         async with sidecar_channel(self._sidecar) as channel:
             with contextlib.suppress(ControlError):
                 await StageStatesClient(channel).mark(request)
 
     async def entries(self, since: str = "") -> AsyncGenerator[Sequence[wire.StateEntry], None]:
-        """Yield all entries, or those that have changed since a moment, some at a time.
+        """Yield batches of all entries, or of those changed since a mark.
 
-        The next ones are read meanwhile.
+        The next batch is prefetched while the caller processes the current one.
 
         Raises:
-            OperationError: The instance has another database than `look` has found.
+            UnavailableError: The instance no longer uses the database that `look` found.
         """
         async with sidecar_channel(self._sidecar) as channel:
             client = StageStatesClient(channel)
@@ -186,15 +190,15 @@ class StageState:
     def _entries_of(self, answer: wire.ReadStateResponse) -> Sequence[wire.StateEntry]:
         if answer.database != self.database:
             raise UnavailableError(
-                f"transform {self.stage.service} has come back with another database",
-                "repeat the command",
+                f"transform {self.stage.service} has restarted with a different database",
+                "retry",
             )
         return answer.entries
 
-    async def differences(self, mark: str) -> set[Spot] | None:
-        """Return which entries may be otherwise than at a moment, while the pipeline rests.
+    async def differences(self, mark: str) -> set[EntryKey] | None:
+        """Return the entries that may have changed since a mark. The pipeline must be paused.
 
-        None: all of them, as far as anybody knows.
+        None means that any entry may have changed.
         """
         if not mark:
             return None
@@ -203,7 +207,7 @@ class StageState:
         await self.forget([now])
         if since != mark or not self._patches:
             return None
-        found: set[Spot] = set()
+        found: set[EntryKey] = set()
         async with contextlib.aclosing(self.entries(mark)) as changes:
             async for some in changes:
                 found.update([(one.name, one.key, one.start) for one in some])
@@ -214,13 +218,13 @@ class StageState:
     async def replace(
         self, entries: Iterable[Entry], progress: Progress, *, mark: str = "", since: str = ""
     ) -> int:
-        """Have the stage remember what a checkpoint has of it; return how many entries it is sent.
+        """Replace the stage's state with saved entries, and return how many were sent.
 
         Args:
-            entries: Of the stage.
-            progress: Hears how far this is.
-            mark: The checkpoint's moment, if the service was told of it.
-            since: The same, if the entries are only those among its `differences`.
+            entries: The stage's entries from the checkpoint.
+            progress: Receives progress messages.
+            mark: The checkpoint's mark, if it has one.
+            since: The checkpoint's mark, if `entries` contains only its `differences`.
         """
         total, requests = 0, self._requests(entries)
         async with sidecar_channel(self._sidecar) as channel:
@@ -231,7 +235,7 @@ class StageState:
                 _, request = await asyncio.gather(
                     self._write(client, request, progress), asyncio.to_thread(next, requests, None)
                 )
-                progress.tell(f"{self.stage.stage}: {total:,} entries are written")
+                progress.tell(f"{self.stage.stage}: {total:,} entries written")
             last = wire.WriteStateRequest(**self._of, total=total, mark=mark, since=since)
             await self._write(client, last, progress)
         return total
@@ -239,15 +243,17 @@ class StageState:
     async def _write(
         self, client: StageStatesClient, request: wire.WriteStateRequest, progress: Progress
     ) -> None:
-        """Have it done, though to move or delete a large state outlasts the call of a sidecar."""
+        """Send a write, retrying on timeout: moving or deleting a large state can outlast a
+        call.
+        """
         for _ in range(WRITE_TRIES - 1):
             with contextlib.suppress(DeadlineError):
                 return await client.write(request)
-            progress.say(f"{self.stage.stage}: its database is still at work")
+            progress.say(f"{self.stage.stage}: still waiting for its database")
         return await client.write(request)
 
     def _requests(self, entries: Iterable[Entry]) -> Iterator[wire.WriteStateRequest]:
-        """Yield entries in parts that one message can have."""
+        """Split entries into requests that fit in one message each."""
         request, size = wire.WriteStateRequest(**self._of), 0
         for _, name, key, start, until, value in entries:
             text = name + key + value
@@ -262,31 +268,33 @@ class StageState:
 
 
 async def states_of(
-    client: RouterAdminClient, place: PipelineRef, *, to_save: bool = False
+    client: RouterAdminClient, ref: PipelineRef, *, to_save: bool = False
 ) -> Sequence[StageState]:
     """Return the states of a pipeline's transforms.
 
     Raises:
-        OperationError: One cannot be reached, or is in several databases; or it is wanted `to_save`
-            it, and no instance has the stage's database.
+        OperationError: A transform is unreachable or its state is split across databases; or
+            `to_save` is set and no instance uses the stage's database.
     """
-    status = await client.pipeline_status(place.name, namespace=place.namespace)
+    status = await client.pipeline_status(ref.name, namespace=ref.namespace)
     if not status.summary.incarnation:
-        raise RejectedError("the routers know no checkpoints", "upgrade them, then repeat this")
-    spec = (await document_now(client, place))["spec"]
+        raise RejectedError(
+            "the routers run a release without checkpoint support", "upgrade them, then retry"
+        )
+    spec = (await document_now(client, ref))["spec"]
     stages = spec["stages"] if spec["delivery"] == Delivery.EXACTLY_ONCE else ()
     given_up = {one["id"]: one.get("abandonDatabase", "") for one in stages}
     found = []
     for stage, instances in await instances_now(client, status):
         abandoned = given_up.get(stage.stage, "")
-        if to_save and abandoned == stage.database:  # it has not run elsewhere yet
+        if to_save and abandoned == stage.database:  # The stage has not used another database yet.
             abandoned = ""
         if state := await _shared(instances, stage, abandoned):
             if to_save and not state.is_in(stage.database):
                 raise RejectedError(
-                    f"no instance of transform {stage.service_name} has the database"
-                    f" {stage.database}, with what stage {stage.stage} remembers",
-                    "bring it back, or restore an earlier checkpoint",
+                    f"no instance of transform {stage.service_name} uses the database "
+                    f"{stage.database}, which holds the state of stage {stage.stage}",
+                    "start an instance with that database, or restore an earlier checkpoint",
                 )
             found.append(state)
     return found
@@ -295,7 +303,7 @@ async def states_of(
 async def instances_now(
     client: RouterAdminClient, status: admin_pb2.PipelineStatusResponse
 ) -> Iterator[tuple[admin_pb2.StageStatus, Sequence[StageState]]]:
-    """Return `instances_of` a pipeline, with what is registered at the moment."""
+    """Call `instances_of` with the services and sidecars that are currently registered."""
     services = [one.service for one in (await client.list("Service")).resources]
     sidecars = {one.name: one.sidecar.endpoint for one in (await client.list("Sidecar")).resources}
     return instances_of(status, services, sidecars)
@@ -306,26 +314,26 @@ def instances_of(
     services: Sequence[registry_pb2.Service],
     sidecars: Mapping[str, str],
 ) -> Iterator[tuple[admin_pb2.StageStatus, Sequence[StageState]]]:
-    """Yield each transform of a pipeline, with the states of all instances of its service.
+    """Yield each transform of a pipeline, with the state of every instance of its service.
 
     Args:
-        status: Of the pipeline.
-        services: That routers list.
-        sidecars: Where they are, by name.
+        status: The pipeline's status.
+        services: The registered services.
+        sidecars: The address of each sidecar, by ID.
     """
-    place, incarnation = PipelineRef(*status.pipeline.split("/", 1)), status.summary.incarnation
+    ref, incarnation = PipelineRef(*status.pipeline.split("/", 1)), status.summary.incarnation
     for stage in status.stages:
         if stage.kind != "Transform":
             continue
         stored_as = storage_id(status.summary.storage_ids, stage.stage)
         instances = [
             StageState(
-                sidecars[one.sidecar_id], one, place, stage.stage, incarnation, stored_as=stored_as
+                sidecars[one.sidecar_id], one, ref, stage.stage, incarnation, stored_as=stored_as
             )
             for one in services
             if one.description.name == stage.service_name
             and one.description.kind == info_pb2.KIND_TRANSFORM
-            and one.namespace == place.namespace
+            and one.namespace == ref.namespace
             and one.sidecar_id in sidecars
         ]
         yield stage, instances
@@ -334,16 +342,17 @@ def instances_of(
 async def _shared(
     instances: Sequence[StageState], stage: admin_pb2.StageStatus, abandoned: str
 ) -> StageState | None:
-    """Return one of a transform's instances that share a state; None: it has none.
+    """Return one of the instances that share a transform's state, or None if it is stateless.
 
-    Those with an `abandoned` database do not count; where some have the stage's, nor do the others.
+    Instances that use the `abandoned` database are ignored. If any instance uses the stage's
+    database, those with other databases are ignored too.
     """
     service = stage.service_name
     if not instances:
         raise UnavailableError(
-            f"transform {service} of stage {stage.stage} is not there, so nobody knows what it"
-            " remembers",
-            "start it, then repeat the command",
+            f"transform {service} of stage {stage.stage} is not running, so its state is "
+            "inaccessible",
+            "start it, then retry",
         )
     known = [one for one in instances if await one.look()]
     if known and abandoned:
@@ -352,20 +361,20 @@ async def _shared(
             raise UnavailableError(
                 f"transform {service} has only the database {abandoned}, which stage {stage.stage}"
                 " has abandoned",
-                "start it with another one, then repeat the command",
+                "start it with another database, then retry",
             )
     known = [one for one in known if one.is_in(stage.database)] or known
     databases = {one.database for one in known}
     if len(databases) > 1 and len(names := {*map(name_of, databases)}) == 1:
         raise RejectedError(
-            f"the instances of transform {service} have {len(databases)} copies of the database"
-            f" {names.pop()}, and after a rest the pipeline would wait until one is left",
-            "stop the instances with a copy: `conveyor status` names those that are left out",
+            f"the instances of transform {service} have {len(databases)} copies of the database "
+            f"{names.pop()}; after a pause, the pipeline would wait until only one remains",
+            "stop the instances that use a copy; `conveyor status` names the excluded ones",
         )
     if len(databases) > 1:
         raise RejectedError(
-            f"the instances of transform {service} have {len(databases)} databases, and a"
-            " checkpoint needs one that they share",
-            "let one instance run, or use a PostgreSQL database for all",
+            f"the instances of transform {service} have {len(databases)} databases, but a "
+            "checkpoint needs them to share one",
+            "run one instance, or give all instances the same PostgreSQL database",
         )
     return known[0] if known else None

@@ -1,7 +1,8 @@
-"""Having a running pipeline go on as another version, with a savepoint of the moment between.
+"""Move a running pipeline to a new version, with a savepoint in between.
 
-One apply ends the pause and brings the new version, when the savepoint is stored. So whoever is
-killed before it leaves the old version, which goes on by itself, and after it the new one.
+Once the savepoint is stored, a single apply both ends the pause and installs the new version. If
+this process is killed before that apply, the old version resumes automatically. If it is killed
+afterwards, the new version runs.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from conveyor_control.errors import StoreError
 from conveyor_grpc.clients import RouterAdminClient
 from conveyor_grpc.wire import admin_pb2
 from conveyor_operations.checkpoints.locations import store_failures
-from conveyor_operations.checkpoints.pause import LOOK_AGAIN_S, PipelinePause
+from conveyor_operations.checkpoints.pause import POLL_S, PipelinePause
 from conveyor_operations.checkpoints.progress import Progress
 from conveyor_operations.checkpoints.reports import Reporter
 from conveyor_operations.checkpoints.shared import SharedCheckpoint
@@ -35,20 +36,20 @@ BEGIN_S = 5.0
 
 
 class Switched(NamedTuple):
-    """What is known of the old version."""
+    """The facts about the old version that a rollback needs."""
 
     savepoint: str
-    """Its name."""
+    """The savepoint's name."""
     before: admin_pb2.PipelineStatusResponse
-    """How the pipeline was at it: at rest, so without instances."""
+    """The pipeline's status at the savepoint. It was paused, so it lists no instances."""
     was_pushed: bool
-    """A source of it cannot be read again."""
+    """Whether it has a push source, whose records cannot be read again."""
 
 
 def is_pushed(
     status: admin_pb2.PipelineStatusResponse, services: Sequence[ServiceDescription] = ()
 ) -> bool:
-    """Whether a source cannot be read again; of a pipeline that rests only `services` tell it."""
+    """Return whether a pipeline has a push source. For a paused pipeline, pass `services`."""
     sources = [one for one in status.stages if one.kind == "Source"]
     names = {one.service_name for one in sources}
     return any(one.push and one.name in names for one in services) or any(
@@ -56,8 +57,8 @@ def is_pushed(
     )
 
 
-def way_back(savepoint: str) -> str:
-    """Return the command that has a pipeline be as at a savepoint."""
+def rollback_command(savepoint: str) -> str:
+    """Return the command that rolls a pipeline back to a savepoint."""
     return f"conveyor checkpoint restore {shlex.quote(savepoint)} --document"
 
 
@@ -70,57 +71,55 @@ async def switch(
     *,
     allow_reset: Sequence[str] = (),
 ) -> Switched:
-    """Have a pipeline go on with another document; `allow_reset` is as for an apply.
+    """Take a savepoint, and resume the pipeline with a new document.
 
     Raises:
-        OperationError: The old version goes on.
-        ControlError: So it does, unless the outcome is unknown.
+        OperationError: The switch failed, and the old version keeps running.
+        ControlError: Likewise, unless the error says that the outcome is unknown.
     """
-    place = PipelineRef(document.namespace, document.name)
+    ref = PipelineRef(document.namespace, document.name)
     statuses = []
 
-    async def go_on(savepoint: SharedCheckpoint, rest: PipelinePause) -> None:
-        progress.say(f"the savepoint is stored; `{way_back(savepoint.name)}` goes back to it")
-        statuses.append(rest.status)
-        await rest.go_on_as(document.canonical(), allow_reset)
+    async def go_on(savepoint: SharedCheckpoint, pause: PipelinePause) -> None:
+        progress.say(f"savepoint stored; to roll back, run `{rollback_command(savepoint.name)}`")
+        statuses.append(pause.status)
+        await pause.resume_with(document.canonical(), allow_reset)
 
-    running = await client.pipeline_status(place.name, namespace=place.namespace)
+    running = await client.pipeline_status(ref.name, namespace=ref.namespace)
     _check_running(running)
     listed = [one.service for one in (await client.list("Service")).resources]
-    services = [one.description for one in listed if one.namespace == place.namespace]
+    services = [one.description for one in listed if one.namespace == ref.namespace]
     check_databases(running, document, services)
     async with reporter.attempt(client):
         shelf = reporter.shelf(client)
-        # The pipeline rests until the savepoint is stored, so most of that is there before.
-        first, taken = await take_shared(client, place, shelf, drain_timeout_s, progress)
-        reporter.stored(taken.rested_s)
+        # The pipeline stays paused until the savepoint is stored, so upload most of the data first.
+        first, taken = await take_shared(client, ref, shelf, drain_timeout_s, progress)
+        reporter.stored(taken.paused_s)
     with store_failures():
-        savepoint, _ = await take_shared(
-            client, place, shelf, drain_timeout_s, progress, then=go_on
-        )
+        savepoint, _ = await take_shared(client, ref, shelf, drain_timeout_s, progress, then=go_on)
     with contextlib.suppress(StoreError):
         await shelf.remove(first)
     return Switched(savepoint.name, statuses[0], is_pushed(running, services))
 
 
-async def waits_for(client: RouterAdminClient, place: PipelineRef) -> str:
-    """Return why a pipeline that was just resumed does not begin within `BEGIN_S`; else nothing."""
+async def waits_for(client: RouterAdminClient, ref: PipelineRef) -> str:
+    """Return why a resumed pipeline has not started within `BEGIN_S`, or an empty string."""
     end_s = time.monotonic() + BEGIN_S
     while True:
-        summary = (await client.pipeline_status(place.name, namespace=place.namespace)).summary
+        summary = (await client.pipeline_status(ref.name, namespace=ref.namespace)).summary
         if summary.phase not in {"Stopped", "Pending", "Failed"} or summary.paused_for:
             return ""
         if time.monotonic() > end_s:
             return summary.reason or f"it is {summary.phase.lower()}"
-        await asyncio.sleep(LOOK_AGAIN_S)
+        await asyncio.sleep(POLL_S)
 
 
 def _check_running(status: admin_pb2.PipelineStatusResponse) -> None:
     summary = status.summary
     if summary.phase != "Running" and not summary.paused_for:
         raise RejectedError(
-            f"pipeline {status.pipeline} does not run: it is {summary.phase.lower()}",
-            "`conveyor checkpoint trigger` saves it, and `conveyor apply` changes it",
+            f"pipeline {status.pipeline} is not running: it is {summary.phase.lower()}",
+            "save it with `conveyor checkpoint trigger`, and change it with `conveyor apply`",
         )
 
 
@@ -129,15 +128,15 @@ def check_databases(
     document: Pipeline,
     services: Sequence[ServiceDescription],
 ) -> None:
-    """Refuse a version in which a transform would forget what it remembers, unless it says so.
+    """Reject a version in which a transform would lose its state without `abandonDatabase`.
 
     Args:
-        running: The old version.
-        document: The new one.
-        services: Those of its namespace.
+        running: The status of the old version.
+        document: The new version.
+        services: The services in the pipeline's namespace.
 
     Raises:
-        OperationError: A stage gets a service with another database, or nobody knows which.
+        OperationError: A stage's new service uses a different or unknown database.
     """
 
     def databases(service: str) -> set[str]:
@@ -162,12 +161,13 @@ def check_databases(
         name = name_of(min(had))
         if not has or NOT_REACHED in has:
             raise UnavailableError(
-                f"transform {stage.service} is not there or has not reached its database, so nobody"
-                f" knows whether it has {name}, with what stage {stage.id} remembers",
-                "start it, then repeat the command",
+                f"transform {stage.service} is not running or has not reached its database, so it "
+                f"is unknown whether it uses {name}, which holds the state of stage {stage.id}",
+                "start it, then retry",
             )
         raise RejectedError(
-            f"stage {stage.id} would forget what it remembers: that is in the database {name}, and"
-            f" transform {stage.service} has another one, or a copy",
-            f"give it the same database; or `abandonDatabase: {name}` in the stage goes on without",
+            f"stage {stage.id} would lose its state: that is in the database {name}, and "
+            f"transform {stage.service} uses a different database or a copy",
+            f"give it the same database, or set `abandonDatabase: {name}` on the stage to discard "
+            "the state",
         )

@@ -1,8 +1,9 @@
-"""Taking checkpoints: what a pipeline that rests is made of.
+"""Take a consistent checkpoint of a pipeline.
 
-While a pipeline rests, no record is on its way, its positions are committed, and its transforms'
-states hold exactly what came before these positions. So the three belong together. Most of a state
-is read before, while records move: at rest only what has changed since then is read once more.
+While a pipeline is paused and drained, no record is in flight, its positions are committed, and its
+transforms' state reflects exactly the records before those positions. To keep the pause short, most
+of the state is read beforehand, while records flow. During the pause, only the changes since then
+are read.
 """
 
 from __future__ import annotations
@@ -29,15 +30,15 @@ from conveyor_operations.checkpoints.runs import (
     LINES_AT_ONCE,
     Run,
     RunFile,
-    grown_together,
     merge,
     merged,
+    runs_to_merge,
 )
 from conveyor_operations.checkpoints.shared import (
+    CheckpointStore,
     SharedCheckpoint,
     SharedHeader,
     SharedStage,
-    Shelf,
 )
 from conveyor_operations.checkpoints.stage_states import NotCaughtUpError, StageState, states_of
 from conveyor_operations.errors import (
@@ -50,21 +51,21 @@ from conveyor_registry.model.short_pause import switched
 CATCH_UP_S = 2.0
 QUICK_READ_S = 0.5
 READS_MAX = 4
-"""What has changed during a longer read is read before the pipeline rests, too; up to so often."""
+"""The maximum number of passes before the pause. Each reads the changes made during the last."""
 MOMENTS_MAX = 8
-"""So many checkpoints are looked at for one from which it is known what has changed."""
+"""How many recent checkpoints are considered as the base for an incremental one."""
 
 
 @dataclass(slots=True)
 class ReadState:
-    """What was read of a stage's state.
+    """The part of a stage's state that has been read so far.
 
     Attributes:
-        state: Of the stage.
-        since: The moment of the checkpoint since which it has changed; empty: it is all.
-        files: What was read, one after the other: each has what has changed since the one before.
-        mark: The moment that the last file is of; empty: the service cannot tell what changes.
-        passed: Moments before that.
+        state: The stage's state.
+        since: The mark of the base checkpoint, or an empty string if the whole state was read.
+        files: The runs that were read, in order. Each holds the changes since the previous one.
+        mark: The mark of the last run, or an empty string if the service does not track changes.
+        passed: The earlier marks.
     """
 
     state: StageState
@@ -75,7 +76,7 @@ class ReadState:
 
     @property
     def stage(self) -> str:
-        """Its id."""
+        """The stage ID."""
         return self.state.stage.stage
 
     async def read(
@@ -85,19 +86,19 @@ class ReadState:
         known: Sequence[str] = (),
         reached: Sequence[bytes] | None = None,
     ) -> None:
-        """Read what has changed since the last time.
+        """Read the changes since the previous read.
 
         Args:
-            folder: For the file.
-            progress: Hears how far this is.
-            known: Moments of former checkpoints, for the first time.
-            reached: Where the sources go on, if the pipeline rests; see `reached`.
+            folder: The directory for the run file.
+            progress: Receives progress messages.
+            known: The marks of earlier checkpoints, which the first read may use as its base.
+            reached: The record IDs at which the sources resume, if the pipeline is paused.
 
         Raises:
-            NotCaughtUpError: The stage has handled more than the sources' positions say.
+            NotCaughtUpError: The state includes records beyond the sources' positions.
         """
         mark = secrets.token_hex(12)
-        # A state that is read a second time is large: its latest changes may be many, too.
+        # A state that needs a second pass is large, so its most recent changes may be large too.
         since = await self.state.mark(
             mark, [self.mark] if self.mark else known, reached, settle=bool(self.mark)
         )
@@ -112,49 +113,49 @@ class ReadState:
         with RunFile(folder / f"{self.stage}.{number}") as file:
             async for some in self.state.entries(since or ""):
                 await asyncio.to_thread(file.add, some)
-                progress.tell(f"{self.stage}: {file.entries:,} entries are read")
+                progress.tell(f"{self.stage}: {file.entries:,} entries read")
         self.files.append(file)
         self.passed.append(self.mark or self.since)
         self.mark = "" if since is None else mark
 
     async def forget(self, *more: str) -> None:
-        """Say that nobody will ask for changes since then."""
+        """Let the service stop tracking changes for the earlier marks, and for `more`."""
         if old := [one for one in (*self.passed, *more) if one]:
             await self.state.forget(old)
 
 
 @dataclass(slots=True)
 class Taken:
-    """What was read of a pipeline that rested.
+    """The data captured from a paused pipeline.
 
     Attributes:
-        header: Of the checkpoint.
-        states: Of its transforms.
-        rest: Of the pipeline.
-        rested_s: For so long it read nothing; known when it goes on.
+        header: The checkpoint's metadata.
+        states: The state of each stateful transform.
+        pause: The pipeline's pause.
+        paused_s: The length of the pause, which is set when the pipeline resumes.
     """
 
     header: Header
     states: Sequence[ReadState]
-    rest: PipelinePause
-    rested_s: float = 0.0
+    pause: PipelinePause
+    paused_s: float = 0.0
 
 
 async def take_whole(
     client: RouterAdminClient,
-    place: PipelineRef,
+    ref: PipelineRef,
     path: Path,
     drain_timeout_s: float,
     progress: Progress,
 ) -> Taken:
-    """Write a checkpoint into a file of its own.
+    """Write a self-contained checkpoint to a file.
 
     Raises:
-        OperationError: The pipeline does not come to rest, or a transform does not tell its state.
+        OperationError: The pipeline did not drain, or a transform's state cannot be read.
         OSError: The file cannot be written.
     """
     with tempfile.TemporaryDirectory() as folder:
-        async with _take(client, place, drain_timeout_s, Path(folder), progress) as taken:
+        async with _take(client, ref, drain_timeout_s, Path(folder), progress) as taken:
             pass
         await asyncio.to_thread(_pack, taken, path)
     for one in taken.states:
@@ -172,37 +173,36 @@ def _pack(taken: Taken, path: Path) -> None:
 
 async def take_shared(
     client: RouterAdminClient,
-    place: PipelineRef,
-    shelf: Shelf,
+    ref: PipelineRef,
+    shelf: CheckpointStore,
     drain_timeout_s: float,
     progress: Progress,
     *,
     then: Callable[[SharedCheckpoint, PipelinePause], Awaitable[None]] | None = None,
 ) -> tuple[SharedCheckpoint, Taken]:
-    """Write a checkpoint beside others, with what has changed since them.
+    """Write an incremental checkpoint, with only the changes since an earlier one.
 
     Args:
-        client: Of the routers.
-        place: The pipeline.
-        shelf: Where the others are.
-        drain_timeout_s: So long it may take to come to rest.
-        progress: Hears how far this is.
-        then: Is done when it is stored; the pipeline rests until then.
+        client: The client for the routers.
+        ref: The pipeline.
+        shelf: The location of the pipeline's checkpoints.
+        drain_timeout_s: How long the pipeline may take to drain.
+        progress: Receives progress messages.
+        then: Called once the checkpoint is stored. If given, the pipeline stays paused until it
+            returns.
 
     Raises:
-        OperationError: The pipeline does not come to rest, or a transform does not tell its state.
-        StoreError: It cannot be stored.
+        OperationError: The pipeline did not drain, or a transform's state cannot be read.
+        StoreError: The checkpoint cannot be stored.
     """
     async with shelf.writing():
         known = await shelf.newest(MOMENTS_MAX)
         with tempfile.TemporaryDirectory() as name:
             folder = Path(name)
-            async with _take(
-                client, place, drain_timeout_s, folder, progress, known=known
-            ) as taken:
+            async with _take(client, ref, drain_timeout_s, folder, progress, known=known) as taken:
                 if then is not None:
                     written = await _store(shelf, known, taken, folder, progress)
-                    await then(written, taken.rest)
+                    await then(written, taken.pause)
             if then is None:
                 written = await _store(shelf, known, taken, folder, progress)
     for one in taken.states:
@@ -211,7 +211,11 @@ async def take_shared(
 
 
 async def _store(
-    shelf: Shelf, known: Sequence[SharedCheckpoint], taken: Taken, folder: Path, progress: Progress
+    shelf: CheckpointStore,
+    known: Sequence[SharedCheckpoint],
+    taken: Taken,
+    folder: Path,
+    progress: Progress,
 ) -> SharedCheckpoint:
     before = {(stage.stage, stage.mark): stage for one in known for stage in one.header.stages}
     stages, new_bytes = [], 0
@@ -227,9 +231,9 @@ async def _store(
 
 
 async def _add(
-    shelf: Shelf, runs: Sequence[Run], read: ReadState, folder: Path, progress: Progress
+    shelf: CheckpointStore, runs: Sequence[Run], read: ReadState, folder: Path, progress: Progress
 ) -> Sequence[Run]:
-    """Store what was read; return of which runs the state is made now."""
+    """Store the new runs, merging where due, and return all runs that now make up the state."""
     whole = [] if runs else read.files[:1]
     changes = read.files[len(whole) :]
     if len(changes) > 1:
@@ -239,47 +243,47 @@ async def _add(
     new = [one for one in (*whole, *changes) if one.entries]
     if not new:
         return runs
-    count = grown_together([*(one.size for one in runs), *(one.size for one in new)])
+    count = runs_to_merge([*(one.size for one in runs), *(one.size for one in new)])
     left = len(runs) + len(new) - count
     if count > 1:
         paths = []
         for run in runs[left:]:
-            progress.tell("changes that have grown together are put into one")
+            progress.tell("merging earlier changes")
             await shelf.runs.fetch(run, folder / run.name)
             paths.append(folder / run.name)
         paths += [one.path for one in new[max(0, left - len(runs)) :]]
         path = folder / f"{read.stage}.together"
         together = await asyncio.to_thread(merge, paths, path, is_whole=not left)
         new = [*new[: max(0, left - len(runs))], together]
-    progress.tell("what is new is stored")
+    progress.tell("storing the changes")
     return [*runs[:left], *[await shelf.runs.save(one) for one in new]]
 
 
 @contextlib.asynccontextmanager
 async def _take(
     client: RouterAdminClient,
-    place: PipelineRef,
+    ref: PipelineRef,
     drain_timeout_s: float,
     folder: Path,
     progress: Progress,
     *,
     known: Sequence[SharedCheckpoint] = (),
 ) -> AsyncIterator[Taken]:
-    """Read what a checkpoint has, into files in a folder; wait until the pipeline has caught up.
+    """Capture a checkpoint into local files, and keep the pipeline paused inside the context.
 
-    States are read while records move, and what has changed since then when the pipeline rests.
-    It rests until the context ends.
+    State is read while records flow, and the remaining changes are read during the pause. If the
+    pipeline is still replaying records after a crash, it is resumed and the pause is retried.
 
     Args:
-        client: Of the routers.
-        place: The pipeline.
-        drain_timeout_s: So long it may take to come to rest.
-        folder: For the states.
-        progress: Hears how far this is.
-        known: Checkpoints of before, the newest first.
+        client: The client for the routers.
+        ref: The pipeline.
+        drain_timeout_s: How long the pipeline may take to drain.
+        folder: The directory for the run files.
+        progress: Receives progress messages.
+        known: Earlier checkpoints, newest first.
     """
-    before = await document_now(client, place)
-    states = [ReadState(one) for one in await states_of(client, place, to_save=True)]
+    before = await document_now(client, ref)
+    states = [ReadState(one) for one in await states_of(client, ref, to_save=True)]
     marks = {one.stage: [other.mark_of(one.stage) for other in known] for one in states}
     for _ in range(READS_MAX):
         began_s = time.monotonic()
@@ -290,46 +294,46 @@ async def _take(
     end_s = time.monotonic() + drain_timeout_s
     while True:
         began_s = time.monotonic()
-        async with pausing(client, place, drain_timeout_s, drained=True) as rest:
-            header, stages = await _header(client, place, rest.status)
-            _check_states(place, header, before)
+        async with pausing(client, ref, drain_timeout_s, drained=True) as pause:
+            header, stages = await _header(client, ref, pause.status)
+            _check_states(ref, header, before)
             try:
                 for one in states:
                     await one.read(folder, progress, reached=stages[one.stage])
             except NotCaughtUpError:
-                if not rest.goes_on or time.monotonic() > end_s:
+                if not pause.resumes or time.monotonic() > end_s:
                     raise
             else:
-                await rest.check()
+                await pause.check()
                 header = header.model_copy(update={"stages": [one.state.stage for one in states]})
-                taken = Taken(header, states, rest)
+                taken = Taken(header, states, pause)
                 yield taken
                 break
-        progress.say(f"pipeline {place.name} has not caught up since a crash: waiting")
+        progress.say(f"waiting for pipeline {ref.name} to catch up after a crash")
         await asyncio.sleep(CATCH_UP_S)
-    taken.rested_s = time.monotonic() - began_s
+    taken.paused_s = time.monotonic() - began_s
 
 
-def _check_states(place: PipelineRef, header: Header, before: Mapping[str, Any]) -> None:
-    """Refuse a checkpoint whose states were chosen by another document than it has."""
+def _check_states(ref: PipelineRef, header: Header, before: Mapping[str, Any]) -> None:
+    """Reject the checkpoint if the pipeline's document changed after its states were selected."""
     if {**header.document["spec"], "enabled": True} != {**before["spec"], "enabled": True}:
         raise UnavailableError(
-            f"somebody has changed pipeline {place.name} while its states were read",
-            "repeat the command",
+            f"pipeline {ref.name} was changed while its state was being read",
+            "retry",
         )
 
 
 async def _header(
-    client: RouterAdminClient, place: PipelineRef, status: admin_pb2.PipelineStatusResponse
+    client: RouterAdminClient, ref: PipelineRef, status: admin_pb2.PipelineStatusResponse
 ) -> tuple[Header, Mapping[str, Sequence[bytes]]]:
-    """Return what a checkpoint says of a pipeline at rest, and what its stages have `reached`."""
-    document = switched(await document_now(client, place), enabled=True)
-    found = await positions_of(client, place, status)
+    """Return the header for a paused pipeline, and the record IDs from `reached` for each stage."""
+    document = switched(await document_now(client, ref), enabled=True)
+    found = await positions_of(client, ref, status)
     positions = [one for some in found.values() for one in some]
     stages = reached(Pipeline.of(document), positions, status.summary.storage_ids)
     del document["spec"]["enabled"]
     header = Header(
-        pipeline=str(place),
+        pipeline=str(ref),
         taken_ms=time.time_ns() // 1_000_000,
         document=document,
         positions=[SavedPosition.of(one) for one in positions],
@@ -340,15 +344,15 @@ async def _header(
 
 
 async def positions_of(
-    client: RouterAdminClient, place: PipelineRef, status: admin_pb2.PipelineStatusResponse
+    client: RouterAdminClient, ref: PipelineRef, status: admin_pb2.PipelineStatusResponse
 ) -> dict[str, list[checkpoint_pb2.Position]]:
-    """Return where each source reads, by stage. One that is pushed to has no positions."""
+    """Return the positions of each source stage. A push source has none."""
     found = {}
     for stage in status.stages:
         if stage.kind == "Source":
             with contextlib.suppress(NotFoundError):
                 answer = await client.seek(
-                    place.name, namespace=place.namespace, stage=stage.stage, dry_run=True
+                    ref.name, namespace=ref.namespace, stage=stage.stage, dry_run=True
                 )
                 found[stage.stage] = list(answer.before)
     return found

@@ -1,4 +1,4 @@
-"""Whether the new version of a pipeline runs, by what routers say of it for a while."""
+"""Decide whether a pipeline's new version works, by watching its status for a while."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from conveyor_operations.pipelines.reference import PipelineRef
 from conveyor_registry.model import Pipeline, document_of
 from conveyor_registry.model.short_pause import switched
 
-LOOK_S = 0.25
+POLL_S = 0.25
 LASTING_SHARE = 0.25
-"""Trouble counts that lasts for this part of the watch."""
+"""A problem fails the trial only if it lasts for this share of the watch period."""
 
 
 class Trial:
-    """Judges the statuses of a pipeline, one after the other.
+    """Evaluates successive statuses of a pipeline's new version.
 
     Args:
-        before: Its status at the savepoint.
-        watch_s: So long it has to run.
-        dead_letters_max: So many records may become dead letters meanwhile.
+        before: The status at the savepoint.
+        watch_s: How long the new version must run.
+        dead_letters_max: How many records it may dead-letter in that time.
 
     Attributes:
-        has_run: Whether it was ever seen to read.
+        has_run: Whether the new version was ever seen to start.
     """
 
     def __init__(
@@ -45,11 +45,11 @@ class Trial:
         self._moved_s = self._well_s = 0.0
 
     def verdict(self, status: PipelineStatusResponse, passed_s: float) -> str | None:
-        """Return why it does not run; empty: it runs. None: it is too early to say."""
+        """Return why the version failed, an empty string if it passed, or None if undecided."""
         summary, lasting_s = status.summary, self.watch_s * LASTING_SHARE
         self.has_run = self.has_run or summary.phase not in {"Stopped", "Pending"}
         if (dead := self.since(status, "dead_lettered")) > self._dead_letters_max:
-            return f"{dead} records have become dead letters"
+            return f"{dead} records were dead-lettered"
         if summary.phase in {"Completed", "Failed"}:
             return "" if summary.phase == "Completed" else explain(status).sentence
         if (ended := self._ended_in(status)) != self._ended:
@@ -64,7 +64,7 @@ class Trial:
         return None if summary.paused_for else ""
 
     def since(self, status: PipelineStatusResponse, counter: str, kind: str = "") -> int:
-        """Return what stages of a kind, or all, have counted since the savepoint."""
+        """Return a counter's increase since the savepoint, over all stages or those of one kind."""
         before = {one.stage: getattr(one.total, counter) for one in self._before.stages}
         return sum(
             max(0, int(getattr(one.total, counter) - before.get(one.stage, 0)))
@@ -73,22 +73,26 @@ class Trial:
         )
 
     def _trouble(self, status: PipelineStatusResponse, still_s: float) -> str:
-        """What is wrong at the moment; `still_s`: so long records have waited, and none ended."""
+        """Return the current problem, if any. `still_s` is how long records have been stalled."""
         found = explain(status)
         if found.blocks or not (status.summary.phase == "Running" or status.summary.paused_for):
             return found.sentence
         if still_s >= self.watch_s * LASTING_SHARE:
-            return f"no record ends: {found.sentence}" if found.culprit else "no record ends"
+            return (
+                f"no records are being acknowledged: {found.sentence}"
+                if found.culprit
+                else "no records are being acknowledged"
+            )
         return ""
 
     def _ended_in(self, status: PipelineStatusResponse) -> tuple[int, int]:
-        """Figures that change as long as records end."""
+        """Return counters that change whenever records are acknowledged."""
         read = sum(one.ordinal for one in status.positions)
         return read, self.since(status, "records_out", "Sink")
 
 
 def _waits_s(status: PipelineStatusResponse) -> float:
-    """For how long the oldest record has been under way."""
+    """Return the age of the oldest in-flight record in seconds."""
     return max((one.total.oldest_open_ms for one in status.stages), default=0) / 1_000
 
 
@@ -98,26 +102,29 @@ async def watch(
     """Return the verdict on a version that was just applied, and the pipeline's last status.
 
     Raises:
-        OperationError: Somebody else has changed or paused it, or the routers stay away.
+        IndeterminateError: Another client changed or paused the pipeline, or the routers stayed
+            unavailable.
     """
-    place, began_s = PipelineRef(document.namespace, document.name), time.monotonic()
+    ref, began_s = PipelineRef(document.namespace, document.name), time.monotonic()
     while (passed_s := time.monotonic() - began_s) < 2 * trial.watch_s + drain_timeout_s:
         try:
-            status = await client.pipeline_status(place.name, namespace=place.namespace)
-            present = document_of(switched(await document_now(client, place), enabled=True))
+            status = await client.pipeline_status(ref.name, namespace=ref.namespace)
+            present = document_of(switched(await document_now(client, ref), enabled=True))
         except (NotLeaderError, NotReadyError, UnreachableError, DeadlineError):
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             continue
         is_paused = not (status.summary.enabled or status.summary.paused_for)
         if is_paused or present.digest != document.digest:
             raise IndeterminateError(
-                f"somebody else has paused or changed pipeline {place.name}, so it is left alone",
-                f"`conveyor describe pipeline {place.name}` shows how it is",
+                f"another client paused or changed pipeline {ref.name}, so the switch leaves it "
+                "alone",
+                f"run `conveyor describe pipeline {ref.name}` to see its state",
             )
         if (verdict := trial.verdict(status, passed_s)) is not None:
             return verdict, status
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     raise IndeterminateError(
-        f"pipeline {place.name} has the new version, and the routers do not say whether it runs",
-        f"`conveyor why {place.name}`",
+        f"pipeline {ref.name} has the new version, but the routers did not report whether it is "
+        "running",
+        f"run `conveyor why {ref.name}`",
     )

@@ -1,4 +1,4 @@
-"""Dead letters as data: groups of those that failed in the same way, and single ones."""
+"""Convert dead letters and their groups into plain data."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from conveyor_grpc.wire import dead_letters_pb2 as wire
 from conveyor_sdk.wire import record_pb2
 
 _CONTROLS = re.compile(r"[^\x09\x0a\x0d\x20-\x7e\xa0-\ud7ff\uf900-\U000effff]")
-"""Characters that no text has: those that control, and those of private use."""
+"""Control and private-use characters, which mark a payload as binary."""
 
 
 def groups(given: Mapping[str, wire.ListGroupsResponse]) -> list[dict[str, Any]]:
-    """The groups of all sidecars, those with one fingerprint together, most letters first."""
+    """Merge the groups of all sidecars by fingerprint, largest group first."""
     together: dict[str, list[tuple[int, str, wire.LetterGroup]]] = {}
     for sidecar, response in sorted(given.items()):
         for group in response.groups:
@@ -44,7 +44,7 @@ def groups(given: Mapping[str, wire.ListGroupsResponse]) -> list[dict[str, Any]]
 
 
 def letter(name: str, found: wire.Letter) -> dict[str, Any]:
-    """One letter as data; the record's bytes are in base64, and as text where they are text."""
+    """Return a dead letter as plain data, with its payload in base64 and, if possible, as text."""
     data: dict[str, Any] = {
         "letter": name,
         "pipeline": found.pipeline,
@@ -79,13 +79,13 @@ def letter(name: str, found: wire.Letter) -> dict[str, Any]:
 
 
 def record_data(record: record_pb2.Record) -> dict[str, Any]:
-    """What a record has besides its payload."""
+    """Return a record's key, type, event time and headers as plain data."""
     event_time = None
     if record.HasField("event_time"):
         moment = record.event_time
         try:
             event_time = moment.ToJsonString()
-        except ValueError:  # no time that has a date
+        except ValueError:  # The timestamp is outside the range of dates.
             event_time = f"{moment.seconds} s and {moment.nanos} ns after 1970"
     return {
         "key": text_or_hex(record.key),
@@ -96,7 +96,7 @@ def record_data(record: record_pb2.Record) -> dict[str, Any]:
 
 
 def text_of(data: bytes) -> str | None:
-    """The bytes as text, if that is what they are; it may have invisible characters."""
+    """Decode bytes as text, or return None if they are binary. Invisible characters may remain."""
     try:
         text = data.decode()
     except UnicodeDecodeError:
@@ -105,6 +105,6 @@ def text_of(data: bytes) -> str | None:
 
 
 def text_or_hex(data: bytes) -> str:
-    """The bytes as text, or in hexadecimal digits."""
+    """Decode bytes as text, or return them in hexadecimal if they are binary."""
     text = text_of(data)
     return data.hex() if text is None else text

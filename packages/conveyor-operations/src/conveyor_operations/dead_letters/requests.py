@@ -81,13 +81,13 @@ async def run_redrive(
 
 
 def require_responses(pipeline: str, away: Sequence[Holder], *, asked: bool = True) -> None:
-    """Fail unless every sidecar that may hold letters has responded, and there is one."""
+    """Raise `UnavailableError` unless sidecars were queried and all of them responded."""
     if away:
         names = ", ".join(dict.fromkeys(holder.sidecar_id for holder in away))
         raise UnavailableError(
             f"the dead letters of {pipeline} on {names} are unknown",
-            "start each with its data directory, check that its address is reachable from here, and"
-            " retry",
+            "start these sidecars with their data directories, check that they are reachable "
+            "from here, and retry",
         )
     if not asked:
         raise UnavailableError(

@@ -1,9 +1,9 @@
-"""Dead letters of a whole cluster, gathered from the sidecars that have them.
+"""Send dead-letter requests to the sidecars that store a pipeline's dead letters.
 
-The routers say which sidecars there are; each is asked by itself, all at once. One that does not
-answer costs its letters and nothing else: it is named, with what it had by its last heartbeat. So
-is one at whose address another sidecar runs by now, as after a container was replaced: that one
-answers only for itself. A letter's name is ``NUMBER@SIDECAR``.
+The routers list the sidecars, which are then queried directly and concurrently. A sidecar that does
+not respond is reported with the count from its last heartbeat, and does not affect the others. The
+same applies if a different sidecar now runs at its address, as after a container was replaced. A
+dead letter is named `NUMBER@SIDECAR`.
 """
 
 from __future__ import annotations
@@ -33,36 +33,36 @@ from conveyor_registry.model.storage_ids import identity
 T = TypeVar("T")
 
 Connect = Callable[[str], LeaderChannel]
-"""Returns a channel to the sidecar at an address, which is the caller's to close."""
+"""Returns a channel to the sidecar at an address. The caller must close the channel."""
 
 _AWAY = (DeadlineError, NotReadyError, UnknownOutcomeError, UnreachableError)
-"""What a sidecar that ends while it is asked leaves, too."""
+"""The errors of an unavailable sidecar, including one that exits during the request."""
 _COUNTS = ("sent", "repeated", "ended", "failed", "unfit", "stray")
 
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """A sidecar, with the letters of the pipeline that it had by its last heartbeat."""
+    """A sidecar, with the number of the pipeline's dead letters in its last heartbeat."""
 
     sidecar_id: str
     endpoint: str
     letters: int
     successor: str = ""
-    """The sidecar that has its address now; it is not asked for the letters of this one."""
+    """The sidecar that now runs at this address, and must not be queried in its place."""
     renamed: Mapping[str, str] = field(default_factory=dict, compare=False)
-    """The current ID of each renamed stage, by the name that its letters are stored under."""
+    """The current ID of each renamed stage, by the name under which its dead letters are stored."""
     removed: bool = False
-    """It left the cluster with these letters, and has no address."""
+    """Whether the sidecar left the cluster with these dead letters, and so has no address."""
 
     @property
     def is_gone(self) -> bool:
-        """Whether there is no address at which it could be asked."""
+        """Whether the sidecar no longer has an address."""
         return self.removed or bool(self.successor)
 
 
 @dataclass(slots=True)
 class Answers(Generic[T]):
-    """What the sidecars said, by id, and who did not answer."""
+    """The responses by sidecar ID, and the sidecars that did not respond."""
 
     given: dict[str, T] = field(default_factory=dict)
     away: list[Holder] = field(default_factory=list)
@@ -70,7 +70,7 @@ class Answers(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Which letters of a pipeline somebody means: those for which all that is given holds."""
+    """A selection of a pipeline's dead letters. All given criteria must match."""
 
     pipeline: str
     stage: str = ""
@@ -78,13 +78,13 @@ class Wanted:
     filter: str = ""
     letters: Sequence[str] = ()
     below: Mapping[str, int] | None = None
-    """By sidecar: only letters with a lower number, and only of these sidecars; None: all."""
+    """If set, selects only these sidecars, and on each only dead letters with a lower number."""
 
     def __post_init__(self) -> None:
-        """Refuse what names no letter.
+        """Validate the dead-letter names.
 
         Raises:
-            ValueError: saying which name it is.
+            ValueError: A name is not of the form `NUMBER@SIDECAR`.
         """
         for letter in self.letters:
             letter_name(letter)
@@ -92,7 +92,7 @@ class Wanted:
     def on(
         self, sidecar_id: str, renamed: Mapping[str, str] | None = None
     ) -> LetterSelection | None:
-        """The part of them that one sidecar may have; None: it has none."""
+        """Return the selection for one sidecar, or None if it cannot hold a match."""
         named = [letter_name(letter) for letter in self.letters]
         numbers = [number for number, holder in named if holder == sidecar_id]
         if named and not numbers:
@@ -111,24 +111,24 @@ class Wanted:
 
 
 def letter_name(text: str) -> tuple[int, str]:
-    """Number and sidecar of a letter's name.
+    """Split a dead letter's name into its number and sidecar.
 
     Raises:
-        ValueError: it is not ``NUMBER@SIDECAR``.
+        ValueError: The name is not of the form `NUMBER@SIDECAR`.
     """
     number, _, holder = text.partition("@")
     if not number.isdecimal() or not holder:
-        raise ValueError(f"{text!r} names no letter; one is called NUMBER@SIDECAR")
+        raise ValueError(f"{text!r} is not a dead letter's name; use NUMBER@SIDECAR")
     return int(number), holder
 
 
 async def possible_holders(client: RouterAdminClient, pipeline: str) -> list[Holder]:
-    """Return the sidecars of a pipeline's namespace, and others that reported letters of it."""
+    """Return the sidecars in a pipeline's namespace, and any others that hold its dead letters."""
     namespace, _, name = pipeline.partition("/")
     sidecars = [resource.sidecar for resource in (await client.list("Sidecar")).resources]
     latest = {one.endpoint: one.sidecar_id for one in sorted(sidecars, key=_heard_ms)}
     status = PipelineStatusResponse()
-    with suppress(NotFoundError):  # letters outlive their pipeline
+    with suppress(NotFoundError):  # Dead letters outlive their pipeline.
         status = await client.pipeline_status(name, namespace=namespace)
     ids = status.summary.storage_ids
     renamed = {identity(ids, stage): stage for stage in ids}
@@ -148,7 +148,7 @@ async def possible_holders(client: RouterAdminClient, pipeline: str) -> list[Hol
 
 
 def _heard_ms(sidecar: Sidecar) -> int:
-    """When a sidecar was heard of last."""
+    """Return the time of a sidecar's latest registration or heartbeat."""
     return max(sidecar.registered_at.ToMilliseconds(), sidecar.last_heartbeat.ToMilliseconds())
 
 
@@ -160,10 +160,10 @@ async def ask(
     *,
     timeout_s: float,
 ) -> Answers[T]:
-    """Put a question to every sidecar that may have such letters, at once.
+    """Send a request concurrently to every sidecar that may hold matching dead letters.
 
     Raises:
-        ControlError: a sidecar refused the question itself.
+        ControlError: A sidecar rejected the request.
     """
     answers: Answers[T] = Answers()
 
@@ -192,23 +192,23 @@ async def ask(
 
 @dataclass(slots=True)
 class Redrive:
-    """How far a redrive is: of all sidecars, and of the one that is sending."""
+    """The progress of a redrive, in total and on the sidecar that is currently sending."""
 
     holder: Holder | None = None
     latest: wire.RedriveProgress = field(default_factory=wire.RedriveProgress)
     total: wire.RedriveProgress = field(default_factory=wire.RedriveProgress)
-    """The last one's reason, and the sums of all the rest, `latest` included."""
+    """The counts summed over all sidecars, including `latest`, and the most recent failure."""
     away: list[Holder] = field(default_factory=list)
-    """Who did not answer, or left on the way."""
+    """The sidecars that did not respond, or that failed midway."""
 
 
 async def redrive_request(
     client: RouterAdminClient, pipeline: str, **options: object
 ) -> wire.RedriveRequest:
-    """Return what sidecars need to know to send letters into a pipeline as it is now.
+    """Build the request that tells sidecars where the pipeline's stages currently run.
 
     Raises:
-        NotFoundError: there is no such pipeline.
+        NotFoundError: The pipeline does not exist.
     """
     namespace, _, name = pipeline.partition("/")
     status = await client.pipeline_status(name, namespace=namespace)
@@ -216,8 +216,8 @@ async def redrive_request(
     for stage in status.stages:
         request.instances.extend([one.instance for one in stage.instances])
     request.stages.extend(stage.stage for stage in status.stages if stage.kind != "Source")
-    # A completed pipeline gets instances only once the redrive has begun, and perhaps not on the
-    # sidecar that has the letters. So that sidecar tries all those that could run the stage.
+    # A completed pipeline gets instances only once the redrive has begun, and possibly on another
+    # sidecar than the one with the dead letters. So list every sidecar that could run the stage.
     if unassigned := [one for one in status.stages if not one.instances and one.kind != "Source"]:
         sidecars = (await client.list("Sidecar", namespace=namespace)).resources
         endpoints = {one.sidecar.sidecar_id: one.sidecar.endpoint for one in sidecars}
@@ -232,12 +232,13 @@ async def redrive_request(
 async def redrive(
     client: RouterAdminClient, wanted: Wanted, request: wire.RedriveRequest, connect: Connect
 ) -> AsyncGenerator[Redrive, None]:
-    """Redrive from one sidecar after the other, so that the rate is that of all together.
+    """Redrive from one sidecar at a time, so that the rate limit applies to the total.
 
-    Yields how far it is, at least once. Closing it sends no more; what was sent is seen through.
+    Yields the progress at least once. Closing the generator stops sending, but records already sent
+    are still processed.
 
     Raises:
-        ControlError: a sidecar refused before it had sent anything.
+        ControlError: A sidecar rejected the request before it had sent anything.
     """
     state, done = Redrive(), wire.RedriveProgress()
     for holder in await possible_holders(client, wanted.pipeline):

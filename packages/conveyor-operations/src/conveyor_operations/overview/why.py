@@ -120,7 +120,7 @@ class _Graph:
 
 def explain(status: PipelineStatusResponse) -> Explanation:
     """Explain why a pipeline is slow or stuck, or report that it is neither."""
-    found = _resting(status) if status.summary.paused_for else _explain_records(status)
+    found = _explain_pause(status) if status.summary.paused_for else _explain_records(status)
     return replace(
         found,
         evidence=(*found.evidence, *map(last_stored, status.checkpoints)),
@@ -156,7 +156,7 @@ def checkpoint_findings(status: PipelineStatusResponse) -> Iterator[Cause]:
             )
 
 
-def _resting(status: PipelineStatusResponse) -> Explanation:
+def _explain_pause(status: PipelineStatusResponse) -> Explanation:
     """Explain a pause for a checkpoint, and name the stage that has not drained yet."""
     said = f"{status.pipeline} {pause_words(status.summary)}"
     after = "it resumes automatically, within a minute even if the checkpoint command was killed"
@@ -303,7 +303,7 @@ def _findings(status: PipelineStatusResponse) -> Iterator[Cause]:
     graph, unknown = _Graph.of(status), unknown_stages(status)
     for stage in reversed(status.stages):
         if stage.stage in graph.vacant:
-            yield _with_backlog(_vacant(stage, status.summary.reason), graph)
+            yield _with_backlog(_unassigned(stage, status.summary.reason), graph)
             continue
         if stage.stage in unknown:
             continue
@@ -332,7 +332,7 @@ def _own(stage: StageStatus, graph: _Graph) -> list[Cause]:
         return [secret]
     stuck = _stuck(stage, graph)
     symptoms = [stuck] if stuck is not None else [_retries(stage), _slow_call(stage)]
-    found = [_deserted(stage), _unread(stage), _letters(stage), *symptoms]
+    found = [_disconnected(stage), _unread(stage), _letters(stage), *symptoms]
     own = [finding for finding in found if finding is not None]
     if own or graph.is_victim(stage.stage):
         return own
@@ -354,7 +354,7 @@ def backlog_sentence(edge: EdgeAccount) -> str:
     )
 
 
-def _vacant(stage: StageStatus, reason: str) -> Cause:
+def _unassigned(stage: StageStatus, reason: str) -> Cause:
     return Cause(
         stage.stage,
         f"stage {stage.stage} has no instance: no {stage.kind} {stage.service_name} is available",
@@ -412,7 +412,7 @@ def _secret(stage: StageStatus) -> Cause | None:
     )
 
 
-def _deserted(stage: StageStatus) -> Cause | None:
+def _disconnected(stage: StageStatus) -> Cause | None:
     """Detect instances that have lost the connection to their service."""
     total = stage.total
     if not total.deserted:

@@ -1,7 +1,7 @@
-"""Data that deleted pipelines and removed or reset stages have left in the services' databases.
+"""Find and delete the data that deleted pipelines and removed or reset stages left behind.
 
-The routers do not know where a deleted pipeline stored anything, so every registered service of
-the namespace that has a database is asked, through its sidecar.
+The routers do not know where a deleted pipeline stored its data. Every registered service in the
+namespace that has a database is therefore queried through its sidecar.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Leftover(NamedTuple):
 
     @property
     def key(self) -> tuple[object, int, str]:
-        """What is equal for all instances and services that share the database."""
+        """An identifier that is equal for all instances and services that share the database."""
         is_named = self.database and NOT_REACHED not in self.database
         where = self.database if is_named else self.holder
         return where, self.stored.incarnation, self.stored.stage
@@ -47,14 +47,14 @@ class Leftover(NamedTuple):
 
 @dataclass(slots=True)
 class Survey:
-    """What the services have responded.
+    """The services' responses.
 
     Attributes:
-        asked: Their names.
-        leftovers: What can be deleted, or was.
-        unsupported: By service: why its database cannot be purged.
-        failed: By service: why it could not be asked.
-        exists: Whether the pipeline exists; the data of its current stages is then left out.
+        asked: The names of the queried services.
+        leftovers: The data that can be deleted, or that was deleted.
+        unsupported: For each service that does not support purging, the reason.
+        failed: For each service that could not be queried, the error.
+        exists: Whether the pipeline exists, in which case its current stages' data is excluded.
     """
 
     asked: list[str] = field(default_factory=list)
@@ -64,10 +64,10 @@ class Survey:
     exists: bool = False
 
 
-async def find_leftovers(client: RouterAdminClient, place: PipelineRef) -> Survey:
-    """Ask all services what they store for a pipeline, other than for its current stages."""
+async def find_leftovers(client: RouterAdminClient, ref: PipelineRef) -> Survey:
+    """Query all services for a pipeline's stored data, except that of its current stages."""
     sidecars = {one.name: one.sidecar.endpoint for one in (await client.list("Sidecar")).resources}
-    services = (await client.list("Service", namespace=place.namespace)).resources
+    services = (await client.list("Service", namespace=ref.namespace)).resources
     holders = sorted(
         {
             Holder(one.description.name, one.endpoint, sidecars[one.sidecar_id])
@@ -76,29 +76,29 @@ async def find_leftovers(client: RouterAdminClient, place: PipelineRef) -> Surve
         }
     )
     survey = Survey(asked=sorted({one.service for one in holders}))
-    listed = await asyncio.gather(*(_ask(one, place, survey, delete=()) for one in holders))
+    listed = await asyncio.gather(*(_ask(one, ref, survey, delete=()) for one in holders))
     # Read last, so that a stage which started meanwhile counts as current.
-    current = await _current_stages(client, place)
+    current = await _current_stages(client, ref)
     survey.exists = bool(current)
     found = {one.key: one for some in listed for one in some if one.key[1:] not in current}
     survey.leftovers = list(found.values())
     return survey
 
 
-async def delete_leftovers(place: PipelineRef, survey: Survey) -> None:
-    """Delete the leftovers of a survey; it then has those that were deleted."""
+async def delete_leftovers(ref: PipelineRef, survey: Survey) -> None:
+    """Delete the survey's leftovers, and replace them with those that were actually deleted."""
     found, survey.leftovers = survey.leftovers, []
     for holder in dict.fromkeys(one.holder for one in found):
         stages = [one.stored for one in found if one.holder == holder]
-        survey.leftovers += await _ask(holder, place, survey, delete=stages)
+        survey.leftovers += await _ask(holder, ref, survey, delete=stages)
 
 
 async def _current_stages(
-    client: RouterAdminClient, place: PipelineRef
+    client: RouterAdminClient, ref: PipelineRef
 ) -> Collection[tuple[int, str]]:
     """Return each stage's incarnation and storage ID; sidecars of 0.1.0 send incarnation 0."""
     try:
-        status = await client.pipeline_status(place.name, namespace=place.namespace)
+        status = await client.pipeline_status(ref.name, namespace=ref.namespace)
     except NotFoundError:
         return ()
     return {
@@ -109,10 +109,10 @@ async def _current_stages(
 
 
 async def _ask(
-    holder: Holder, place: PipelineRef, survey: Survey, *, delete: Sequence[wire.StoredStage]
+    holder: Holder, ref: PipelineRef, survey: Survey, *, delete: Sequence[wire.StoredStage]
 ) -> list[Leftover]:
     request = wire.PurgeStateRequest(
-        pipeline=str(place),
+        pipeline=str(ref),
         service=holder.service,
         endpoint=holder.endpoint,
         dry_run=not delete,

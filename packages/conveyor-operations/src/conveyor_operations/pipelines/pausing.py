@@ -1,4 +1,4 @@
-"""Pausing a pipeline, and having it go on: its own document is applied with another `enabled`."""
+"""Pause or resume a pipeline by applying its document with a different `enabled` value."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from conveyor_registry.model.short_pause import holder_of, switched
 
 
 class OtherPauseError(Exception):
-    """Somebody has resumed the pipeline, or paused it for something else."""
+    """Another client has resumed the pipeline or taken over the pause."""
 
 
 async def enable(
@@ -22,33 +22,32 @@ async def enable(
     pause: str = "",
     holder: str | None = None,
 ) -> wire.AppliedDocument:
-    """Have a pipeline read on from its positions, or read no more.
+    """Pause or resume a pipeline.
 
     Args:
-        client: Of the routers.
-        namespace: Of the pipeline.
-        name: Of the pipeline.
-        enabled: Whether it reads.
-        pause: For how long it reads no more, as `short_pause` writes it; empty: until somebody
-            resumes it.
-        holder: Only if it is paused for this one; None: in any case.
+        client: The client for the routers.
+        namespace: The pipeline's namespace.
+        name: The pipeline's name.
+        enabled: True to resume, False to pause.
+        pause: The `short_pause` label of a pause that expires. If empty, the pause is indefinite.
+        holder: If not None, proceed only if this holder has paused the pipeline.
 
     Raises:
-        NotFoundError: there is no such pipeline.
-        ConflictError: somebody has applied something at the same moment.
-        OtherPauseError: it is not paused for `holder`.
-        RefusedError: the routers do not take it, for reasons that the error has.
-        ControlError: the routers cannot do it now.
+        NotFoundError: The pipeline does not exist.
+        ConflictError: Another apply happened concurrently.
+        OtherPauseError: `holder` does not hold the pause.
+        RefusedError: The routers rejected the change.
+        ControlError: The routers are unavailable.
     """
     found = await client.get_at_revision("Pipeline", name, namespace=namespace)
     document = parse_document(found.resource.document).plain()
     if holder is not None and (
         document["spec"]["enabled"] or holder_of(document["metadata"]["labels"]) != holder
     ):
-        raise OtherPauseError(f"somebody has resumed pipeline {name!r}, or paused it, meanwhile")
+        raise OtherPauseError(f"another client has resumed or paused pipeline {name!r}")
     return await apply_one(
         client,
         document_of(switched(document, enabled=enabled, pause=pause)).canonical(),
-        f"pipeline {name!r} stays as it is",
+        f"pipeline {name!r} was not changed",
         expected_revision=found.revision,
     )

@@ -1,27 +1,24 @@
-"""Source positions as people read and type them: one text for tables, JSON and ``seek``.
+"""Convert source positions to and from the notation used in tables, JSON and `seek`.
 
-What for: to the cluster a position is bytes that only its source understands. Who operates a
-pipeline thinks in what the source gave: a file's name, a number, an offset. So a position is shown
-as that value, and what is typed becomes the bytes that the source would have written itself.
+To the cluster, a position is bytes that only its source understands. An operator thinks in terms of
+the value that the source yielded, such as a file name or an offset. A position is therefore shown
+as that value, and typed input is converted to the bytes that the source would have written.
 
-Which bytes these are is judged by the last committed position, because a source keeps to one form:
+A source keeps to one encoding, so the last committed position determines the conversion:
 
-================================  =======================  ========================================
-the source writes                 shown as                 bytes
-================================  =======================  ========================================
-offsets (``stable_offsets``)      ``200``                  the next offset, 8 bytes big-endian
-JSON values, with conveyor-sdk    ``b.csv``, ``17``        ``j["b.csv"]``, ``j[17]``
-a datetime, with conveyor-sdk     ``2026-01-31T12:00:00``  ``t[{"datetime":"2026-…"}]``
-text, without the SDK             ``cursor-9``             its UTF-8
-anything else                     ``base64:AP8=``          as they are
-================================  =======================  ========================================
+- Stable offsets are shown as `200`, and stored as the next offset in 8 big-endian bytes.
+- JSON values from conveyor-sdk are shown as `b.csv` or `17`, and stored as `j["b.csv"]` or `j[17]`.
+- A datetime from conveyor-sdk is shown as `2026-01-31T12:00:00`, and stored as
+  `t[{"datetime":"2026-…"}]`.
+- Text from a source without the SDK is shown as `cursor-9`, and stored as UTF-8.
+- Anything else is shown as `base64:AP8=`.
 
-The identity of a log that follows an offset (`conveyor_sdk.positions.log_offsets`) is not shown,
+The log identity that may follow an offset (see `conveyor_sdk.positions.log_offsets`) is not shown,
 and a seek drops it.
 
-``base64:…``, ``0x…`` (hexadecimal) and ``j[…]`` always mean exactly these bytes. A text that could
-be taken for one of them is shown as a JSON string, in quotes, or as base64; a number above the
-highest offset as ``j[…]``.
+`base64:…`, `0x…` (hexadecimal) and `j[…]` always denote exact bytes. A string that could be
+mistaken for one of these is shown as a quoted JSON string or as base64. A number above the highest
+offset is shown as `j[…]`.
 """
 
 from __future__ import annotations
@@ -48,7 +45,7 @@ _OFFSET_BYTES = 8
 
 
 class PositionError(ValueError):
-    """The text is no position of this source; the message says what would be one."""
+    """The text is not a valid position for this source."""
 
 
 class _Offset(NamedTuple):
@@ -58,7 +55,7 @@ class _Offset(NamedTuple):
 
 
 class _Value(NamedTuple):
-    """A JSON value that a source gave to conveyor-sdk."""
+    """A JSON value that a source yielded to conveyor-sdk."""
 
     value: object
 
@@ -70,21 +67,21 @@ class _Typed(NamedTuple):
 
 
 class _Text(NamedTuple):
-    """Text that a source without conveyor-sdk wrote."""
+    """Text from a source that does not use conveyor-sdk."""
 
     text: str
 
 
 class _Opaque(NamedTuple):
-    """Bytes that say nothing to people, or more than one thing."""
+    """Bytes that are unreadable or ambiguous as text."""
 
     data: bytes
 
 
 def position_text(position: Position) -> str:
-    """Return a position for people and programs; empty if nothing is committed.
+    """Format a position, or return an empty string if nothing is committed.
 
-    Given back to ``conveyor seek --to``, it means the same position.
+    Passing the result to `conveyor seek --to` selects the same position.
     """
     if not position.HasField("position"):
         return ""
@@ -105,10 +102,10 @@ def position_text(position: Position) -> str:
 
 
 def check(text: str) -> None:
-    """Refuse what is no position of any source.
+    """Reject text that cannot be a position of any source.
 
     Raises:
-        PositionError: It begins as hexadecimal or base64 and is not, or is too high a number.
+        PositionError: The text is malformed hexadecimal or base64, or too large a number.
     """
     _marked(text)
     if _is_beyond_offsets(text):
@@ -116,14 +113,14 @@ def check(text: str) -> None:
 
 
 def sought(text: str, committed: Position | None) -> int | bytes:
-    """Return the position that an operator means: an offset, or the source's own bytes.
+    """Convert typed text into an offset, or into the bytes that the source would have written.
 
     Args:
-        text: As typed, or as `position_text` gave it; `check` has accepted it.
-        committed: The last committed position of the source; None: nothing is committed.
+        text: User input or the result of `position_text`. It must have passed `check`.
+        committed: The source's last committed position, or None if there is none.
 
     Raises:
-        PositionError: The source could not read from there, or nobody can tell what is meant.
+        PositionError: The source could not read this position, or the text is ambiguous.
     """
     known = None if committed is None else _reading(committed)
     example = "" if committed is None else position_text(committed)
@@ -141,9 +138,9 @@ def sought(text: str, committed: Position | None) -> int | bytes:
             return int(text)
         case None:
             raise PositionError(
-                f"nothing is committed yet that would tell how the source writes {text!r}; give"
-                f" {_SDK_JSON}{_json(text)}] if it uses conveyor-sdk, else the position's bytes as"
-                f" {_BASE64}…, or {START}"
+                f"cannot tell how the source encodes {text!r}, because nothing is committed yet; "
+                f"give {_SDK_JSON}{_json(text)}] if it uses conveyor-sdk, otherwise the "
+                f"position's bytes as {_BASE64}…, or {START}"
             )
         case _Offset() if text.isdecimal():
             return int(text)
@@ -158,7 +155,7 @@ def sought(text: str, committed: Position | None) -> int | bytes:
 
 
 def _reading(position: Position) -> _Offset | _Value | _Typed | _Text | _Opaque:
-    """What committed bytes say. The ordinal of stable offsets is the offset itself."""
+    """Decode committed bytes. With stable offsets, the ordinal equals the offset."""
     data = position.position
     is_offset = len(data) == _OFFSET_BYTES or data.startswith(LOG_MARKER, _OFFSET_BYTES)
     if is_offset and int.from_bytes(data[:_OFFSET_BYTES], "big") == position.ordinal:
@@ -170,19 +167,20 @@ def _reading(position: Position) -> _Offset | _Value | _Typed | _Text | _Opaque:
         text = data.decode()
     except UnicodeDecodeError:
         return _Opaque(data)
-    # "b…" may be text of a foreign source, or bytes of one that uses the SDK.
+    # Text that starts with "b" may come from a source without the SDK, or be the SDK's encoding of
+    # bytes.
     return _Text(text) if value is None and _is_plain(text) else _Opaque(data)
 
 
 def _sdk_positions() -> OpaquePositions:
-    """How conveyor-sdk writes values; most commands show no position, and do without its import."""
+    """Return the SDK's position codec. It is imported late, because most commands never need it."""
     from conveyor_sdk.positions.position import OpaquePositions  # noqa: PLC0415
 
     return OpaquePositions()
 
 
 def _sdk_value(data: bytes) -> _Value | _Typed | _Opaque | None:
-    """What conveyor-sdk would read from the bytes; None: it did not write them."""
+    """Decode bytes as conveyor-sdk would, or return None if the SDK did not write them."""
     try:
         value = _sdk_positions().decode(data)
     except CodecError:
@@ -200,7 +198,7 @@ def _typed_text(value: object) -> str:
 
 
 def _typed_like(committed: object, text: str, example: str) -> object:
-    """The value that is typed, with the types of the committed one."""
+    """Parse typed text into a value with the same types as the committed one."""
     try:
         is_json = text.startswith(("[", "{", '"'))
         return _converted(
@@ -220,23 +218,23 @@ def _converted(committed: Any, value: Any) -> Any:
     if isinstance(committed, dict) and isinstance(value, dict):
         by_key = dict(zip(json.loads(_typed_text(committed)), committed, strict=True))
         if by_key.keys() != value.keys():
-            raise ValueError("other keys")
+            raise ValueError("the keys differ")
         return {key: _converted(committed[key], value[text]) for text, key in by_key.items()}
     convert = conversion_for(type(committed))
     if convert is None:
-        raise ValueError("another shape")
+        raise ValueError("the structure differs")
     made = convert(value)
     zone = getattr(committed, "tzinfo", None)
     if (zone is None) != (getattr(made, "tzinfo", None) is None):
-        raise ValueError("the source could not compare times with and without a zone")
+        raise ValueError("the source cannot compare times with and without a time zone")
     return made.astimezone(zone) if hasattr(zone, "key") else made
 
 
 def _marked(text: str) -> bytes | None:
-    """The bytes of a text that says by its beginning what it is; None: it does not.
+    """Return the bytes of text that has an encoding prefix, or None if it has none.
 
     Raises:
-        PositionError: It begins so and does not go on so.
+        PositionError: The text after the prefix is malformed.
     """
     if text.startswith(_HEX):
         try:
@@ -250,7 +248,8 @@ def _marked(text: str) -> bytes | None:
         return data
     if text.startswith(_SDK_JSON) and isinstance(_sdk_value(text.encode()), _Value):
         return text.encode()
-    unmarked = _from_base64(text)  # of a position that conveyor-sdk wrote: no accident
+    # Bare base64 is accepted if it decodes to an SDK position, which is no coincidence.
+    unmarked = _from_base64(text)
     return unmarked if unmarked and isinstance(_sdk_value(unmarked), _Value) else None
 
 
@@ -262,7 +261,7 @@ def _from_base64(text: str) -> bytes | None:
 
 
 def _is_plain(text: str) -> bool:
-    """Whether a text can stand for itself, on a terminal and when it is given back."""
+    """Return whether a string can be shown unquoted and still be parsed back unchanged."""
     if not text or text == START or text != text.strip() or not text.isprintable():
         return False
     if text.startswith((_HEX, _BASE64, '"')) or _is_beyond_offsets(text):
@@ -280,7 +279,7 @@ def _json(value: object) -> str:
 
 
 def _like(committed: object, text: str, example: str) -> object:
-    """The value that is typed, of the kind that the source has given before."""
+    """Parse typed text into a JSON value of the same type as the committed one."""
     try:
         value = json.loads(text, parse_constant=_refuse_constant)
     except (ValueError, RecursionError):
@@ -299,6 +298,5 @@ def _refuse_constant(name: str) -> object:
 
 def _unlike(text: str, example: str) -> str:
     return (
-        f"{text!r} is no position that the source could read from; the last committed one is"
-        f" {example}"
+        f"{text!r} is not a position that the source can read; the last committed one is {example}"
     )

@@ -14,7 +14,7 @@ _OUTCOMES = {
 
 
 def outcome_word(answer: wire.AppliedDocument) -> str:
-    """``created``, ``updated``, ``unchanged``, ``refused`` or ``skipped``."""
+    """Return `created`, `updated`, `unchanged`, `refused` or `skipped`."""
     return _OUTCOMES.get(answer.outcome, "unknown")
 
 

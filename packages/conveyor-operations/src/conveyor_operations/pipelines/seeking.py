@@ -60,7 +60,7 @@ async def seek_source(
 async def _committed(
     client: RouterAdminClient, partition: checkpoint_pb2.Position
 ) -> checkpoint_pb2.Position | None:
-    """Return the last committed position: the partition's, else another one's of its source."""
+    """Return the partition's committed position, or else the latest of any other in its source."""
     if partition.HasField("position"):
         return partition
     namespace, _, name = partition.pipeline.partition("/")

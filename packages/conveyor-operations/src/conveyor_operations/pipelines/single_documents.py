@@ -1,4 +1,4 @@
-"""Applying one document, which the routers take or refuse."""
+"""Apply a single document, and raise an error if it is rejected."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ async def apply_one(
     """Apply a document; see `RouterAdminClient.apply`.
 
     Args:
-        client: Of the routers.
-        document: Canonical JSON.
-        refusal: What the error says before the reasons.
-        expected_revision: Refuse if anything was applied since; 0 takes any.
-        nothing_under_way: The pipeline is stopped, and the caller sets its sources back.
-        dry_run: Only ask whether they would take it.
+        client: The client for the routers.
+        document: The document as canonical JSON.
+        refusal: The start of the error message, to which the reasons are appended.
+        expected_revision: Fail if anything was applied after this revision. 0 disables the check.
+        nothing_under_way: The pipeline is stopped, and the caller will rewind its sources.
+        dry_run: Only check whether the routers would accept the document.
         allow_reset: Stages whose state or positions may be discarded.
-        renames: For a restored document, the current ID of a stage by the document's ID.
+        renames: For a restored document, the current ID of each of its stages.
 
     Raises:
-        ConflictError: The revision is another one.
-        RefusedError: The routers do not take it, for reasons that the error has.
-        ControlError: The routers cannot do it now.
+        ConflictError: The revision has changed.
+        RefusedError: The routers rejected the document.
+        ControlError: The routers are unavailable.
     """
     response = await client.apply(
         [document],
