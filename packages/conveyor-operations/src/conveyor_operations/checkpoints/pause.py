@@ -34,7 +34,7 @@ PAUSE_S = 60
 RENEW_S = 20.0
 POLL_S = 0.05
 FAST_POLL_S = 0.01
-"""The polling interval in the first `FAST_POLL_PERIOD_S`. Polling delay adds to the length of the pause."""
+"""The interval during the first `FAST_POLL_PERIOD_S`, because polling delay extends the pause."""
 FAST_POLL_PERIOD_S = 2.0
 SWITCH_TRIES = 5
 _STOPPED_PHASES = frozenset({"Stopped", "Completed"})
