@@ -117,7 +117,7 @@ CASES: dict[tuple[str, str], list[Case]] = {
         status("DEADLINE_EXCEEDED", "Deadline Exceeded")
     ],
     ("`UNAVAILABLE` with a custom message", "handler"): [
-        status("UNAVAILABLE", "the database is away")
+        status("UNAVAILABLE", "the database is unavailable")
     ],
     ("`UNAVAILABLE` propagated from an outgoing call", "gRPC library"): [
         status("UNAVAILABLE", PASSED_ON)

@@ -86,7 +86,7 @@ def test_a_sink(site, saver):
 
 
 def test_a_two_phase_sink(site, tmp_path, call):
-    create_role(site, "`TwoPhaseDatabase`")
+    create_role(site, "`TwoPhaseDestination`")
 
     @sink(database=TwoPhaseDatabase("files", StagedFiles(tmp_path), site.database(site.role)))
     def export(n: int, db):
