@@ -16,9 +16,9 @@ from conveyor_sdk.errors import Busy
 from conveyor_sdk.handlers.calls.call_time import CallTime
 
 CHECKS = (0.8, 0.9)
-"""When to check, as shares of the time until the deadline."""
+"""When to check, as fractions of the time until the deadline."""
 BLOCKED_SHARE = 0.1
-"""A database is blocked if one operation has taken this share of the stage's timeout."""
+"""A database is blocked if one operation has taken this fraction of the stage's timeout."""
 
 
 def blockage(database: Database, time: CallTime) -> Busy | None:

@@ -1,9 +1,8 @@
-"""How many handlers of one service run at a time, and which call gets the next slot.
+"""Limits the concurrency of a service's handlers, and shares it fairly among stages.
 
-Several stages may call a service, each with one call ahead of those that are handled. They take
-turns: a stage that had one lets the others go first. If the first to come were the first to be
-handled, the stage that is called most would always be it, and the calls of the others would run out
-of time.
+Several stages may call one service, each with one call queued. Free slots go to the stage that was
+served least recently. With first come, first served, the busiest stage would always win and the
+calls of the others would time out.
 """
 
 from __future__ import annotations
@@ -15,15 +14,15 @@ from collections.abc import Hashable
 from conveyor_sdk.handlers.calls.call_time import CallTime
 
 
-class NoSlotInTime(Exception):  # noqa: N818 - not an error: the call is given back
-    """The turn of a call has not come in time; its handler was not called."""
+class NoSlotInTime(Exception):  # noqa: N818 - control flow, not an error
+    """No slot became free in time. The handler was not called."""
 
 
 class HandlerSlots:
-    """Where the handlers of one service run, so many at a time.
+    """The slots in which one service's handlers run.
 
     Args:
-        number: How many.
+        number: The number of slots.
     """
 
     def __init__(self, number: int) -> None:
@@ -31,15 +30,15 @@ class HandlerSlots:
         self._waiting: list[tuple[Hashable, asyncio.Future[bool]]] = []
         self._turns = 0
         self._had: dict[Hashable, int] = {}
-        """The latest turn of each caller, while somebody waits."""
+        """When each caller was last served, as a sequence number. Cleared when no call waits."""
         self._latest_s = 0.0
-        """How long the latest slot to be left was taken."""
+        """How long the most recently released slot was held."""
 
     async def take(self, caller: Hashable, call: CallTime) -> float:
-        """Wait for a slot; return when it was taken, which `leave` wants to know.
+        """Wait for a slot. Return the time at which it was taken, to be passed to `leave`.
 
         Raises:
-            NoSlotInTime: There was none in time.
+            NoSlotInTime: No slot became free in time.
         """
         if self._free:
             self._free -= 1
@@ -64,7 +63,7 @@ class HandlerSlots:
         return time.monotonic()
 
     def leave(self, since: float) -> None:
-        """Give the slot to the next one."""
+        """Release a slot to the next caller."""
         self._latest_s = time.monotonic() - since
         self._hand_on()
 
@@ -85,7 +84,7 @@ class HandlerSlots:
         self._had[caller] = self._turns
 
     def _expire(self, caller: Hashable, turn: asyncio.Future[bool], call: CallTime) -> None:
-        """End the wait when the time of the call is over, which a first part may prolong."""
+        """End the wait at the call's deadline, which starting another part may have extended."""
         left_s = call.turn_s()
         if turn.done() or left_s is None:
             return

@@ -1,12 +1,12 @@
-"""What a handler has done after its call was given up.
+"""Keeps the results of handlers that finish after their call was cancelled.
 
-A sidecar that gets no answer in time gives a call up and makes it again. A handler that runs in a
-thread cannot be stopped meanwhile: when it returns, its records are handled, and nobody has heard
-of it. So the process remembers the answer for each of them by its lineage, and gives it when the
-record comes again, without the handler. Records that a handler still has are waited for, so none is
-with two handlers at once.
+When a call times out, the sidecar cancels and repeats it. A handler in a thread cannot be
+interrupted, so it completes its records without the sidecar knowing. The process therefore caches
+each record's response by record ID, and returns it on redelivery without calling the handler. A
+redelivered record that a handler is still processing waits for it, so no record is in two handlers
+at once.
 
-Another instance of the service does not know of them.
+The cache is local: other instances of the service do not see it.
 """
 
 from __future__ import annotations
@@ -18,27 +18,29 @@ from typing import Any
 from conveyor_sdk.handlers.calls.call_parts import Part, joined, part_of, single_answers
 
 RECORDS_MAX = 10_000
-"""Records that are remembered; beyond, the oldest are forgotten and would be handled again."""
+"""The maximum number of cached records. The oldest are evicted and would be handled again."""
 BYTES_MAX = 32 * 2**20
-"""The same for the bytes of their answers."""
+"""The maximum total size of the cached responses."""
 
 _Key = tuple[Hashable, bytes]
-"""The stage that calls, and a record's lineage."""
+"""The calling stage and a record's ID."""
 
 
 class LateAnswers:
-    """The records of one server whose calls were given up."""
+    """One server's cache of the records whose calls were cancelled."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.known: dict[_Key, bytes] = {}
-        """The answer to each record alone; the oldest first."""
+        """The response for each record, oldest first."""
         self.running: dict[_Key, threading.Event] = {}
-        """Set when the handler has returned."""
+        """For each record that is still being handled, an event that is set when the handler
+        returns.
+        """
         self._size = 0
 
     def remember(self, answers: Mapping[_Key, bytes]) -> None:
-        """Note what was handled; the caller has the lock."""
+        """Cache responses. The caller must hold the lock."""
         for key, answer in answers.items():
             self.take(key)
             self.known[key] = answer
@@ -47,7 +49,7 @@ class LateAnswers:
             self.take(next(iter(self.known)))
 
     def take(self, key: _Key) -> bytes | None:
-        """Return the answer to a record, None without one, and forget it; with the lock."""
+        """Remove and return a record's response, if any. The caller must hold the lock."""
         answer = self.known.pop(key, None)
         self._size -= len(answer or b"")
         return answer
@@ -57,10 +59,10 @@ class ThreadCall:
     """A call, or a part of one, whose handler runs in a thread.
 
     Args:
-        late: Of the server.
+        late: The server's cache.
         caller: The service and the stage that calls it.
-        request: To a transform or a sink.
-        lineages: Returns those of its records, if it has any; asked only when they are needed.
+        request: A request to a transform or sink.
+        lineages: Returns the IDs of its records, if it has any. Called only when they are needed.
         answer: Calls the handler with a request.
     """
 
@@ -82,11 +84,11 @@ class ThreadCall:
         self._ended = threading.Event()
 
     async def answer(self) -> bytes:
-        """Return the answer to the call; runs in a thread and blocks it."""
+        """Return the response to the call. This blocks, and must run in a worker thread."""
         with self._late.lock:
             self._begun = not self._given_up
         if not self._begun:
-            return b""  # nobody hears it
+            return b""  # The call was cancelled, so the response is discarded.
         try:
             answered = await self._unhandled()
             with self._late.lock:
@@ -98,7 +100,7 @@ class ThreadCall:
             self._end()
 
     def give_up(self) -> None:
-        """Nobody waits for the answer any more."""
+        """Mark the call as cancelled, so that its results are cached."""
         with self._late.lock:
             self._given_up = True
             if self._answered is not None:
@@ -108,7 +110,7 @@ class ThreadCall:
                     self._late.running.setdefault(key, self._ended)
 
     async def _unhandled(self) -> bytes | None:
-        """Have those records handled that are not; None: the call was given up before."""
+        """Handle the records that are not cached. Return None if the call is already cancelled."""
         late = self._late
         if not late.known and not late.running:
             return await self._answer(self._request)

@@ -1,7 +1,7 @@
-"""The calls that a server has begun and not answered, whichever carrier brought them.
+"""Counts a server's calls in flight on both transports, for graceful shutdown.
 
-A server that stops answers what it has begun and begins nothing new. Its port stays open meanwhile,
-or its sidecar would take it for gone; so it is not gRPC that refuses new calls, but this.
+A stopping server finishes its calls and starts no new ones. Its port must stay open meanwhile, or
+the sidecar would consider it lost, so this module rejects new calls instead of gRPC.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ Serve = Callable[[Any, Any], Awaitable[T]]
 
 
 class OpenCalls:
-    """Counts the calls of handlers.
+    """Counts the calls in flight.
 
     Args:
-        stopping: Once it is set, each new call ends with UNAVAILABLE.
+        stopping: Once this is set, new calls fail with UNAVAILABLE.
 
     Attributes:
-        count: Calls that were begun and have not ended.
+        count: The number of calls in flight.
     """
 
     def __init__(self, stopping: asyncio.Event) -> None:
@@ -36,11 +36,11 @@ class OpenCalls:
         self._none.set()
 
     def counted(self, handler: grpc.GenericRpcHandler) -> grpc.GenericRpcHandler:
-        """Return the same handler, its calls counted."""
+        """Wrap a gRPC handler so that its calls are counted."""
         return _Counted(handler, self)
 
     async def ended(self, within_s: float) -> bool:
-        """Wait until no call is open; False if some still are after that time."""
+        """Wait until no call is in flight. Return False on timeout."""
         try:
             async with asyncio.timeout(within_s):
                 await self._none.wait()
@@ -49,7 +49,7 @@ class OpenCalls:
         return True
 
     def count_calls(self, serve: Serve[T]) -> Serve[T]:
-        """Return `serve`, its calls counted."""
+        """Wrap a method so that its calls are counted."""
 
         @functools.wraps(serve)
         async def counted(request: Any, context: Any) -> T:

@@ -1,8 +1,7 @@
-"""The gRPC services of a process, as thin as they can be: find the service that is meant, hand
-over, hand back.
+"""The gRPC servicers, which only find the addressed service and delegate to it.
 
-Answers of transforms and sinks are serialized where the handler ran, so they cross this file as
-bytes.
+The responses of transforms and sinks are serialized where the handler ran, so they pass through
+this module as bytes.
 """
 
 from __future__ import annotations
@@ -58,10 +57,10 @@ from conveyor_sdk.wire import (
 )
 
 STREAMED_CALLS_MAX = 64
-"""Calls of one stream that are handled or wait at the same time."""
+"""The maximum number of calls on one stream that are running or queued."""
 SHUTTING_DOWN = "the service is shutting down"
 DESCRIBED_IN_S = 0.25
-"""A sidecar's scan waits half a second for the description of a process."""
+"""The time limit for describing a service. A sidecar's scan waits half a second in total."""
 _log = logging.getLogger("conveyor_sdk.servicers")
 
 ServicerContext = grpc.aio.ServicerContext[Any, Any]
@@ -70,8 +69,8 @@ S = TypeVar("S", bound=Service)
 T = TypeVar("T")
 
 
-class Refusal(Exception):  # noqa: N818 - an answer to the caller
-    """This call ends with a status. Raised where it is known, said where the call may be ended."""
+class Refusal(Exception):  # noqa: N818 - a response to the caller
+    """Ends a call with a gRPC status, which is sent once no write is in progress."""
 
     def __init__(self, code: grpc.StatusCode, text: str) -> None:
         super().__init__(text)
@@ -80,7 +79,7 @@ class Refusal(Exception):  # noqa: N818 - an answer to the caller
 
 
 class Handlers:
-    """What the servicers of one server share."""
+    """The state that one server's servicers share."""
 
     def __init__(self, services: list[Service], workers: Workers) -> None:
         self.services = services
@@ -89,10 +88,10 @@ class Handlers:
         self._late = LateAnswers()
 
     def find(self, kind: type[S], call: record_pb2.Call) -> S:
-        """Return the service that a call means.
+        """Return the service that a call addresses.
 
         Raises:
-            Refusal: There is none.
+            Refusal: There is no such service.
         """
         for service in self.services:
             if service.name == call.service and isinstance(service, kind):
@@ -103,20 +102,20 @@ class Handlers:
         names = ", ".join(service.name for service in services)
         raise Refusal(
             grpc.StatusCode.UNIMPLEMENTED,
-            f"there is no {kind.__name__.lower()} {call.service!r} here; there is: {names}",
+            f"this process has no {kind.__name__.lower()} {call.service!r}; it has: {names}",
         )
 
     async def answer(
         self, kind: Called, request: Any, context: ServicerContext | StreamedCall
     ) -> bytes:
-        """Return the serialized answer to one request.
+        """Handle one request and return the serialized response.
 
         Raises:
-            Refusal: It makes no sense.
+            Refusal: The request is invalid.
         """
         service: CalledService = self.find(kind, request.call)
         traceparent = _traceparent(context)
-        keyed = kind is Lookup  # keys have no lineage
+        keyed = kind is Lookup  # The keys of a lookup have no record IDs.
         if isinstance(context, StreamedCall) and service.wants_lineage and not keyed:
             request.lineage = context.lineage()
         timeout = request.call.timeout
@@ -140,7 +139,7 @@ class Handlers:
         traceparent: str,
         time: CallTime,
     ) -> bytes:
-        """Return the answer to a part of a call; one whose turn does not come is given back."""
+        """Return the response to one part of a call. Without a free slot, it is not started."""
         request = part.request
         caller = (request.call.pipeline, request.call.stage)
 
@@ -171,10 +170,10 @@ class Handlers:
     async def until_stopping(
         self, serving: Awaitable[T], leave: Callable[[], Awaitable[None]] | None = None
     ) -> T:
-        """Return what `serving` returns, unless the process stops: then `leave` it.
+        """Await `serving`. If the process stops first, await `leave` and cancel it.
 
         Raises:
-            Refusal: The process stops.
+            Refusal: The process is stopping.
         """
         serve = asyncio.ensure_future(serving)
         stop = asyncio.create_task(self._left(leave))
@@ -196,7 +195,7 @@ class Handlers:
 
 
 class StreamedCalls:
-    """Calls that come on one stream: handled side by side, answered as they end."""
+    """The calls on one gRPC stream, handled concurrently and answered in completion order."""
 
     def __init__(self, handlers: Handlers, kind: Called) -> None:
         self._handlers = handlers
@@ -204,13 +203,13 @@ class StreamedCalls:
         self._room = asyncio.Semaphore(STREAMED_CALLS_MAX)
 
     async def serve(self, requests: AsyncIterator[Any], context: ServicerContext) -> None:
-        """Handle requests until the stream ends or the process stops; finish what was begun.
+        """Handle requests until the stream ends or the process stops, and finish those started.
 
-        A request that was not begun when the process stops is never answered, so the stream then
-        ends with UNAVAILABLE: an end without error would look as if nothing were missing.
+        A request that has not started at shutdown gets no response, so the stream then ends with
+        UNAVAILABLE. A clean end would suggest that nothing is missing.
 
         Raises:
-            Refusal: A request makes no sense, or the process stops.
+            Refusal: A request is invalid, or the process is stopping.
         """
         stopping = asyncio.create_task(self._handlers.stopping.wait())
         writer = StreamWriter(context.write)
@@ -236,7 +235,7 @@ class StreamedCalls:
             raise Refusal(grpc.StatusCode.UNAVAILABLE, SHUTTING_DOWN)
 
     async def _begin_all(self, requests: AsyncIterator[Any], begin: Callable[[Any], None]) -> None:
-        """Begin with each request once there is room for it, until there are no more."""
+        """Start each request as soon as the concurrency limit allows."""
         await self._room.acquire()
         async for request in requests:
             begin(request)
@@ -299,9 +298,9 @@ class InfoServicer(info_pb2_grpc.ServiceInfoServicer):
     async def Describe(  # noqa: N802 - the name of the RPC
         self, request: info_pb2.DescribeRequest, context: ServicerContext
     ) -> info_pb2.DescribeResponse:
-        """Say what this process offers; push sources are discovered by their pushing.
+        """List this process's services, except push sources, which sidecars learn of from pushes.
 
-        A service that cannot be described at the moment costs the others nothing.
+        A service that cannot be described now does not affect the others.
         """
         self._pushing.found_by(request.ingress)
         answer = info_pb2.DescribeResponse(
@@ -317,9 +316,9 @@ class InfoServicer(info_pb2_grpc.ServiceInfoServicer):
 
 
 class ServiceDescribed:
-    """What a service says of itself, soon enough for a sidecar that asks.
+    """Provides a service's description within the time that a sidecar waits for it.
 
-    Its partitions may have to be asked for elsewhere, where nobody answers for a while.
+    Listing a source's partitions may involve an external system that is slow or unavailable.
     """
 
     def __init__(self, service: Service) -> None:
@@ -332,7 +331,7 @@ class ServiceDescribed:
         """The newest description that a sidecar before 0.3.0 understands."""
 
     async def description(self) -> info_pb2.ServiceDescription | None:
-        """Return the newest description, or the last one; None: there was none yet."""
+        """Return a fresh description if it arrives in time, or else the previous one, if any."""
         asking = self._asking = self._asking or asyncio.create_task(self._describe())
         await asyncio.wait([asking], timeout=DESCRIBED_IN_S)
         problem = "its partitions could not be listed in time"
@@ -345,11 +344,13 @@ class ServiceDescribed:
                 return self._last
             except handler_errors() as error:
                 problem = kind_of(error)[1]
-        elif self._last and not self._was_late:  # it may only have taken a bit longer
+        elif self._last and not self._was_late:  # Do not warn about a single slow response.
             self._was_late = True
             return self._last
         if problem != self._said:
-            known = "is offered as it was" if self._last else "is not offered yet"
+            known = (
+                "is offered with its previous description" if self._last else "is not offered yet"
+            )
             _log.warning("%s %s %s: %s", self._service.word, self._service.name, known, problem)
             self._said = problem
         return self._last
@@ -416,7 +417,7 @@ def _service(
 
 
 async def _ending(serving: Awaitable[T], context: ServicerContext) -> T:
-    """Serve a call to its end; a refusal becomes its status, once nothing is being written."""
+    """Await a call. Convert a `Refusal` to its status once no write is in progress."""
     try:
         return await serving
     except Refusal as refusal:
@@ -440,7 +441,7 @@ def _traceparent(context: ServicerContext | StreamedCall) -> str:
 def _lineages(
     request: Any, context: ServicerContext | StreamedCall, places: Sequence[int]
 ) -> list[bytes]:
-    """Return the lineages of the records at `places` of a call; none, if it does not say them."""
+    """Return the IDs of the records at `places`, or an empty list if the call has none."""
     whole = request.lineage
     if not whole and isinstance(context, StreamedCall):
         whole = context.lineage()

@@ -1,8 +1,8 @@
-"""User code that keeps the event loop from running, named by file and line.
+"""Reports user code that blocks the event loop, by file and line.
 
-An `async def` that waits without `await` (`time.sleep`, `requests.get`) stops everything else in
-its process: answers, other handlers, health checks. From outside such a process looks dead. So a
-thread looks on, and says where the loop stands still.
+An `async def` that blocks without `await` (`time.sleep`, `requests.get`) stalls the responses,
+other handlers and health checks of its process, which then appears dead. A watchdog thread logs
+where the loop is blocked.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from conveyor_sdk._runtime.thread_stack import stack_of
 _log = logging.getLogger("conveyor_sdk.stalls")
 
 STILL_S = 1.0
-"""A loop that has not run for so long is worth a line."""
+"""A loop that is blocked for this long is logged."""
 AGAIN_S = 60.0
-"""The same place is not named again for so long."""
+"""The minimum interval between warnings about the same line."""
 
 _NOT_USERS = (
     *{sysconfig.get_paths()[name] for name in ("stdlib", "platstdlib", "purelib", "platlib")},
@@ -39,7 +39,7 @@ class StallWatch:
         self._said: dict[str, float] = {}
 
     def start(self) -> None:
-        """Begin; called on the loop."""
+        """Start watching. Must be called on the loop."""
         self._loop = asyncio.get_running_loop()
         self._run()
         watch = threading.Thread(
@@ -51,7 +51,7 @@ class StallWatch:
             _log.warning("Code that blocks the event loop will not be reported: %s", error)
 
     def stop(self) -> None:
-        """End; called on the loop."""
+        """Stop watching. Must be called on the loop."""
         self._stopped.set()
         self._timer.cancel()
 
@@ -69,10 +69,10 @@ class StallWatch:
             if place and now - self._said.get(place, -AGAIN_S) >= AGAIN_S:
                 self._said[place] = now
                 _log.warning(
-                    "the event loop has stood still for %.1f s at %s: nothing else in this process "
-                    "answers meanwhile, not even its health checks, and a sidecar may take it for "
-                    "gone; put what takes so long into `await asyncio.to_thread(...)`, or declare "
-                    "the handler with `def` if it is no source",
+                    "the event loop has been blocked for %.1f s at %s: this process cannot "
+                    "respond meanwhile, even to health checks, so a sidecar may consider it "
+                    "unavailable; move the slow call into `await asyncio.to_thread(...)`, or "
+                    "declare the handler with `def` unless it is a source",
                     still_s,
                     place,
                 )

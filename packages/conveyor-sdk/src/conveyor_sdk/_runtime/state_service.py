@@ -30,7 +30,7 @@ _fields = attrgetter(*SavedEntry._fields)
 
 
 def add_stage_states(services: Sequence[Service], server: grpc.aio.Server) -> None:
-    """Offer what the transforms and sinks with a database store."""
+    """Add the `StageState` service for the transforms and sinks that have a database."""
     transforms = {one.name: one for one in services if isinstance(one, DatabaseTransform)}
     with_database = [one for one in services if isinstance(one, DatabaseService)]
     servicer = StageStateServicer(transforms, with_database)
@@ -38,7 +38,7 @@ def add_stage_states(services: Sequence[Service], server: grpc.aio.Server) -> No
 
 
 class StageStateServicer(state_pb2_grpc.StageStateServicer):
-    """Answers for all transforms of a process that have a state, and purges for `services`."""
+    """Serves the state of a process's stateful `transforms`, and purges for `services`."""
 
     def __init__(
         self, transforms: Mapping[str, DatabaseTransform], services: Sequence[DatabaseService] = ()
@@ -46,12 +46,12 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
         self._services = services
         self._transforms = transforms
         self._running: dict[bytes, asyncio.Future[Any]] = {}
-        """Transactions that are under way, by their requests."""
+        """The transactions in progress, by serialized request."""
 
     async def ReadState(  # noqa: N802 - the name of the RPC
         self, request: wire.ReadStateRequest, context: Context
     ) -> wire.ReadStateResponse:
-        """Return some entries."""
+        """Return one page of entries."""
         after = SavedEntry(*_fields(request.after)) if request.HasField("after") else None
         stage = noted_stage(request)
 
@@ -65,7 +65,8 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
                 database=self._transforms[request.service].database_name.within(transaction),
                 own_tables=self._transforms[request.service].writes_tables,
             )
-            add = response.entries.add  # a third of the time of messages that are copied there
+            # Three times as fast as creating messages and copying them in.
+            add = response.entries.add
             for name, key, start, until, value in found:
                 if value is None:
                     add(name=name, key=key, start=start, gone=True)
@@ -78,7 +79,7 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
     async def WriteState(  # noqa: N802 - the name of the RPC
         self, request: wire.WriteStateRequest, context: Context
     ) -> wire.WriteStateResponse:
-        """Put entries aside, or have them take the place of the state."""
+        """Stage entries for a restore, or replace the state with the staged entries."""
         stage = noted_stage(request)
         entries = [*map(_fields, request.entries)]
 
@@ -96,18 +97,19 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
     async def MarkState(  # noqa: N802 - the name of the RPC
         self, request: wire.MarkStateRequest, context: Context
     ) -> wire.MarkStateResponse:
-        """Name a moment, and forget others."""
+        """Create a checkpoint mark, and delete old ones."""
         stage = noted_stage(request)
 
         def mark(transaction: SqlTransaction) -> wire.MarkStateResponse:
             since = None
-            if request.mark and not request.moving:  # a restore begins so, too
+            if request.mark and not request.moving:  # A restore also starts this way.
                 transaction.fence_calls(stage)
             else:
                 transaction.take_state(stage)
             if has_handled(transaction, stage, request.reached):
                 return wire.MarkStateResponse(ahead=True)
-            if request.settle:  # before the mark, or they would be read twice
+            # Settle before the mark, or the pending changes would be read twice.
+            if request.settle:
                 transaction.settle_state()
             if request.mark:
                 since = changes.mark(
@@ -122,12 +124,13 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
     async def PurgeState(  # noqa: N802 - the name of the RPC
         self, request: wire.PurgeStateRequest, context: Context
     ) -> wire.PurgeStateResponse:
-        """List what is stored for a pipeline, or delete that of some stages."""
+        """List what is stored for a pipeline, or delete the data of some stages."""
         # A transform and a sink may have the same name.
         services = [one for one in self._services if one.name == request.service]
         if not services:
             await context.abort(
-                grpc.StatusCode.NOT_FOUND, f"no service {request.service!r} here has a database"
+                grpc.StatusCode.NOT_FOUND,
+                f"this process has no service {request.service!r} with a database",
             )
         asked = {StageKey(one.incarnation, one.stage) for one in request.stages}
         delete = set() if request.dry_run else asked
@@ -159,14 +162,16 @@ class StageStateServicer(state_pb2_grpc.StageStateServicer):
         *,
         outlasts: bool = False,
     ) -> T:
-        """Do something in a transaction of a transform's database.
+        """Run `work` in a transaction of a transform's database.
 
-        If it `outlasts` calls, whoever repeats the request meanwhile waits for the same one.
+        With `outlasts`, the transaction survives the call, and a retry of the same request waits
+        for it instead of starting another.
         """
         transform = self._transforms.get(request.service)
         if transform is None:
             await context.abort(
-                grpc.StatusCode.NOT_FOUND, f"no transform {request.service!r} here has a state"
+                grpc.StatusCode.NOT_FOUND,
+                f"this process has no stateful transform {request.service!r}",
             )
         assert transform is not None
 

@@ -1,9 +1,9 @@
-"""SIGTERM and SIGINT as the wish to stop, and when a second one means "at once".
+"""Interprets SIGTERM and SIGINT as a request for a graceful or an immediate stop.
 
-A person who presses Ctrl-C twice insists. Process managers repeat themselves without meaning more
-by it: they send SIGTERM to a process group and to its leader, or after the SIGINT that the terminal
-has sent to everybody. So a SIGTERM that follows within a second is the same wish. So is a first
-Ctrl-C: of two signals that a busy process finds waiting, it hears the later one first.
+A second Ctrl-C means "stop now". Process managers, however, repeat signals without meaning that:
+they send SIGTERM to both a process group and its leader, or after the terminal's SIGINT. A SIGTERM
+within a second of the first signal is therefore part of the same request. So is a first Ctrl-C,
+because a busy process may receive two pending signals in reverse order.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from contextlib import contextmanager
 from conveyor_sdk.process.forks import STOP_SIGNALS
 
 SAME_WISH_S = 1.0
-"""A signal of the other kind, or a SIGTERM, says nothing new so soon after the first one."""
+"""Within this time after the first signal, only a second SIGINT counts as a new request."""
 
 
 class StopWish:
-    """What the signals have asked for so far.
+    """The kind of stop that signals have requested so far.
 
     Attributes:
-        asked: Set by the first signal: finish what was begun, then end.
-        insisted: Set by one that means it: end at once.
+        asked: Set by the first signal: drain, then exit.
+        insisted: Set by a deliberate second signal: exit immediately.
     """
 
     def __init__(self) -> None:
@@ -35,7 +35,7 @@ class StopWish:
         self._interrupted = False
 
     def hear(self, number: int) -> None:
-        """Take a signal while the process serves."""
+        """Handle a signal while the process is serving."""
         if not self.asked.is_set():
             self._asked_at = time.monotonic()
             self._interrupted = number == signal.SIGINT
@@ -44,7 +44,7 @@ class StopWish:
             self.insisted.set()
 
     def hear_late(self, number: int, frame: object) -> None:
-        """Take a signal when the process has served and is ending: only who insists ends it."""
+        """Handle a signal while the process is exiting. Only a deliberate repeat kills it."""
         if self._insists(number):
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
@@ -57,10 +57,11 @@ class StopWish:
 
 @contextmanager
 def stop_signals(*, until_exit: bool) -> Iterator[StopWish]:
-    """Take SIGTERM and SIGINT of this process.
+    """Handle SIGTERM and SIGINT for the duration of the block.
 
     Args:
-        until_exit: The process ends after this: a repeated signal must not change its exit status.
+        until_exit: Whether the process exits after the block, so that a repeated signal must not
+            change its exit status.
     """
     loop = asyncio.get_running_loop()
     wish = StopWish()

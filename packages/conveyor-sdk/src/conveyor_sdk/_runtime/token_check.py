@@ -1,4 +1,4 @@
-"""Lets nobody call a service over gRPC who lacks its token; see `local_token.py`."""
+"""Rejects gRPC calls that lack the local token; see `local_token.py`."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ Handler = Callable[[grpc.HandlerCallDetails], Awaitable["grpc.RpcMethodHandler[A
 
 
 class TokenCheck(grpc.aio.ServerInterceptor):
-    """Ends calls without the token as UNAUTHENTICATED, before any of their messages is parsed.
+    """Fails calls without the token as UNAUTHENTICATED, before any message is parsed.
 
     Args:
-        token: Not empty.
+        token: The expected token, which must not be empty.
     """
 
     def __init__(self, token: str) -> None:
@@ -26,7 +26,7 @@ class TokenCheck(grpc.aio.ServerInterceptor):
     async def intercept_service(
         self, continuation: Handler, handler_call_details: grpc.HandlerCallDetails
     ) -> grpc.RpcMethodHandler[Any, Any] | None:
-        """Return the method's handler, or one that refuses."""
+        """Return the method's handler, or one that rejects the call."""
         shown = presented(handler_call_details.invocation_metadata)
         reason = refusal(self._token, shown, "service")
         if not reason or handler_call_details.method in OPEN_METHODS:

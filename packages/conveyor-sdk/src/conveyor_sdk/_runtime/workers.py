@@ -1,9 +1,8 @@
-"""Where handlers run: threads for plain functions, the loop for async ones, never more at once than
-was declared.
+"""Runs handlers within their concurrency: plain ones in threads, async ones on the loop.
 
-A call that the sidecar gives up (its deadline passed) ends for the sidecar, but a thread cannot be
-stopped: its place stays taken until the handler returns, so that a handler declared for one call at
-a time is never entered twice. Calls behind it wait for their turn, but not beyond their time.
+When the sidecar cancels a call at its deadline, the thread cannot be stopped. Its slot stays taken
+until the handler returns, so a handler declared with a concurrency of 1 is never entered twice.
+Later calls wait for a slot until their own deadline.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ THREADS_MAX = 64
 
 
 class Workers:
-    """The threads and places of one server."""
+    """The thread pool and handler slots of one server."""
 
     def __init__(self, services: Iterable[Service]) -> None:
         listed = list(services)
@@ -39,7 +38,7 @@ class Workers:
 
     @property
     def busy(self) -> int:
-        """Handlers that are running in threads."""
+        """The number of handlers that are running in threads."""
         return self._busy
 
     async def answer(
@@ -49,16 +48,16 @@ class Workers:
         call: CallTime = NO_LIMIT,
         caller: Hashable = None,
     ) -> bytes:
-        """Return what `answer` returns, run where the handler of `service` belongs.
+        """Run `answer` in a slot of `service`, on the loop or in a thread, and return its result.
 
         Args:
-            service: That is called.
+            service: The called service.
             answer: Calls its handler.
-            call: Says how long the call may wait for its turn.
-            caller: Takes turns with others.
+            call: The deadline, which limits the wait for a slot.
+            caller: Identifies the calling stage, for fair scheduling.
 
         Raises:
-            NoSlotInTime: The time of the call does not suffice; nothing was run.
+            NoSlotInTime: No slot became free in time. Nothing was run.
         """
         places = self._slots[service.name]
         since = await places.take(caller, call)
@@ -67,7 +66,7 @@ class Workers:
                 return await attend(answer())
             finally:
                 places.leave(since)
-        # The coroutine is made in the thread: a call that is dropped before it begins leaves none.
+        # Create the coroutine in the thread, so that a call dropped before it starts leaks none.
         running = asyncio.get_running_loop().run_in_executor(
             self._pool, lambda: service.run_in_thread(answer())
         )
@@ -81,9 +80,9 @@ class Workers:
         return await asyncio.shield(running)
 
     async def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Return what `function` returns, run in a thread."""
+        """Run `function` in a worker thread and return its result."""
         return await asyncio.get_running_loop().run_in_executor(self._pool, function, *arguments)
 
     def close(self) -> None:
-        """Take no more work; what runs in threads is left to itself."""
+        """Stop accepting work, without waiting for running threads."""
         self._pool.shutdown(wait=False, cancel_futures=True)

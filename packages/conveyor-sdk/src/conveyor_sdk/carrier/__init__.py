@@ -1,4 +1,4 @@
-"""Frames of records between processes: one codec, whatever carries it; and one of the carriers."""
+"""The frame codec that all transports share, and the stream transport."""
 
 from conveyor_sdk.carrier.errors import (
     MalformedFrame,

@@ -1,7 +1,7 @@
-"""Closing a server of asyncio without losing sight of a connection.
+"""Closes an asyncio server without leaking a connection that is being accepted.
 
-asyncio takes some turns of the loop from accepting a connection to telling its protocol. If the
-server is closed meanwhile, the connection stays open for ever, and nobody knows of it.
+asyncio needs several loop iterations between accepting a connection and notifying its protocol. If
+the server is closed in between, the connection stays open forever without an owner.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 
 _TURNS = 3
-"""One for the transport, one for the protocol, and one in which a handler's task begins."""
+"""Loop iterations: one for the transport, one for the protocol, one to start a handler's task."""
 
 
 async def stop_accepting(server: asyncio.Server) -> None:
-    """Close a server, after all that it has accepted has come to its protocol."""
+    """Close a server after every accepted connection has reached its protocol."""
     loop = server.get_loop()
     for listening in server.sockets:
         loop.remove_reader(listening.fileno())

@@ -1,4 +1,4 @@
-"""Columns of integers as bytes: one little-endian unsigned integer per record, on every host."""
+"""Integer columns as bytes: one unsigned integer per record, little-endian on every host."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ def read_u64(column: bytes) -> Column:
 
 
 def sum_u32(column: bytes) -> int:
-    """Return the sum of a column of 32 bits each."""
+    """Return the sum of a 32-bit column."""
     if native.COMPILED:
         return native.loops.sum_u32(column)
     return sum(memoryview(column).cast("I").tolist() if _LITTLE else _swapped("I", column))
 
 
 def highest_u32(column: bytes) -> int:
-    """Return the highest number of a column of 32 bits each; 0 if it is empty."""
+    """Return the maximum of a 32-bit column, or 0 if it is empty."""
     if native.COMPILED:
         return native.loops.highest_u32(column)
     return max(read_u32(column), default=0)
@@ -50,11 +50,11 @@ def is_ascending(column: bytes, least: int = 0) -> bool:
 
 
 def neighbour_runs(column: bytes) -> tuple[list[int], list[int]]:
-    """Return the runs of neighbours (n, n + 1, ...) in a column of 64 bits each.
+    """Return the runs of consecutive numbers in a 64-bit column.
 
     Returns:
-        Where they start, and where they end: one after their last number. Nothing if the integers
-        do not ascend.
+        The starts of the runs and their exclusive ends. Both lists are empty if the numbers do not
+            ascend.
     """
     if native.COMPILED:
         return native.loops.neighbour_runs(column)
@@ -79,12 +79,12 @@ def is_uniform(column: bytes) -> bool:
 
 
 def write_u32(values: Iterable[int]) -> bytes:
-    """Return `values` as a little-endian column of 32 bits each."""
+    """Encode `values` as a little-endian 32-bit column."""
     return _column("I", values)
 
 
 def write_u64(values: Iterable[int]) -> bytes:
-    """Return `values` as a little-endian column of 64 bits each."""
+    """Encode `values` as a little-endian 64-bit column."""
     if native.COMPILED and isinstance(values, range) and values.step == 1:
         return native.loops.counted_u64(values.start, len(values))
     if _LITTLE and isinstance(values, memoryview) and values.format == "Q":
@@ -106,7 +106,7 @@ def _column(code: str, values: Iterable[int]) -> bytes:
 
 
 def new_varint(value: int) -> bytes:
-    """Return a number that hardly comes again, as a call's, as a protobuf varint."""
+    """Encode a protobuf varint without caching, for numbers that rarely repeat."""
     parts = bytearray()
     while value > 0x7F:
         parts.append(value & 0x7F | 0x80)
@@ -116,4 +116,4 @@ def new_varint(value: int) -> bytes:
 
 
 varint = functools.lru_cache(maxsize=4096)(new_varint)
-"""Return a number, such as a length, as a protobuf varint."""
+"""Encode a protobuf varint with caching, for numbers that often repeat, such as lengths."""

@@ -21,6 +21,6 @@ def is_dead_letter(route: str) -> bool:
 
 
 def reason_and_detail(route: str) -> tuple[str, str]:
-    """Return what such a route says."""
+    """Return the reason and the detail from a dead-letter route."""
     reason, _, detail = route.removeprefix(MARK).partition("\n")
     return reason, detail

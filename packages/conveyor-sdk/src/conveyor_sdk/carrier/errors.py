@@ -1,38 +1,33 @@
-"""What can be wrong with bytes that claim to be a frame or a message with records."""
+"""Errors for malformed frames, messages and streams."""
 
 from __future__ import annotations
 
 
-class MalformedFrame(ValueError):  # noqa: N818 - it names what the bytes are
-    """The bytes are not a frame: a column has the wrong size, or the lengths do not add up to the
-    body.
+class MalformedFrame(ValueError):  # noqa: N818 - named for the data
+    """The bytes are not a valid frame: a column or the body has the wrong size.
 
-    Nothing of it was used. The sender is broken or not ours: drop the connection, do not retry the
-    same bytes.
+    None of the frame was used. The sender is faulty or is not Conveyor, so drop the connection and
+    do not retry the same bytes.
     """
 
 
-class MalformedMessage(ValueError):  # noqa: N818 - it names what the bytes are
-    """The bytes are not the protobuf message that was expected, or one of its records is not a
-    record.
+class MalformedMessage(ValueError):  # noqa: N818 - named for the data
+    """A service's response is not the expected protobuf message, or has an invalid record.
 
-    The text names the message. It is the answer of a service: treat it as a failure of the whole
-    call.
+    The error names the message type. Treat it as a failure of the whole call.
     """
 
 
-class MalformedStream(ValueError):  # noqa: N818 - it names what the bytes are
-    """The bytes of a connection are not those of a message stream: it does not begin like one, or a
-    message is announced that is longer than any may be.
+class MalformedStream(ValueError):  # noqa: N818 - named for the data
+    """A connection has the wrong preamble, or announces a message that is too long.
 
-    The connection is of no more use. What was not confirmed is still with its sender: connect
-    again.
+    The connection is unusable. Senders retain unacknowledged records, so it is safe to reconnect.
     """
 
 
-class StreamRefused(Exception):  # noqa: N818 - an answer of the other side
-    """The other side does not want the connection; the text is its reason.
+class StreamRefused(Exception):  # noqa: N818 - the peer's response
+    """The peer has rejected the connection. The message is its reason.
 
-    It is there and understands the carrier. Connecting again at once will not help: use another
-    carrier.
+    The peer is reachable and supports the stream transport, so an immediate retry will not help.
+    Use another transport.
     """

@@ -1,21 +1,21 @@
-"""Has the C library keep the memory of one batch for the next one.
+"""Makes glibc reuse the memory of one batch for the next.
 
-glibc gives what is free at the end of its heap back to the kernel as soon as that is twice as much
-as the largest block that was ever freed (mallopt(3), "dynamic mmap threshold"). A batch is copied a
-few times on its way through a process, so with each one the heap shrinks and grows again, and the
-kernel clears every page anew: a third of the processor time of a service with a quick handler.
+glibc returns free memory at the top of the heap to the kernel once it exceeds twice the largest
+block ever freed (mallopt(3), "dynamic mmap threshold"). A batch is copied several times within a
+process, so the heap would shrink and grow with each one, and the kernel would zero every page
+again. That costs a third of the CPU time of a service with a fast handler.
 """
 
 from __future__ import annotations
 
 _BLOCK_BYTES = 8 * 1024 * 1024
-"""Twice as much may lie unused in a heap."""
+"""The block to free. Up to twice this much may then stay unused in a heap."""
 
 
 def keep_freed_memory() -> None:
-    """Free one large block, so that glibc takes that for usual; for whoever owns the process.
+    """Allocate and free one large block to raise glibc's threshold. Call it from `main`.
 
-    The block is never touched, so it costs neither time nor memory. It changes nothing with
-    another C library, nor where `MALLOC_TRIM_THRESHOLD_` or its like say what glibc is to do.
+    The block is never touched, so it costs neither time nor memory. This has no effect with another
+    C library, or if `MALLOC_TRIM_THRESHOLD_` or a related setting is in force.
     """
     bytes(_BLOCK_BYTES)

@@ -1,13 +1,13 @@
-"""Who cancels a task that runs user code: we, or that code itself.
+"""Distinguishes our cancellation of a task from a cancellation by the user code in it.
 
-A client library that loses its connection cancels what waits for it, which is a failure of a
-record. A sidecar that gives a call up has its task cancelled, which is the end of it. The count of
-cancellations that a task has does not tell the two apart for long: `TaskGroup` of Python 3.11
-leaves it raised when a task in it fails, and so do libraries that cancel for a time-out. So an
-answer has a task of its own, and what counts is whether the one that waits for it was cancelled.
+A client library that loses its connection cancels its waiters, which is a failure of a record. A
+sidecar that cancels a call has its task cancelled, which must end the task. A task's cancellation
+count cannot tell these apart for long: Python 3.11's `TaskGroup` leaves it raised when a member
+fails, and so do libraries that cancel on a timeout. User code therefore runs in its own task, and
+what counts is whether the task that waits for it was cancelled.
 
-Where we make the task of a call (`start_call`), that is the answer's own, since a second one costs
-two turns of the event loop. It is ended by `give_up`, or with all calls of its owner.
+A task from `start_call` runs the user code directly, because a second task would cost two loop
+iterations. It is cancelled by `give_up`, or together with all calls of its owner.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from weakref import WeakKeyDictionary, WeakSet
 T = TypeVar("T")
 
 _waiting: WeakKeyDictionary[asyncio.Task[Any], asyncio.Task[Any]] = WeakKeyDictionary()
-"""For each task that has an answer to give the one that waits for it."""
+"""For each task that runs user code, the task whose cancellation counts as ours."""
 _given_up: WeakSet[asyncio.Task[Any]] = WeakSet()
 
 
@@ -30,15 +30,15 @@ def start_call(
     owner: asyncio.Task[Any],
     group: asyncio.TaskGroup | None = None,
 ) -> asyncio.Task[None]:
-    """Return the task of one call, in which user code may run.
+    """Start the task of one call, in which user code may run.
 
     Args:
-        serving: What it runs.
-        name: For whoever lists tasks.
-        owner: Runs no user code, and is cancelled only when all its calls are to end: as by a
-            program that cancels every task before it exits.
-        group: One that `owner` has entered, and which the task is to belong to. A group cancels
-            its tasks only together with that one.
+        serving: The coroutine to run.
+        name: The task's name, for debugging.
+        owner: A task that runs no user code and is cancelled only when all its calls must end, for
+            example by a program that cancels every task before it exits.
+        group: A task group that `owner` has entered, to which the task should belong. The group
+            cancels its tasks only together with `owner`.
     """
     task = (group or asyncio).create_task(serving, name=name)
     _waiting[task] = owner
@@ -46,13 +46,13 @@ def start_call(
 
 
 def give_up(task: asyncio.Task[None]) -> None:
-    """End a call that `start_call` has begun: nobody waits for its answer."""
+    """Cancel a call that `start_call` has started."""
     _given_up.add(task)
     task.cancel()
 
 
 async def attend(answer: Coroutine[Any, Any, T]) -> T:
-    """Return what `answer` returns; when this is cancelled, so is that."""
+    """Await `answer` in its own task, propagating cancellation to it."""
     waiting = asyncio.current_task()
     assert waiting is not None
     if waiting in _waiting:
@@ -63,7 +63,7 @@ async def attend(answer: Coroutine[Any, Any, T]) -> T:
 
 
 def cancellations() -> int:
-    """Return how often the running task was told to end; in a thread there is none."""
+    """Return how often we have cancelled the running task, or 0 outside an event loop."""
     try:
         task = asyncio.current_task()
     except RuntimeError:

@@ -1,25 +1,23 @@
-"""Forked children of a process that serves: its signals and its sockets are not theirs.
+"""Keeps a server's signals and sockets away from its forked children.
 
-`multiprocessing`, `ProcessPoolExecutor` and `os.fork` copy the whole process. Two things of a
-server must not be shared with a copy:
+`multiprocessing`, `ProcessPoolExecutor` and `os.fork` copy the whole process, but two things must
+not be shared with the copy:
 
-* Signals. The event loop hears of a signal by a byte on a pair of sockets (`signal.set_wakeup_fd`),
-  which the child has as well: SIGTERM for a worker would stop the server. In a child, SIGTERM
-  has its default effect again, so that a pool can end its workers. SIGINT is ignored: Ctrl-C
-  reaches the whole process group, and the server still needs its workers for the calls that it
-  finishes; it ends them itself.
-* Sockets. While a child has a copy of a connection, the connection outlives the server: whoever
-  calls a server that was killed would wait for an answer until the last worker has ended, and the
-  next server could not have the port. So a child lets go of every socket that the server listens on
-  or has accepted, and of connections to a sidecar. gRPC opens its sockets by itself and tells
-  nobody their numbers; they are known by their addresses.
+- Signals. The event loop learns of a signal through a socket pair (`signal.set_wakeup_fd`) that the
+  child inherits, so SIGTERM to a worker would stop the server. In a child, SIGTERM gets its default
+  action back, so that a pool can terminate its workers. SIGINT is ignored, because Ctrl-C reaches
+  the whole process group and the server needs its workers while it drains.
+- Sockets. A child's copy keeps a connection open after the server is killed. Callers would then
+  wait until the last worker exits, and the next server could not bind the port. A child therefore
+  closes the server's listening and accepted sockets, and its connections to a sidecar. gRPC does
+  not expose its descriptors, so they are identified by address.
 
-A child that `exec`s (`subprocess`, and `multiprocessing` with `spawn` or `forkserver`) inherits
-neither. A forked child cannot serve or call gRPC itself, which is a limit of gRPC.
+A child that calls `exec` (`subprocess`, and `multiprocessing` with `spawn` or `forkserver`)
+inherits neither. A forked child cannot use gRPC itself, which is a limitation of gRPC.
 
-gRPC's own support of forks is for clients, and on by default: beside a server it starts threads in
-the child that crash it, one child in four. So it is switched off, unless the environment says
-something else. gRPC looks at that when it is imported, so this module comes first in the package.
+gRPC's own fork support is meant for clients and is on by default. In a server, it starts threads in
+the child that crash about one child in four, so it is disabled unless the environment overrides
+that. gRPC reads the setting on import, so the package imports this module first.
 """
 
 from __future__ import annotations
@@ -42,18 +40,18 @@ _risky = os.environ.setdefault(_VARIABLE, "0").lower() in ("1", "true", "yes") o
 _log = logging.getLogger("conveyor_sdk.forks")
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
-"""What asks a process to end."""
+"""The signals that ask a process to stop."""
 _IN_CHILDREN = {signal.SIGTERM: signal.SIG_DFL, signal.SIGINT: signal.SIG_IGN}
-"""Their effect in children, where an event loop of the parent had handled them."""
+"""Their actions in a child, if the parent's event loop was handling them."""
 
 Place = int | str
-"""Where a server listens: a TCP port, or the path of a unix socket, `@name` for an abstract one."""
+"""A listening address: a TCP port, a Unix socket's path, or `@name` for an abstract socket."""
 
 _DESCRIPTORS = "/proc/self/fd" if sys.platform == "linux" else "/dev/fd"
 
 
 class _Serving:
-    """What this process has that its children must not have."""
+    """The sockets of this process that its children must not keep."""
 
     def __init__(self) -> None:
         self.places: Counter[Place] = Counter()
@@ -63,7 +61,7 @@ class _Serving:
         self._thread = threading.local()
 
     def watch(self) -> None:
-        """Be told of each fork from now on; there is no way to end that."""
+        """Register the fork hooks, which cannot be unregistered."""
         if not self.watched and hasattr(os, "register_at_fork"):
             self.watched = True
             os.register_at_fork(
@@ -74,11 +72,11 @@ class _Serving:
         if not self.warned and any(self.places.values()):
             self.warned = True
             _log.warning(
-                "forked children of this service may crash: gRPC's support of forks is on; import "
-                "conveyor_sdk before grpc, or set %s=0",
+                "forked children of this service may crash because gRPC's fork support is on; "
+                "import conveyor_sdk before grpc, or set %s=0",
                 _VARIABLE,
             )
-        # A signal that comes between fork and _in_child would still be the server's.
+        # A signal between the fork and `_in_child` would otherwise reach the server.
         if any(self.places.values()):
             self._thread.mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
 
@@ -103,7 +101,7 @@ _serving = _Serving()
 
 @contextmanager
 def own_sockets(places: Iterable[Place]) -> Iterator[None]:
-    """Keep the sockets at these places, and what they accept, from children forked meanwhile."""
+    """Close these listeners and their connections in children forked within the block."""
     kept = list(places)
     _serving.watch()
     _serving.places.update(kept)
@@ -115,7 +113,7 @@ def own_sockets(places: Iterable[Place]) -> Iterator[None]:
 
 @contextmanager
 def own_connection(address: str) -> Iterator[None]:
-    """Keep connections to `host:port`, or `unix:path`, from children that are forked meanwhile."""
+    """Close connections to `host:port` or `unix:path` in children forked within the block."""
     host, _, port = address.rpartition(":")
     peer = port if host == "unix" else _remote(host.strip("[]"), port)
     _serving.watch()
@@ -127,10 +125,10 @@ def own_connection(address: str) -> Iterator[None]:
 
 
 def _let_go(places: Counter[Place], peers: Counter[str]) -> None:
-    """Close this process's copies of the sockets at these places, or connected to these peers.
+    """Close this process's copies of the sockets at these places or connected to these peers.
 
-    Their numbers stay taken, by the null device: objects that the child has copied, too, believe
-    that the numbers are theirs, and may close them.
+    The descriptors are pointed at the null device rather than freed, because objects copied from
+    the parent still own those numbers and may close them.
     """
     if not any(places.values()) and not any(peers.values()):
         return
@@ -143,7 +141,7 @@ def _let_go(places: Counter[Place], peers: Counter[str]) -> None:
 
 
 def _ends_of(descriptor: int) -> tuple[Place, str]:
-    """Return the place and the peer of a stream socket; empty where there is none."""
+    """Return the local address and the peer of a stream socket, or empty strings."""
     try:
         found = socket.socket(fileno=descriptor)
     except OSError:
@@ -173,6 +171,6 @@ def _path(name: str | bytes) -> str:
 
 
 def _remote(host: str, port: object) -> str:
-    """Name a peer; this machine has several names for itself."""
+    """Return a peer's address, with all loopback names normalized to `localhost`."""
     near = host in ("localhost", "::1") or host.removeprefix("::ffff:").startswith("127.")
     return f"{'localhost' if near else host}:{port}"

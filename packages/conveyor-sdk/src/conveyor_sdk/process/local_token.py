@@ -1,10 +1,10 @@
-"""The token by which a sidecar and the processes beside it know each other, if they want one.
+"""The optional token with which a sidecar and its local processes authenticate.
 
-All of them read `CONVEYOR_LOCAL_TOKEN` when they start. It travels as `authorization: Bearer TOKEN`
-in the metadata of each call, and in the introduction of the stream carrier.
+Each process reads `CONVEYOR_LOCAL_TOKEN` at start-up. The token is sent as `authorization: Bearer
+TOKEN` in the metadata of each call, and in the introduction of the stream transport.
 
-Rules kept: it goes to loopback and unix sockets only; no message has it; health and reflection are
-open, so that probes need no token, and a port scan need not show one to find out who listens.
+Invariants: the token is sent only to loopback addresses and Unix sockets, and never appears in an
+error or log message. Health and reflection are open, so probes and port scans need no token.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ OPEN_METHODS = frozenset(
         "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
     }
 )
-"""What anybody may call."""
+"""The methods that need no token."""
 ADVICE = f"give the sidecar and the processes beside it the same {VARIABLE}"
-"""How every refusal ends."""
+"""The last part of every rejection message."""
 
 _KEY, _SCHEME = "authorization", "Bearer"
 _PRINTABLE = re.compile(r"[!-~]+")
@@ -39,15 +39,17 @@ Metadata = tuple[tuple[str, str], ...]
 
 
 class TokenError(SdkError):
-    """The setting gives no token; the text says why, without its value."""
+    """The token setting is invalid. The message never contains its value."""
 
 
 def read_local_token(setting: str | None) -> str:
-    """Return the token of a setting: itself, or `@FILE` that has it. Without a setting it is empty.
+    """Return the token from a setting, which is either the token or `@FILE`.
+
+    If `setting` is None, the token is empty.
 
     Raises:
-        TokenError: The file cannot be read, or it is no token. An empty one is none: a secret that
-            was not filled in must not open a process to everybody.
+        TokenError: The file cannot be read, or the token is invalid. An empty token is invalid, so
+            that an unfilled secret cannot disable authentication.
     """
     if setting is None:
         return ""
@@ -62,24 +64,24 @@ def read_local_token(setting: str | None) -> str:
     token = token.strip()
     if not (LENGTH_MIN <= len(token) <= LENGTH_MAX and fits_metadata(token)):
         raise TokenError(
-            f"{where} has no token: that is {LENGTH_MIN} to {LENGTH_MAX} characters of ASCII "
-            "without spaces; `openssl rand -hex 32` makes one"
+            f"{where} does not contain a valid token; use {LENGTH_MIN} to {LENGTH_MAX} ASCII "
+            "characters without spaces, for example from `openssl rand -hex 32`"
         )
     return token
 
 
 def local_token(environ: Mapping[str, str]) -> str:
-    """Return the token that an environment gives; see `read_local_token`."""
+    """Return the token that an environment configures; see `read_local_token`."""
     return read_local_token(environ.get(VARIABLE))
 
 
 def fits_metadata(token: str) -> bool:
-    """Return whether a text can be sent as a token."""
+    """Return whether a string is valid as a token in gRPC metadata."""
     return _PRINTABLE.fullmatch(token) is not None
 
 
 def is_beside(endpoint: str) -> bool:
-    """Return whether an address is a unix socket, or a port on loopback, by its text alone."""
+    """Return whether an address is a Unix socket or on loopback, without resolving it."""
     host, _, port = endpoint.rpartition(":")
     if endpoint.startswith("unix:"):
         return True
@@ -91,17 +93,17 @@ def is_beside(endpoint: str) -> bool:
 
 
 def token_for(endpoint: str, token: str) -> str:
-    """Return the local token if an address may be shown it, else an empty text."""
+    """Return the token if `endpoint` is local, or else an empty string."""
     return token if token and is_beside(endpoint) else ""
 
 
 def bearer(token: str) -> Metadata:
-    """Return the metadata that present a token; none for an empty one."""
+    """Return the metadata that presents a token, which is empty for an empty token."""
     return ((_KEY, f"{_SCHEME} {token}"),) if token else ()
 
 
 def presented(metadata: Iterable[tuple[str, str | bytes]] | None) -> str:
-    """Return the token in the metadata of a call; empty if there is none."""
+    """Return the token in a call's metadata, or an empty string."""
     for key, value in metadata or ():
         if key == _KEY and isinstance(value, str):
             scheme, _, token = value.partition(" ")
@@ -111,13 +113,16 @@ def presented(metadata: Iterable[tuple[str, str | bytes]] | None) -> str:
 
 
 def refusal(token: str, shown: str, who: str) -> str:
-    """Return why a caller is refused; empty if he is not. Its time says nothing of the token.
+    """Return why a caller is rejected, or an empty string. The comparison is constant-time.
 
     Args:
-        token: That of this process; empty: everybody may call.
-        shown: What the caller has presented.
-        who: What this process is: `service` or `sidecar`.
+        token: This process's token. If empty, every caller is accepted.
+        shown: The token that the caller presented.
+        who: The kind of this process: `service` or `sidecar`.
     """
     if not token or compare_digest(shown.encode(errors="replace"), token.encode()):
         return ""
-    return f"the {who} wants a token, and the call has {'another' if shown else 'none'}; {ADVICE}"
+    return (
+        f"the {who} requires a token, and the call has {'a different one' if shown else 'none'}; "
+        f"{ADVICE}"
+    )

@@ -1,8 +1,8 @@
-"""Which port a service listens on.
+"""Chooses the port that a service listens on.
 
-`PORT` if it is set; else the first free one of the range in which sidecars look for services
-(`DISCOVERY_START_PORT` to `DISCOVERY_END_PORT`, 50051 to 50060). A port is probed before gRPC binds
-it, since gRPC reports a taken one as an unexplained failure.
+That is `PORT` if it is set, or else the first free port of the range that sidecars scan
+(`DISCOVERY_START_PORT` to `DISCOVERY_END_PORT`, by default 50051 to 50060). A port is probed before
+gRPC binds it, because gRPC does not explain why binding failed.
 """
 
 from __future__ import annotations
@@ -38,18 +38,18 @@ def candidate_ports(environ: Mapping[str, str]) -> list[int]:
 
 
 def port_or_default(text: str | None, default: int) -> str:
-    """Return what a variable says of a port, or the default if that is nothing.
+    """Return a port variable's value, or the default if the variable holds no setting.
 
-    Kubernetes announces a Service named `grpc` as `GRPC_PORT=tcp://...`, which is no setting.
+    Kubernetes announces a Service named `grpc` as `GRPC_PORT=tcp://...`, which is ignored.
     """
     return text if text and "://" not in text else str(default)
 
 
 def is_free(host: str, port: int) -> bool:
-    """Return whether nothing listens on `host`:`port` now.
+    """Return whether `host`:`port` is free.
 
     Raises:
-        ServeError: This process may not listen there at all.
+        ServeError: This process is not allowed or able to listen there.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as probe:

@@ -1,4 +1,4 @@
-"""What a test asks for: the services, and what is to happen to them."""
+"""`run_pipeline` and `source_of`, the entry points for testing services."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ from conveyor_sdk.testing.run import Run
 from conveyor_sdk.testing.scenario import Scenario
 
 Duration = float | str | timedelta
-"""Seconds, or a text such as `"10s"`."""
+"""A number of seconds, or a string such as `"10s"`."""
 
 BATCH_RECORDS = 1_000
 BATCH_RECORDS_BY_CHANCE = 10
-"""Few, so that a small test has many calls."""
+"""The batch limit in randomized runs. It is small so that a small test still makes many calls."""
 OUT_OF_ORDER_S = 5.0
-"""As a stage's `watermark.maxOutOfOrderness`."""
+"""The default of a stage's `watermark.maxOutOfOrderness`."""
 IDLE_TIMEOUT_S = 60.0
-"""As its `watermark.idleTimeout`."""
+"""The default of a stage's `watermark.idleTimeout`."""
 
 
 def source_of(values: Iterable[object], *, name: str = "values") -> Source:
-    """Return a bounded source of the given values, with their places as stable offsets."""
+    """Return a bounded source of the given values, with their indexes as stable offsets."""
     listed = list(values)
 
     async def give(resume: int | None) -> AsyncIterator[tuple[object, int]]:
@@ -59,7 +59,16 @@ def run_pipeline(
     seed: int | None = None,
     fresh: bool = False,
 ) -> PipelineRun:
-    """Run a pipeline to its end; see `run_pipeline_async`, which is the form for async tests."""
+    """Run services as a pipeline in this process, and return what happened to the records.
+
+    ```python
+    def test_orders_are_priced():
+        result = run_pipeline(source_of([{"qty": 2, "price": 3}]), priced)
+        assert result.written == [{"qty": 2, "price": 3, "total": 6}]
+    ```
+
+    See `run_pipeline_async` for the arguments, and use it in async tests.
+    """
     return asyncio.run(
         run_pipeline_async(
             origin,
@@ -100,50 +109,51 @@ async def run_pipeline_async(
     seed: int | None = None,
     fresh: bool = False,
 ) -> PipelineRun:
-    """Run a pipeline until its sources are finished.
+    """Run services as a pipeline until its sources are finished.
 
-    Time is what the records say: the watermark follows the latest event time that has ended, in
-    the source that is furthest behind. With `batch=1` it does so after each record. When all
-    sources are read to their end, transforms give out what they have left (`at_end`). Durations
-    are seconds, or texts such as `"10s"`.
+    Time is virtual. The watermark follows the latest acknowledged event time of the slowest source,
+    and with `batch=1` it advances after each record. When all sources are finished, the transforms'
+    `at_end` functions run. Durations are numbers of seconds, or strings such as `"10s"`.
 
     Args:
-        origin: The source, or a list of sources that all lead to the first stage. The one whose
-            next record has the earliest event time has its turn.
-        *stages: Transforms in order, and at last perhaps a sink.
-        resume: For each partition the position to resume from, as the source yields it (with stable
-            offsets: the offset of the first record to read). With several sources a partition is
-            named `SOURCE/PARTITION`.
-        records: End after so many records of each source; unbounded sources need it.
-        attempts: Tries before a record becomes a dead letter.
-        duplicate: Hand every batch twice to the sink, and to transforms that have a database.
-        config: What `ctx.config` holds.
-        batch: Records that are carried to their end together, at most: 1,000 by default. With
-            `crashes` or `disorder` each batch has a size by chance, by default up to 10.
-        max_out_of_orderness: Event time by which the watermark stays behind.
-        idle_timeout: With `tick`: a source without a record for so long holds no watermark.
-        tick: A `clock` ticks beside the sources at this interval, in the time of their records and
-            without waiting. A clock never ends, so nothing is given out by `at_end`.
-        silence: With `tick`: so long the clock goes on after the last record.
-        disorder: Each record comes later by chance, by this much event time at most. Up to
-            `max_out_of_orderness` that makes none late.
-        crashes: The share of calls, from 0 to 1, in which the services are killed: before the
-            commit, or between it and the answer. Each stage meets both at least once. They forget
-            what they knew of their databases, and the records come again in other batches.
-            A transform without a database is asked twice, and has to answer the same.
-        seed: Repeats the crashes and the disorder of an earlier run. By default a new one, which
-            is printed: pytest shows it if the test fails.
-        fresh: Begin as a pipeline that was applied anew: with an empty `State`, and with no record
-            noted as written. Rows in tables of your own stay. A transform that names no database
-            always begins so, in a temporary one.
+        origin: The source, or a list of sources that all feed the first stage. The source whose
+            next record has the earliest event time goes first.
+        *stages: The transforms in order, optionally followed by a sink.
+        resume: The position to resume from for each partition, as the source yields it. With stable
+            offsets, this is the first offset to read. With several sources, a partition is named
+            `SOURCE/PARTITION`.
+        records: Stop after this many records of each source. Required for unbounded sources.
+        attempts: The number of attempts before a record is dead-lettered.
+        duplicate: Deliver every batch twice to the sink and to stateful transforms.
+        config: The value of `ctx.config`.
+        batch: The maximum number of records per batch. Defaults to 1,000. With `crashes` or
+            `disorder`, batch sizes are random and the maximum defaults to 10.
+        max_out_of_orderness: How far the watermark stays behind the event time.
+        idle_timeout: With `tick`, a source that is idle for this long no longer holds back the
+            watermark.
+        tick: Add a `clock` that ticks at this interval in virtual time. A clock never ends, so
+            `at_end` does not run.
+        silence: With `tick`, how long the clock continues after the last record.
+        disorder: Delay each record randomly by up to this much event time. No record is late unless
+            this exceeds `max_out_of_orderness`.
+        crashes: The fraction of calls, from 0 to 1, in which the services crash, either before the
+            commit or between the commit and the response. Each stage gets both kinds at least once.
+            After a crash, caches are lost and records are redelivered in different batches. A
+            stateless transform is called twice and must return the same outputs.
+        seed: Reproduces the crashes and disorder of an earlier run. By default a new seed is chosen
+            and printed, so pytest shows it if the test fails.
+        fresh: Start like a newly applied pipeline, with empty `State` and no deduplication records.
+            Rows in your own tables are kept. A transform that names no database always starts
+            fresh, in a temporary one.
 
     Returns:
-        What became of the records; each counts once, however often it came.
+        What happened to the records. Each is counted once, however often it was delivered.
 
     Raises:
-        SdkError: The stages are no pipeline, an unbounded source has no end, an argument makes no
-            sense, or `tick` or `disorder` meet a record without an event time.
-        NotRepeatable: See `crashes`.
+        SdkError: The stages do not form a pipeline, an unbounded source has no `records` limit, an
+            argument is invalid, or `tick` or `disorder` is used with a record that has no event
+            time.
+        NotRepeatable: With `crashes`, a stateless transform was not deterministic.
     """
     sources = [origin] if isinstance(origin, Source) else list(origin)
     _check_pipeline(sources, stages, records)
@@ -170,7 +180,8 @@ async def run_pipeline_async(
     if not by_chance:
         return await Run(sources, stages, scenario).to_end()
     again = f"run_pipeline(..., seed={scenario.seed}) repeats this run"
-    sys.stderr.write(f"{again}\n")  # what fails is mostly an assertion of the test, afterwards
+    # Print it now, because the failure is usually a later assertion in the test.
+    sys.stderr.write(f"{again}\n")
     try:
         return await Run(sources, stages, scenario).to_end()
     except Exception as error:
@@ -183,17 +194,17 @@ def _check_pipeline(
 ) -> None:
     for stage in stages[:-1]:
         if isinstance(stage, Sink):
-            raise SdkError(f"sink {stage.name} stands before the end of the pipeline")
+            raise SdkError(f"sink {stage.name} must be the last stage of the pipeline")
     if not sources:
         raise SdkError("the list of sources is empty")
     names = [one.name for one in sources]
     for one in sources:
         if not one.bounded and records is None:
-            raise SdkError(f"source {one.name} is not bounded: say how many records to run")
+            raise SdkError(f"source {one.name} is not bounded; pass records= to limit the run")
         if names.count(one.name) > 1:
             raise SdkError(
-                f"several sources are named {one.name}: give each a name of its own, as with"
-                " source_of(values, name=...)"
+                f"several sources are named {one.name}; give each its own name, for example with "
+                "source_of(values, name=...)"
             )
 
 

@@ -1,7 +1,8 @@
-"""Notices a transform without a database that makes something else of a record the second time.
+"""Detects a stateless transform whose outputs differ when a record is redelivered.
 
-Outputs are known by their input and their place among its outputs. So after a crash the stages
-behind such a transform take other outputs for those that they have: some are lost, some come twice.
+An output's ID derives from its input and its index among that input's outputs. After a crash,
+downstream stages would mistake different outputs for ones that they already have, so some would be
+lost and others duplicated.
 """
 
 from __future__ import annotations
@@ -13,24 +14,24 @@ from conveyor_sdk.wire import closed_pb2, record_pb2
 SHOWN_CHARACTERS_MAX = 300
 
 _Outputs = list[tuple[record_pb2.Record, str]]
-"""Each with its route."""
+"""Each output with its route."""
 
 
-class NotRepeatable(SdkError, AssertionError):  # noqa: N818 - it names what the transform is
-    """A transform without a database has made different things of one record."""
+class NotRepeatable(SdkError, AssertionError):  # noqa: N818 - named for the transform
+    """A stateless transform returned different outputs for the same record."""
 
 
 class FirstAnswers:
-    """What transforms have made of each record the first time."""
+    """The outputs that each transform first returned for each record."""
 
     def __init__(self) -> None:
         self._known: dict[tuple[str, bytes], _Outputs] = {}
 
     def compare(self, stage: str, inputs: Frame, answer: TransformAnswer) -> None:
-        """Hold an answer against the earlier ones; a record that has failed has none.
+        """Compare a response with earlier ones for the same records, ignoring failed records.
 
         Raises:
-            NotRepeatable: It differs.
+            NotRepeatable: The outputs differ.
         """
         made: list[_Outputs] = [[] for _ in range(inputs.count)]
         for place, record in enumerate(closed_pb2.RecordRun.FromString(answer.body).records):
@@ -45,10 +46,10 @@ class FirstAnswers:
             if first != outputs:
                 given = closed_pb2.RecordRun.FromString(inputs.body).records[place]
                 raise NotRepeatable(
-                    f"transform {stage} has made {_shown(first)} of {_shown([(given, '')])}, and"
-                    f" {_shown(outputs)} when it came again. Without a database a transform has to"
-                    " make the same of a record each time, or a crash loses and doubles outputs:"
-                    " keep what it remembers in a parameter `state`"
+                    f"transform {stage} returned {_shown(first)} for {_shown([(given, '')])}, but "
+                    f"{_shown(outputs)} on redelivery. A stateless transform must be "
+                    "deterministic, or a crash loses and duplicates outputs; keep its state in a "
+                    "`state` parameter"
                 )
 
 

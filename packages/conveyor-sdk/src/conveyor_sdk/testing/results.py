@@ -1,4 +1,4 @@
-"""What a test learns of a run."""
+"""The results of a test run."""
 
 from __future__ import annotations
 
@@ -7,19 +7,21 @@ from dataclasses import dataclass, field
 from conveyor_sdk.wire import source_pb2
 
 PIPELINE = "test"
-"""The name of the pipeline in each call."""
+"""The pipeline name that handlers see during a test run."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """A record that did not get through.
+    """A record that was dead-lettered during a test run.
 
     Attributes:
-        stage: Name of the service that failed it.
-        payload: What it was given; nothing for a value that the source could not send.
-        reason: The last failure's.
-        detail: The stack trace, if there was one; or that value, cut short.
-        attempts: How often it was tried.
+        stage: The name of the service in which it failed.
+        payload: The payload that the service received. Empty for a value that the source could not
+            encode.
+        reason: The reason for the last failure.
+        detail: The stack trace, if there was one, or an excerpt of the value that could not be
+            encoded.
+        attempts: The number of attempts.
     """
 
     stage: str
@@ -31,20 +33,20 @@ class DeadLetter:
 
 @dataclass(slots=True)
 class PipelineRun:
-    """What became of the records.
+    """The result of `run_pipeline`.
 
     Attributes:
-        records_read: Records that the source gave.
-        filtered: Inputs of transforms that had no output and no failure.
-        written: Values that the sink took (or that left the last transform), decoded from JSON
-            where they are JSON.
-        dead_letters: The others, and values without a payload form.
-        oversize: Records above the limit, as the source named them.
-        positions: For each partition that was read the position up to which all has ended. With
-            several sources a partition is named `SOURCE/PARTITION`.
-        source_failures: For each partition that failed the reason.
-        crashes: How often the services were killed.
-        seed: By which crashes and disorder are repeated; None: nothing was left to chance.
+        records_read: The number of records that the sources produced.
+        filtered: The number of transform inputs that had no output and did not fail.
+        written: The values that the sink accepted, or that left the last transform. JSON payloads
+            are decoded.
+        dead_letters: The records that failed, and the values that could not be encoded.
+        oversize: The records that exceeded the size limit, as the source reported them.
+        positions: The committed position of each partition that was read. With several sources, a
+            partition is named `SOURCE/PARTITION`.
+        source_failures: The reason for each partition that failed.
+        crashes: The number of simulated crashes.
+        seed: The seed that reproduces the crashes and disorder, or None if nothing was random.
     """
 
     records_read: int = 0

@@ -1,4 +1,4 @@
-"""One run of a pipeline: whose records come next, and what comes after the last of them."""
+"""One test run: schedules the records, the ticks and the end of input."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from conveyor_sdk.testing.virtual_time import VirtualTime, tick_at
 
 
 class Run:
-    """Plays the part of all sidecars, one batch at a time."""
+    """Plays the role of all sidecars, one batch at a time."""
 
     def __init__(
         self, sources: Sequence[Source], stages: Sequence[CalledService], scenario: Scenario
@@ -40,7 +40,7 @@ class Run:
         self._chance = scenario.chance("batches")
 
     async def to_end(self) -> PipelineRun:
-        """Return what has become of all records."""
+        """Run to completion and return the result."""
         async with AsyncExitStack() as afterwards:
             afterwards.enter_context(temporary_states(self._services))
             afterwards.callback(flush_databases, self._services)
@@ -57,7 +57,7 @@ class Run:
         return self._result
 
     async def _step(self) -> bool:
-        """Carry what arrives next, records or a tick; return whether there was anything."""
+        """Deliver the next batch or tick. Return False if there is none."""
         waiting = {}
         for reader in self._readers:
             if (arrival := await reader.next_arrival()) is not None:
@@ -74,9 +74,9 @@ class Run:
         return tick is not None or first is not None
 
     async def _batch(self, reader: SourceReader, until: int | None) -> None:
-        """Carry the next records of a source; after a crash in other batches, until all have ended.
+        """Deliver a source's next records, rebatching after crashes until all are acknowledged.
 
-        Meanwhile the watermark stays, as it does while records are sent again in a cluster.
+        The watermark does not advance meanwhile, as during redelivery in a cluster.
         """
         lost: set[int] = set()
         while True:
@@ -96,12 +96,12 @@ class Run:
                 return
 
     async def _end(self) -> None:
-        """Let each transform that wants to hear of the end give out what it has left."""
+        """Send the end of input to each transform with `at_end`, until it emits nothing more."""
         stages, body = self._stages, end_of_input(self._time.watermark)
         for place, stage in enumerate(self._services):
             if stage not in stages.ends:
                 continue
-            # The state may be that of an earlier run, whose end was another one.
+            # A new term, because the state may have seen the end of input in an earlier run.
             origin = Origin(PIPELINE, stage.name, "0", term=time_ns())
             number, stages.gave = 0, True
             while stages.gave:

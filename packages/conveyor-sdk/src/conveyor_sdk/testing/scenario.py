@@ -1,4 +1,4 @@
-"""What is to happen in a run, as its parts need it."""
+"""The validated parameters of a test run."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class Scenario:
     """The arguments of `run_pipeline`, with durations in microseconds.
 
     Raises:
-        SdkError: They make no sense.
+        SdkError: An argument is invalid.
     """
 
     resume: Mapping[str, object]
@@ -32,25 +32,25 @@ class Scenario:
     disorder_us: int
     crashes: float
     seed: int | None
-    """None: nothing is left to chance."""
+    """The random seed, or None if nothing is random."""
     incarnation: int
 
     def __post_init__(self) -> None:
         if self.batch < 1:
             raise SdkError(f"batch={self.batch}: use 1 or more")
         if not 0 <= self.crashes <= 1:
-            raise SdkError(f"crashes={self.crashes}: use a share of the calls, from 0 to 1")
+            raise SdkError(f"crashes={self.crashes}: use a fraction of the calls, from 0 to 1")
         if 0 < self.tick_us < 1000:
-            raise SdkError("tick: a clock ticks each millisecond at most")
+            raise SdkError("tick is too short; the minimum is 1ms")
         if self.silence_us and not self.tick_us:
-            raise SdkError('silence is a time in which a clock ticks: add one, as tick="10s"')
+            raise SdkError('silence needs a clock; add one, for example with tick="10s"')
 
     def chance(self, purpose: str) -> Random:
-        """Return the random numbers for one purpose, which do not depend on those for others."""
+        """Return an independent random number generator for one purpose."""
         return Random(f"{self.seed} {purpose}")
 
     def call(self, name: str, attempt: int) -> record_pb2.Call:
-        """Return what a call to the service of this name carries."""
+        """Return the metadata of a call to the service `name`."""
         return record_pb2.Call(
             service=name,
             pipeline=PIPELINE,

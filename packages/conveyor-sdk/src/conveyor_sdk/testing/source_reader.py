@@ -1,7 +1,8 @@
-"""Reads a source as a sidecar does: its partitions, one after the other, as far as there is credit.
+"""Reads a source as a sidecar does: partition by partition, within the granted credit.
 
-The records get the moments at which they arrive. One arrives when its source has come to its event
-time, or later by the disorder; none arrives before the event time of one that was read before it.
+Each record gets an arrival time: the highest event time that its source has reached, plus a random
+delay if there is disorder. No record therefore arrives before the event time of one that was read
+earlier.
 """
 
 from __future__ import annotations
@@ -27,27 +28,27 @@ from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2
 
 MESSAGES_MAX = 16
 EARLIEST = -(2**63)
-"""When records arrive as long as their source has named no event time."""
+"""The arrival time of records before their source has produced any event time."""
 
 
 @dataclass(slots=True)
 class _SourceBatch:
-    """One that the source has sent: how many of its records are open, and the position after it."""
+    """A batch from the source: its number of unacknowledged records, and the position after it."""
 
     open: int
     position: bytes
 
 
 class Arrival(NamedTuple):
-    """A record on its way into the pipeline; they are in order as they are.
+    """A record waiting to enter the pipeline. Instances sort in arrival order.
 
     Attributes:
-        at: When it arrives, in microseconds of Unix time.
-        number: Among those of its source.
-        offset: As a frame has it.
-        body: As an element of a frame's body.
-        event_time: In microseconds of Unix time, if it has one.
-        batch: With which it came.
+        at: The arrival time, in microseconds of Unix time.
+        number: Its sequence number within its source.
+        offset: Its offset in a frame.
+        body: The record, serialized as an element of a frame's body.
+        event_time: Its event time in microseconds of Unix time, if it has one.
+        batch: The source batch that contained it.
     """
 
     at: int
@@ -65,8 +66,8 @@ class _OpenPartition:
         self.name = name
         self.read = 0
         self.is_read = False
-        """Nothing more comes, or is asked for."""
-        self.batches: deque[_SourceBatch] = deque()  # as many as the disorder spans
+        """Whether the partition is finished or the record limit has been reached."""
+        self.batches: deque[_SourceBatch] = deque()  # Bounded by the disorder.
         self.requests: asyncio.Queue[source_pb2.ReadRequest | None] = asyncio.Queue(MESSAGES_MAX)
         self.answers: asyncio.Queue[bytes] = asyncio.Queue(MESSAGES_MAX)
         context = context_of(scenario.call(stream_of.name, 1))
@@ -87,19 +88,20 @@ class _OpenPartition:
 
 
 class SourceReader:
-    """The records of one source, in the order of their arrival.
+    """Provides the records of one source in arrival order.
 
     Args:
-        source: To read.
-        scenario: Of the run.
-        workers: Run what the source does when records have ended.
-        result: Gets what was read, and the positions.
-        prefix: Of the names of its partitions in `result`, and in `Scenario.resume`.
+        source: The source to read.
+        scenario: The parameters of the run.
+        workers: Runs the source's `ended` callback.
+        result: Receives the record counts and the positions.
+        prefix: The prefix of its partition names in `result` and in `Scenario.resume`.
 
     Attributes:
-        reached: The latest event time that has ended; None while that says nothing of the others.
-        last_arrival: Of the records that have ended.
-        is_finished: It has nothing more, ever.
+        reached: The latest acknowledged event time. None while unread partitions may have earlier
+            records.
+        last_arrival: The arrival time of the last acknowledged record.
+        is_finished: Whether the source will never produce another record.
     """
 
     def __init__(
@@ -120,17 +122,17 @@ class SourceReader:
         """A heap."""
         self._count = 0
         self._latest = EARLIEST
-        """Event time among those that were read."""
+        """The highest event time that was read."""
 
     @property
     def origin(self) -> Origin:
-        """Of the records that were taken last."""
+        """The origin of the records that were taken last."""
         assert self._partition is not None
         term = 0 if self._source.stable_offsets else 1
         return Origin(PIPELINE, self._source.name, self._partition.name, term=term)
 
     async def next_arrival(self) -> int | None:
-        """Return when the next record arrives; None: none does. All that were taken have ended."""
+        """Return the next record's arrival time, if any. All taken records must be acknowledged."""
         if self._unopened is None:
             self._unopened = list(await self._source.partition_names())
         while not await self._fill():
@@ -142,9 +144,9 @@ class SourceReader:
         return self._waiting[0].at
 
     async def take(self, count: int, until: int | None) -> list[Arrival]:
-        """Return the next records of one partition: so many at most, none later than `until`."""
+        """Take up to `count` records of one partition that arrive no later than `until`."""
         taken: list[Arrival] = []
-        # Where a seed is to repeat the run, nothing may depend on how the source has batched them.
+        # For a seed to reproduce the run, nothing may depend on how the source batches.
         reads_on = self._scenario.seed is not None
         while len(taken) < count and (await self._fill() if reads_on else self._has_next()):
             if until is not None and self._waiting[0].at > until:
@@ -153,14 +155,15 @@ class SourceReader:
         return taken
 
     def put_back(self, arrivals: Sequence[Arrival]) -> None:
-        """Have records that were taken come again."""
+        """Return taken records for redelivery."""
         for arrival in arrivals:
             heapq.heappush(self._waiting, arrival)
 
     async def ended(self, arrivals: Sequence[Arrival]) -> None:
-        """Take note of records that have ended."""
+        """Acknowledge records."""
         times = [one.event_time for one in arrivals if one.event_time is not None]
-        if times and not (self._source.bounded and self._unopened):  # those hold the watermark
+        # Unopened partitions hold back the watermark.
+        if times and not (self._source.bounded and self._unopened):
             self.reached = max(times if self.reached is None else [self.reached, *times])
         self.last_arrival = arrivals[-1].at
         for arrival in arrivals:
@@ -168,13 +171,13 @@ class SourceReader:
         await self._commit()
 
     async def close(self) -> None:
-        """End the stream that is open."""
+        """Close the open partition's stream."""
         partition, self._partition = self._partition, None
         if partition is not None:
             await partition.close()
 
     def _left(self) -> int | None:
-        """Return how many more records are asked for; None: all."""
+        """Return how many more records the run wants, or None for no limit."""
         records = self._scenario.records
         return None if records is None else max(0, records - self._count)
 
@@ -190,7 +193,7 @@ class SourceReader:
         await self._partition.requests.put(source_pb2.ReadRequest(open=opening))
 
     def _has_next(self) -> bool:
-        """Whether a record waits before which none can arrive that is still to be read."""
+        """Return whether a record is waiting that no unread record can precede."""
         assert self._partition is not None
         return bool(self._waiting) and (
             self._partition.is_read or self._waiting[0].at <= self._latest
@@ -245,19 +248,19 @@ class SourceReader:
         partition.read += len(records) + len(batch.oversize)
 
     def _arrival(self, event_time: int | None) -> int:
-        """Return when the record arrives that was read last."""
+        """Return the arrival time of the record that was just read."""
         disorder = self._scenario.disorder_us
         if event_time is not None:
             self._latest = max(self._latest, event_time)
         elif disorder or self._scenario.tick_us:
             raise SdkError(
-                f"a record of source {self._source.name} has no event time, by which disorder and"
-                " tick go: yield Record(value, event_time=...)"
+                f"a record of source {self._source.name} has no event time, which disorder and "
+                "tick need; yield Record(value, event_time=...)"
             )
         return self._latest + (self._chance.randrange(disorder) if disorder else 0)
 
     async def _commit(self) -> None:
-        """Tell the source up to where all has ended."""
+        """Commit the positions of fully acknowledged batches, and notify the source."""
         partition = self._partition
         assert partition is not None
         while partition.batches and not partition.batches[0].open:

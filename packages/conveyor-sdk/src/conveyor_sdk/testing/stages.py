@@ -1,7 +1,7 @@
-"""Carries records through the transforms to the sink, as their sidecars would.
+"""Passes records through the transforms to the sink, as their sidecars would.
 
-The codec and the serialized requests are those of a cluster. What fails is tried again, and becomes
-a dead letter in the end.
+The codec and the serialized requests are the same as in a cluster. Failed records are retried and
+finally dead-lettered.
 """
 
 from __future__ import annotations
@@ -38,8 +38,9 @@ class Stages:
     """The transforms and the sink of a run.
 
     Attributes:
-        ends: Who will hear of the end, and until when each has given out its windows.
-        gave: Something came of the last record that has told of the end.
+        ends: The stages that await the end of input, each with the time up to which it has emitted
+            its windows.
+        gave: Whether the last end-of-input record produced any output.
     """
 
     def __init__(
@@ -60,17 +61,18 @@ class Stages:
         self._crashes = Crashes(stages, scenario)
         self._first_answers = FirstAnswers()
         self._given_out: dict[CalledService, int] = {}
-        """As `ends`, with the records that are on their way."""
+        """Like `ends`, but including the records in flight."""
         self._holds: dict[CalledService, int | None] = {}
-        """As `ends`, for transforms that have windows and no `at_end`."""
+        """Like `ends`, for transforms that have windows and no `at_end`."""
         self._under_way = PipelineRun()
-        """What has become of those so far."""
+        """The results so far of the records in flight."""
 
     async def carry(self, frame: Frame, place: int = 0) -> bool:
-        """Carry records through the stages from `place` on.
+        """Pass records through the stages from index `place` on.
 
         Returns:
-            Whether they have ended. After a crash none has, and all have to come again.
+            Whether the records were acknowledged. After a crash none are, and all must be
+                redelivered.
         """
         self._given_out, self._under_way = {}, PipelineRun()
         try:
@@ -87,7 +89,7 @@ class Stages:
         return True
 
     async def _through(self, place: int, frame: Frame, attempt: int = 1) -> None:
-        """Carry a frame through the stages from `place` on, the first for the `attempt`th time."""
+        """Pass a frame through the stages from `place` on. `attempt` applies to the first."""
         if not frame.count:
             return
         if place == len(self._stages):
@@ -101,7 +103,8 @@ class Stages:
                 await self._through(place + 1, outputs)
             else:
                 failures = await self._sink(stage, frame, attempt)
-            if attempt >= min(2, attempts):  # who failed together has come together again
+            # Records that failed together have now been retried together, so isolate them.
+            if attempt >= min(2, attempts):
                 for index in (failure.index for failure in failures if failure.shared):
                     await self._through(place, frame.select([index]), min(attempt + 1, attempts))
                 failures = [failure for failure in failures if not failure.shared]
@@ -128,7 +131,7 @@ class Stages:
         if answer.given_out_us is not None:
             self._given_out[stage] = answer.given_out_us
         outputs = derive(frame, answer.body, answer.lengths, answer.parents, stage.name)
-        if frame.origins[0].stage == stage.name:  # it is told of the end
+        if frame.origins[0].stage == stage.name:  # This is an end-of-input record.
             self.gave = bool(outputs.count)
         else:
             ended = len(set(answer.parents)) + len(answer.failures)
@@ -138,7 +141,7 @@ class Stages:
     def _without_dead_letters(
         self, stage: Transform, outputs: Frame, routes: Sequence[str], attempt: int
     ) -> Frame:
-        """Return the outputs that travel on; the others are windows that could not be emitted."""
+        """Return the outputs that go downstream, dead-lettering windows that failed to emit."""
         if not any(map(is_dead_letter, routes)):
             return outputs
         self._under_way.dead_letters += [
@@ -167,7 +170,7 @@ class Stages:
         attempt: int,
         busy: int,
     ) -> list[int]:
-        """Return which records to try again; the other failures become dead letters."""
+        """Return the indexes of the records to retry, and dead-letter the other failures."""
         again: list[int] = []
         records = _payloads(frame)
         for failure in failures:
@@ -193,7 +196,9 @@ class Stages:
         return await self._workers.answer(stage, partial(stage.answer, kind.parse(data)))
 
     def _watermark(self, stage: CalledService) -> int | None:
-        """Return that of a stage: what those before it have yet to give out is not late here."""
+        """Return a stage's watermark, held back by windows that upstream stages have yet to
+        emit.
+        """
         before = self._stages[: self._stages.index(stage)]
         holds = self._holds | self.ends
         times = [self._time.watermark, *[holds[one] for one in before if one in holds]]

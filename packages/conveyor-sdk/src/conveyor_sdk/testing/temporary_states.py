@@ -1,4 +1,4 @@
-"""Keeps tests away from the state of a transform that names no database."""
+"""Isolates tests from the real state of transforms that name no database."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from conveyor_sdk.handlers.transactional.database_transforms import DatabaseTran
 
 @contextmanager
 def temporary_states(services: Iterable[object]) -> Iterator[None]:
-    """Have such transforms begin with an empty state, which is gone afterwards."""
+    """Give such transforms an empty, temporary state for the duration of the block."""
     with ExitStack() as afterwards:
         for one in services:
             if isinstance(one, DatabaseTransform) and not one.names_database:

@@ -1,4 +1,4 @@
-"""The time of a run: it is what the records say, and nothing waits for it."""
+"""The virtual time of a test run, driven by event times instead of the wall clock."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from conveyor_sdk.values.codec import encode
 from conveyor_sdk.wire import record_pb2
 
 CLOCK = "conveyor.clock"
-"""The stage from which ticks come; no source has that name."""
+"""The stage name of ticks, which no source can have."""
 _MILLISECONDS_BEFORE_1970 = 2**46
-"""More than there are since the year 1: no offset is below 0."""
+"""Exceeds the milliseconds between the years 1 and 1970, so that no offset is negative."""
 
 
 class VirtualTime:
-    """The watermark of all sources, and the clock beside them; in microseconds of Unix time.
+    """The pipeline's watermark and its clock, in microseconds of Unix time.
 
     Attributes:
-        watermark: None while it is not known.
+        watermark: The watermark, or None until it is known.
     """
 
     def __init__(self, readers: Sequence[SourceReader], scenario: Scenario) -> None:
@@ -33,11 +33,11 @@ class VirtualTime:
         self._readers = readers
         self._scenario = scenario
         self._began: int | None = None
-        """When the first record arrived, if there is a clock."""
+        """The arrival time of the first record, if there is a clock."""
         self._ticked: int | None = None
 
     def advance(self) -> None:
-        """Have the watermark follow the source that is furthest behind."""
+        """Advance the watermark to that of the slowest source."""
         times = [reader.reached for reader in self._readers if self._holds(reader)]
         if self._scenario.tick_us:
             times.append(self._ticked)
@@ -50,10 +50,10 @@ class VirtualTime:
             self.watermark = reached if self.watermark is None else max(self.watermark, reached)
 
     def next_tick(self, next_arrival: int | None) -> int | None:
-        """Return when the clock ticks next; None: it does not.
+        """Return the time of the next tick, or None if there is none.
 
         Args:
-            next_arrival: Of a record; None: none comes any more.
+            next_arrival: The arrival time of the next record, or None if no more will arrive.
         """
         every = self._scenario.tick_us
         if self._began is None:
@@ -67,7 +67,7 @@ class VirtualTime:
         return due if due <= last + self._scenario.silence_us else None
 
     def ticked(self, moment: int) -> None:
-        """Take note of a tick that has ended."""
+        """Record that a tick was acknowledged."""
         self._ticked = moment
 
     def _holds(self, reader: SourceReader) -> bool:
@@ -81,7 +81,7 @@ class VirtualTime:
 
 
 def tick_at(moment: int) -> Frame:
-    """Return the record that a `clock` makes of a moment."""
+    """Return the frame that a `clock` would produce for this time."""
     record = record_pb2.Record(payload=encode(time_of(moment)), type=TICK)
     record.event_time.FromMicroseconds(moment)
     body = record_field(record.SerializeToString())

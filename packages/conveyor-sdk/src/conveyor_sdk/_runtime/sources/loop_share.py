@@ -1,18 +1,16 @@
-"""The event loop's share of a generator that never lets go of it.
+"""Gives the event loop a share of the time when a source's generator blocks it.
 
-A generator that waits without `await` (`time.sleep`, a client that polls) keeps everything else in
-its process from running: what it has yielded is not sent, new credit is not heard, health checks
-are not answered. Nothing can interrupt it, but between two of its items the loop can have a moment.
+A generator that blocks without `await` (`time.sleep`, a polling client) stalls its whole process:
+yielded records are not sent, credit is not received and health checks get no response. It cannot be
+interrupted, but the loop can run briefly between two of its items.
 
-How many moments depends on how long the loop was kept: together a twentieth of that time. So each
-item of a source that polls now and then leaves at once, and one that only computes loses little.
+These pauses add up to a twentieth of the time for which the loop was blocked. A source that polls
+occasionally thus has each item sent at once, and a CPU-bound one loses little. Several generators
+may block the loop within one iteration, so the whole iteration is measured.
 
-Several generators, of partitions or pipelines, may each keep the loop for a while in one of its
-turns. What counts is the whole turn.
-
-A sidecar may take a process that stands still for long for gone, and read the source anew when it
-is back. So it is remembered how long a source kept the loop: its next generator owes that from its
-first item on, or its records would wait once more until the stream is given up, for ever.
+A sidecar may consider a stalled process lost, and reopen the source later. The blocking time is
+therefore remembered per source, and its next generator pauses from the first item on. Otherwise the
+records would again wait until the stream is cancelled, indefinitely.
 """
 
 from __future__ import annotations
@@ -25,27 +23,29 @@ from conveyor_sdk.carrier.record_run import SourceRun
 from conveyor_sdk.handlers.sources import Source
 
 HELD_S = 0.03
-"""A loop that was kept for so long, in seconds, is owed something."""
+"""Blocking the loop for longer than this many seconds earns it a pause."""
 SHARE = 0.05
-"""What it is owed, as a part of the time for which it was kept."""
+"""The total length of the pauses, as a fraction of the blocked time."""
 MOMENT_S = 0.002
-"""One moment, in seconds: enough for a batch to leave and for a health check to be answered."""
+"""The length of one pause in seconds: enough to send a batch and answer a health check."""
 TURNS = 5
-"""Turns of the loop at the end of a moment: its time may have passed before this process ran."""
+"""Extra loop iterations after a pause, whose time may have passed while the process was
+descheduled.
+"""
 
 
 _held_s: WeakKeyDictionary[Source, float] = WeakKeyDictionary()
-"""How long a generator of a source has kept the loop, the latest time that it was too long."""
+"""For each source, how long its generator most recently blocked the loop beyond `HELD_S`."""
 
 
 class _Turn:
-    """The present turn of an event loop."""
+    """The current iteration of an event loop."""
 
     def __init__(self) -> None:
         self._since: float | None = None
 
     def since(self, loop: asyncio.AbstractEventLoop) -> float:
-        """Return when the first generator began in this turn, which may be at this moment."""
+        """Return when the first generator started in this iteration, which may be now."""
         if self._since is None:
             self._since = monotonic()
             loop.call_soon(self._over)
@@ -59,11 +59,12 @@ _turns: WeakKeyDictionary[asyncio.AbstractEventLoop, _Turn] = WeakKeyDictionary(
 
 
 class LoopShare:
-    """Tells after an item of one generator whether the loop needs a moment, and gives it.
+    """Decides after each item of a generator whether to pause for the event loop.
 
     Args:
-        source: Whose generator it is.
-        run: Takes its items; told when `due` has to be asked (`SourceRun.look_at`).
+        source: The generator's source.
+        run: The buffer for its items. Its `look_at` is set to the time when `due` must next be
+            called.
     """
 
     def __init__(self, source: Source, run: SourceRun) -> None:
@@ -75,8 +76,8 @@ class LoopShare:
         self._watch()
 
     def due(self) -> bool:
-        """Whether to call `give` before the generator goes on."""
-        if self._ran:  # the generator, or who reads it, has awaited something
+        """Return whether to call `give` before the generator continues."""
+        if self._ran:  # The generator or its reader has awaited something.
             self._owed_s = 0.0
             self._watch()
             return False
@@ -87,16 +88,16 @@ class LoopShare:
         return self._owed_s > 0
 
     async def give(self) -> None:
-        """Let everything else in the process run for a moment."""
+        """Pause, so that everything else in the process can run."""
         await asyncio.sleep(MOMENT_S)
         for _ in range(TURNS):
             await asyncio.sleep(0)
-        # On a busy machine a moment takes longer, and what else runs here still needs as many.
+        # Count the nominal length: on a busy machine a pause takes longer, but as many are needed.
         self._owed_s -= MOMENT_S
         self._watch()
 
     def _watch(self) -> None:
-        """Notice from now on whether the loop runs."""
+        """Start watching for the loop's next iteration."""
         self._ran = False
         self._since = self._turn.since(self._loop)
         self._run.look_at = 0.0 if self._owed_s > 0 else self._since + HELD_S

@@ -1,23 +1,22 @@
-"""One open partition of a source: reading, batching, sending within the credit.
+"""One open partition of a source: reading, batching, and sending within the credit.
 
-Two tasks serve an open partition: the reader drives the user's generator into a buffer of one
-batch, the sender empties it when it is full, when its oldest record has waited for the linger time,
-or at once if the last batch went out longer ago than that, as far as the credit reaches. So a
-generator that never waits is read in full batches, and one that trickles is not held up. As long as
-batches are soon full, or have to wait for credit, each next one may be larger. A generator that
-waits without `await` is made to share the loop (`loop_share.py`).
+Two tasks serve a partition. The reader drives the user's generator into a buffer of one batch. The
+sender empties the buffer, as far as credit allows, when it is full or when the linger time has
+passed since the last batch. A fast generator is thus read in full batches, and a slow one is not
+delayed. The batch size grows while batches fill quickly or wait for credit. A generator that blocks
+is made to share the loop (`loop_share.py`).
 
-What was yielded is turned into a payload at once, and copied once, when its batch is joined
-(`carrier/record_run.py`). Plain `bytes` with stable offsets do not even come by here one by one.
+A yielded value is encoded immediately and copied once, when its batch is joined
+(`carrier/record_run.py`). Plain `bytes` with stable offsets bypass the per-record code in this
+module.
 
-A record above the limit is not sent; its size, digest and position are (`Oversize`), so that it is
-missed by name and the source goes on. So it is with a value that has no payload form: its dead
-letter tells which field is to blame, and shows the value.
+A record above the size limit is replaced by its size, digest and position (`Oversize`), so that it
+is reported and the source continues. A value that cannot be encoded is handled likewise, and its
+dead letter names the offending field and shows the value.
 
-What the generator raises ends the partition with a failure after everything that it had yielded;
-the sidecar opens it again when it sees fit. When a generator simply returns, a bounded source has
-finished the partition, and any other has nothing more for the moment: it is asked again a second
-later, and the sidecar does not notice.
+An exception from the generator fails the partition after all yielded records are sent, and the
+sidecar decides when to reopen it. When the generator returns, a bounded source has finished the
+partition. An unbounded one is restarted a second later, without the sidecar noticing.
 """
 
 from __future__ import annotations
@@ -55,27 +54,29 @@ from conveyor_sdk.wire import closed_pb2, record_pb2, source_pb2
 
 LINGER_S = 0.005
 BATCH_TIMES_MAX = 4
-"""A batch may be so many times `FRAME_RECORDS_MAX`, if those before it were quick, or waited."""
+"""A batch can grow to this multiple of `FRAME_RECORDS_MAX` if earlier ones filled fast or
+waited.
+"""
 QUICK_S = 0.01
-"""So long a batch may take that is to be followed by a larger one: nothing else runs meanwhile."""
+"""A batch must fill within this time for the next to grow, because nothing else runs meanwhile."""
 WAITING_MAX = 32
-"""While more partitions wait for credit their batches stay small, for the sake of memory."""
+"""While more partitions than this wait for credit, batches stay small to save memory."""
 REOPEN_AFTER_S = 1.0
-"""When the generator of an unbounded source returns, it is asked again after this."""
+"""The delay before an unbounded source's generator is restarted after it returns."""
 _log = logging.getLogger("conveyor_sdk.partition_stream")
 
 _troubles: WeakKeyDictionary[Source, dict[str, str]] = WeakKeyDictionary()
-"""What was said last of each partition that fails, which is opened again and again."""
+"""The last logged failure of each partition, so that repeated failures are logged only once."""
 
 Write = Callable[[bytes], Awaitable[None]]
 """Sends a serialized `ReadResponse`."""
 
 
 class Credit:
-    """What the sidecar has granted for the stream, and what was sent.
+    """The credit that the sidecar has granted for a stream, and how much is spent.
 
-    Thousands of partitions may wait for it. They have their turns in the order in which they came,
-    and a grant wakes as many as it lets send.
+    Thousands of partitions may wait for credit. They are served in order, and a grant wakes only as
+    many as can send.
     """
 
     def __init__(self) -> None:
@@ -87,19 +88,19 @@ class Credit:
 
     @property
     def place_in_line(self) -> int:
-        """How many will wait if another one asks; 0: it need not."""
+        """The position that a new waiter would have in the queue, or 0 if it need not wait."""
         return len(self._waiting) + 1 if self._waiting or not self._open() else 0
 
     def grant(self, credit: record_pb2.Credit) -> None:
-        """Raise the limits; a grant that is below an earlier one is old news."""
+        """Raise the limits. A grant below an earlier one is stale and is ignored."""
         self._records_limit = max(self._records_limit, credit.records_limit)
         self._bytes_limit = max(self._bytes_limit, credit.bytes_limit)
         self._wake_next()
 
     async def available(self) -> int:
-        """Return for how many records there is credit, as soon as it is the caller's turn.
+        """Wait for the caller's turn, and return the number of records that may be sent.
 
-        What is sent is to be spent before anything else is awaited.
+        The caller must call `spend` before it awaits anything else.
         """
         if self.place_in_line:
             turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -114,7 +115,7 @@ class Credit:
         return self._records_limit - self._records
 
     def spend(self, records: int, size: int) -> None:
-        """Note what is being sent."""
+        """Deduct a batch from the credit."""
         self._records += records
         self._bytes += size
         self._wake_next()
@@ -160,7 +161,7 @@ class PartitionStream:
         self._final: source_pb2.ReadResponse | None = None
 
     async def run(self, context: Context) -> None:
-        """Read and send until the partition ends; then say how it ended."""
+        """Read and send until the partition ends, then report how it ended."""
         if self._stopping:
             return
         reader = asyncio.create_task(self._read(context))
@@ -182,7 +183,7 @@ class PartitionStream:
                 self._linger.cancel()
 
     def stop(self) -> None:
-        """Let `run` end soon: nothing more is read, what is not being sent yet is dropped."""
+        """Make `run` end soon: stop reading, and drop records that are not being sent yet."""
         self._stopping = self._interrupted = True
         if self._tasks:
             reader, sender = self._tasks
@@ -191,7 +192,7 @@ class PartitionStream:
                 sender.cancel()
 
     def finish(self) -> None:
-        """Let `run` end soon: nothing more is read, and what was yielded is sent."""
+        """Make `run` end soon: stop reading, but send the records that were yielded."""
         if not self._tasks:
             self._stopping = True
             return
@@ -205,7 +206,7 @@ class PartitionStream:
         self._ready.set()
 
     async def _read(self, context: Context) -> None:
-        in_source.set(True)  # for this task
+        in_source.set(True)  # This applies only to this task.
         try:
             await self._read_on(context)
             while not (self._source.bounded or self._stopping):
@@ -219,7 +220,7 @@ class PartitionStream:
         self._read_out()
 
     async def _read_on(self, context: Context) -> None:
-        """Read behind the last record until the generator returns."""
+        """Run a generator from after the last record until it returns."""
         run, stable = self._run, self._source.stable_offsets
         position = self._after(run.last if run.last >= 0 else self._last_mark)
         resume = self._source.positions.decode(position) if position else None
@@ -273,7 +274,7 @@ class PartitionStream:
 
     def _take(self, item: object) -> None:
         if not isinstance(item, tuple) or len(item) != 2:
-            raise TypeError(f"a source yields pairs (value, position), not {depicted(item)}")
+            raise TypeError(f"a source must yield (value, position) pairs, not {depicted(item)}")
         value, position = item
         run = self._run
         mark = self._last_mark = self._mark(position)
@@ -294,7 +295,7 @@ class PartitionStream:
         offset = checked_offset(int(position) if type(position) is LogOffset else position)
         if offset <= self._run.last:
             raise ValueError(
-                f"offset {offset} after {self._run.last}: offsets grow within a partition"
+                f"offset {offset} after {self._run.last}: offsets must increase within a partition"
             )
         self._run.last = offset
         if type(position) is LogOffset:
@@ -314,8 +315,8 @@ class PartitionStream:
         if not self._unfit_said:
             self._unfit_said = True
             _log.warning(
-                "source %s, partition %s: the record at position %s is a dead letter: %s; of "
-                "others like it only the dead letters tell",
+                "source %s, partition %s: the record at position %s is dead-lettered: %s; "
+                "further such records are not logged",
                 self._source.name,
                 self.name,
                 depicted(position),
@@ -338,7 +339,7 @@ class PartitionStream:
             self._linger = loop.call_at(due, self._ready.set)
 
     def _expect(self, times: int) -> None:
-        """Set how much makes a full batch."""
+        """Set the size of a full batch to `times` the base size."""
         self._batch_times = times
         self._run.count_full = times * FRAME_RECORDS_MAX
         self._run.size_full = times * FRAME_BYTES_TARGET
@@ -381,29 +382,29 @@ class PartitionStream:
         return source_pb2.ReadResponse(progress=message).SerializeToString()
 
     def _compare_with_resume(self, first: int | bytes) -> None:
-        """Warn if records seem to have the offset of the next one: each restart would lose one."""
+        """Warn if records seem to carry the next record's offset, which loses one per restart."""
         has_gaps = self._source.offsets_have_gaps or self._logs is not None
         if not (self._source.stable_offsets and self.position) or has_gaps:
             return
         resume = self._source.positions.decode(self.position)
         if isinstance(resume, int) and first == resume + 1:
             _log.warning(
-                "source %s, partition %s: asked for offset %d and what follows, it began with %d."
-                " If there is no record %d, all is well; else it was lost: with stable_offsets a"
-                " record's position is its own offset, not that of the next one",
+                "source %s, partition %s: resumed at offset %d, but the first record has offset "
+                "%d. If a record %d exists, it was lost: with stable_offsets, a record's "
+                "position must be its own offset, not that of the next record",
                 *(self._source.name, self.name, resume, first, resume),
             )
 
     def _adapt(self) -> None:
-        """Choose the size of the next batch, as this one leaves."""
+        """Choose the size of the next batch while this one is being sent."""
         took_s = asyncio.get_running_loop().time() - self._last_sent_at
         quick = self._run.full and took_s < QUICK_S
-        # What has to wait for credit anyway is no later for being more.
+        # A batch that must wait for credit anyway can grow without adding latency.
         grows = quick or (self.has_sent and 0 < self._credit.place_in_line <= WAITING_MAX)
         self._expect(min(2 * self._batch_times, BATCH_TIMES_MAX) if grows else 1)
 
     def _batch(self, parts: list[Any], marks: list[Any]) -> bytes:
-        """Return the message with these records; see `SourceRun` for what they are."""
+        """Serialize a batch. See `SourceRun` for the meaning of `parts` and `marks`."""
         rest = closed_pb2.ClosedSourceBatch()
         if self._run.unsent:
             sent: list[bytes] = []
@@ -426,7 +427,7 @@ class PartitionStream:
 
     def _failed(self, error: BaseException) -> source_pb2.ReadResponse:
         kind, reason, after = kind_of(error)
-        said = isinstance(meant(error), Outcome)  # by the handler: nobody has to look for the cause
+        said = isinstance(meant(error), Outcome)  # A deliberate outcome needs no stack trace.
         told = _troubles.setdefault(self._source, {})
         _log.log(
             logging.DEBUG if told.get(self.name) == reason else logging.ERROR,

@@ -1,8 +1,8 @@
 """One stream between a sidecar and a source.
 
-The sidecar opens partitions, grants credit for the whole stream in absolute numbers, tells what has
-ended and takes partitions back; the source sends batches, and per partition at last one of
-`revoked`, `finished` or `failure`. What happens inside a partition is in `partition_stream.py`.
+The sidecar opens and revokes partitions, grants credit for the whole stream as absolute limits, and
+reports committed positions. The source sends batches, and ends each partition with `revoked`,
+`finished` or `failure`. `partition_stream.py` handles a single partition.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from conveyor_sdk.process.cancellation import cancellations
 from conveyor_sdk.wire import record_pb2, source_pb2
 
 STOP_WITHIN_S = 10.0
-"""How long a generator may take over its `finally` blocks when its partition is taken away."""
+"""How long a generator's `finally` blocks may take when its partition is revoked."""
 
 LEFT_WITHIN_S = 2.0
-"""How long what was yielded may wait for credit when the process stops; then it is read again."""
+"""How long yielded records may wait for credit at shutdown. Unsent records are read again later."""
 
 NAMES_S = 1.0
-"""For how long the names of the partitions hold for those that are opened."""
+"""How long the list of partitions is cached for opening them."""
 
 InThread = Callable[..., Awaitable[Any]]
 
@@ -43,15 +43,15 @@ _log = logging.getLogger("conveyor_sdk.source_stream")
 
 
 class SourceStream:
-    """One stream with a sidecar.
+    """Serves one source to one sidecar.
 
     Args:
-        source: That is read.
-        context: For its generators.
+        source: The source to read.
+        context: The `ctx` of its generators.
         write: Sends a message.
         in_thread: Runs a function in a thread.
-        at_once: `write` has sent the message before it waits for anything, so it may be cancelled;
-            gRPC's may not.
+        at_once: Whether `write` sends the message before it awaits, so that it is safe to cancel.
+            gRPC's `write` is not.
     """
 
     def __init__(
@@ -79,7 +79,7 @@ class SourceStream:
         self._leaving = False
 
     async def run(self, requests: AsyncIterator[source_pb2.ReadRequest]) -> None:
-        """Serve until the stream is closed or this is cancelled; no write is left begun."""
+        """Serve until the stream closes or this is cancelled. No write is left in progress."""
         try:
             async with asyncio.TaskGroup() as group:
                 telling = group.create_task(self._tell_ended())
@@ -95,10 +95,10 @@ class SourceStream:
             await self._writer.settle()
 
     async def leave(self) -> None:
-        """Close the generators and send what they had yielded; the process stops.
+        """Close the generators at shutdown, and send the records that they have yielded.
 
-        A source that wants to know what has ended hears of all that it has sent, for as long as
-        this is not cancelled.
+        If the source has an `ended` callback, wait until it has been called for everything that was
+        sent, or until this is cancelled.
         """
         self._leaving = True
         partitions = list(self._open.values())
@@ -113,7 +113,7 @@ class SourceStream:
                 await self._told_more.wait()
 
     def _was_told(self, partition: str, position: bytes) -> bool:
-        """A committed stable offset can be beyond the last record, after a gap."""
+        """Return whether `ended` has reached `position`. After a gap it may be beyond it."""
         told = self._told.get(partition, b"")
         return told >= position if self._source.stable_offsets else told == position
 
@@ -145,7 +145,7 @@ class SourceStream:
             return
         if not known:
             there = ", ".join(islice(self._names, 20))
-            reason = f"there is no partition {name!r}; there is: {there}"
+            reason = f"the source has no partition {name!r}; it has: {there}"
             await self._say(failure_of(name, record_pb2.FAILURE_KIND_REJECT, reason, None))
             return
         resume = b"" if request.from_start else request.resume
@@ -157,7 +157,7 @@ class SourceStream:
         task.add_done_callback(lambda done: self._forget(name, done))
 
     async def _knows(self, name: str) -> bool:
-        """Whether there is such a partition; many that are opened together are asked for once."""
+        """Return whether a partition exists. Partitions opened together share one listing."""
         time = asyncio.get_running_loop().time
         if name not in self._names or time() > self._names_until:
             self._names = dict.fromkeys(await self._source.partition_names())
@@ -177,7 +177,8 @@ class SourceStream:
         _, unfinished = await asyncio.wait({task}, timeout=STOP_WITHIN_S)
         if unfinished:
             _log.error(
-                "source %s, partition %s: not stopped within %s s; the generator goes on unheard",
+                "source %s, partition %s: the generator did not stop within %s s; its further "
+                "records are ignored",
                 self._source.name,
                 name,
                 STOP_WITHIN_S,
@@ -200,7 +201,7 @@ class SourceStream:
             await self._tell_pending()
 
     async def _tell_pending(self) -> None:
-        """Call the function for ended, with the newest position of each partition."""
+        """Call the `ended` callback with the newest position of each partition."""
         self._ended_ready.clear()
         ended, self._ended = self._ended, {}
         tell = self._source.on_ended
@@ -218,8 +219,8 @@ class SourceStream:
                     raise raised
             except handler_errors(cancellations() > before):
                 _log.exception(
-                    "source %s, partition %s: the function for ended failed; it is called "
-                    "again with the next position",
+                    "source %s, partition %s: the ended callback failed; it will be called again "
+                    "with the next position",
                     self._source.name,
                     partition,
                 )
@@ -228,7 +229,7 @@ class SourceStream:
 
 
 def _raised_by(function: Callable[..., Any], *arguments: object) -> BaseException | None:
-    """Return what `function` raises, for a future cannot carry `StopIteration` out of a thread."""
+    """Return the exception that `function` raises; a future cannot carry `StopIteration`."""
     try:
         function(*arguments)
     except handler_errors() as error:

@@ -1,11 +1,12 @@
-"""Writing on a gRPC stream so that it can always be ended.
+"""Writes to a gRPC stream in a way that always lets the stream be ended.
 
-A write that has begun cannot be called back. Cancelling the coroutine only stops waiting for it:
-gRPC still has the operation, and refuses both a second write and the closing status while it does
-(`GRPC_CALL_ERROR_TOO_MANY_OPERATIONS`), after which the call never ends and keeps a closing server
-for its whole drain time. So a write, once begun, is left to finish, the next one waits for it, and
-whoever ends the stream waits for it too (`settle`). It ends by itself at the latest when the
-connection does.
+A write cannot be cancelled once it has started. Cancelling the coroutine only stops the wait: gRPC
+still holds the operation, and rejects both another write and the final status
+(`GRPC_CALL_ERROR_TOO_MANY_OPERATIONS`). The call then never ends and delays shutdown for the whole
+drain time.
+
+A started write is therefore left to finish. The next write waits for it, and so does the code that
+ends the stream (`settle`). It finishes at the latest when the connection closes.
 """
 
 from __future__ import annotations
@@ -16,10 +17,10 @@ from typing import Any
 
 
 class StreamWriter:
-    """The one way to write on a stream.
+    """Serializes all writes to one stream.
 
     Args:
-        write: Writes a message; `context.write` of a servicer.
+        write: Writes a message, like a servicer's `context.write`.
     """
 
     def __init__(self, write: Callable[[Any], Awaitable[None]]) -> None:
@@ -28,15 +29,15 @@ class StreamWriter:
         self._begun: asyncio.Future[None] | None = None
 
     async def write(self, message: Any) -> None:
-        """Write a message after those before it; cancelling this only stops the waiting."""
+        """Write a message after all earlier ones. Cancelling this only stops the wait."""
         async with self._turn:
             await self.settle()
             self._begun = asyncio.ensure_future(self._write(message))
             await asyncio.shield(self._begun)
 
     async def settle(self) -> None:
-        """Wait until no write is under way, however it ends."""
+        """Wait until no write is in progress, ignoring its outcome."""
         while (begun := self._begun) is not None and not begun.done():
             await asyncio.wait({begun})
         if begun is not None and not begun.cancelled():
-            begun.exception()  # seen: it was raised where the write was awaited, if anywhere
+            begun.exception()  # Mark it as retrieved. A caller that awaited the write has seen it.

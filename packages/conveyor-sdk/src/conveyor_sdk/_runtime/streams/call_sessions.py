@@ -1,16 +1,16 @@
-"""The calls of one sidecar, on one connection after another.
+"""The calls of one sidecar, kept across reconnects.
 
-A connection can break while both of its ends live. What the service had begun is not to be done
-twice for that, nor what it had answered when the answer was lost. So a call with one request and
-one answer belongs to a session, which the sidecar names when it connects, and not to the
-connection: its handler runs on, its answer is kept until the sidecar has said that it came, and a
-sidecar that connects again says which calls it still waits for. Of these the service answers what
-it has answered before, goes on with what it has begun, and asks for what never came.
+A connection can break while both processes are alive, and a call must not run twice because of
+that. A unary call therefore belongs to a session, which the sidecar names when it connects, rather
+than to the connection. Its handler keeps running, and its response is retained until the sidecar
+confirms it.
 
-Streams of sources end with their connection: they are read on from a position.
+A reconnecting sidecar lists the calls that it still waits for. The service resends finished
+responses, continues running calls, and asks for the requests that never arrived. Source streams end
+with their connection, because they can resume from a position.
 
-A sidecar that lets go says so, and its calls are cancelled at once. One that does not come back
-within `KEPT_S` has ended in some other way.
+When a sidecar disconnects deliberately, its calls are cancelled immediately. A sidecar that does
+not reconnect within `KEPT_S` is considered gone.
 """
 
 from __future__ import annotations
@@ -30,22 +30,22 @@ from conveyor_sdk.process.cancellation import give_up, start_call
 from conveyor_sdk.wire.carrier_pb2 import Exchange, Resumption
 
 CALLS_MAX = 1024
-"""Calls of one sidecar at the same time."""
+"""The maximum number of concurrent calls from one sidecar."""
 KEPT_S = 5.0
-"""How long a session waits for its sidecar after its connection has broken."""
+"""How long a session waits for its sidecar to reconnect."""
 
 Begin = Callable[[str], Any]
-"""Returns the handler of a method, or None; `CallEnded` where no call may begin."""
+"""Returns a method's handler or None. Raises `CallEnded` if no call may start."""
 
 
 class CallSession:
-    """What one sidecar has asked for and was not answered, as far as it has said.
+    """One sidecar's running calls and unconfirmed responses.
 
     Args:
-        begin: Finds handlers.
-        began: Told of the task of each call.
-        over: Called when the session has ended, once.
-        lasting: The sidecar has named it, and may come back to it.
+        begin: Finds the handler of a method.
+        began: Called with the task of each new call.
+        over: Called once, when the session ends.
+        lasting: Whether the sidecar has named the session and may resume it.
     """
 
     def __init__(
@@ -68,18 +68,18 @@ class CallSession:
         self._timer: asyncio.TimerHandle | None = None
 
     def connect(self, stream: MessageStream) -> None:
-        """The sidecar is there, on this connection and on no other."""
+        """Attach a new connection, replacing any previous one."""
         former, self._stream = self._stream, stream
         self._bytes_max = stream.takes_bytes_max
         if former is not None:
-            former.abort("the sidecar has connected anew")
+            former.abort("the sidecar has reconnected")
             self._end_streams()
         if self._timer is not None:
             self._timer.cancel()
         stream.when_closed(lambda _: self._closed(stream))
 
     def receive(self, message: Received) -> None:
-        """Begin a call, or go on with one."""
+        """Handle a message, which starts or continues a call."""
         head, payload = split_exchange(message)
         for number in head.heard:
             self._answers.pop(number, None)
@@ -89,13 +89,13 @@ class CallSession:
             return
         call, task = self._calls.get(head.call, (None, None))
         if task is not None and head.status:
-            give_up(task)  # the sidecar has given it up
+            give_up(task)  # The sidecar has cancelled the call.
             return
         try:
             if head.method:
                 call = self._begin(head)
             if call is None:
-                return  # it is over; the sidecar will have heard of it
+                return  # The call has ended, and the sidecar has been notified.
             if payload or head.method:
                 call.take(payload)
             if head.end:
@@ -105,7 +105,9 @@ class CallSession:
         except DecodeError:
             self._refuse(head.call, grpc.StatusCode.INTERNAL, "the request cannot be parsed")
         except asyncio.QueueFull:
-            self._refuse(head.call, grpc.StatusCode.RESOURCE_EXHAUSTED, "too many requests wait")
+            self._refuse(
+                head.call, grpc.StatusCode.RESOURCE_EXHAUSTED, "too many requests are queued"
+            )
 
     def say(self, call: int, message: tuple[bytes, ...], *, last: bool = False) -> None:
         """See `stream_calls.Caller`."""
@@ -123,7 +125,7 @@ class CallSession:
             await self._stream.writable()
 
     def end(self) -> None:
-        """Nobody waits for these calls any more: cancel them."""
+        """End the session and cancel its calls."""
         self._stream = None
         if self._timer is not None:
             self._timer.cancel()
@@ -153,7 +155,7 @@ class CallSession:
                 give_up(task)
 
     def _resume(self, wanted: Iterable[int]) -> None:
-        """Go on with the calls that the sidecar still waits for, and with no others."""
+        """Continue the calls that the sidecar still waits for, and cancel all others."""
         missing = set(wanted)
         for number, (_, task) in self._calls.items():
             if number not in missing:
@@ -167,10 +169,14 @@ class CallSession:
 
     def _begin(self, head: Exchange) -> StreamedCall:
         if len(self._calls) >= CALLS_MAX:
-            raise CallEnded(grpc.StatusCode.RESOURCE_EXHAUSTED, f"{CALLS_MAX} calls are open")
+            raise CallEnded(
+                grpc.StatusCode.RESOURCE_EXHAUSTED, f"{CALLS_MAX} calls are already in flight"
+            )
         handler = self._find(head.method)
         if handler is None:
-            raise CallEnded(grpc.StatusCode.UNIMPLEMENTED, f"there is no {head.method} here")
+            raise CallEnded(
+                grpc.StatusCode.UNIMPLEMENTED, f"this process does not implement {head.method}"
+            )
         call = StreamedCall(self, head, handler)
         task = start_call(call.serve(), f"call {head.method}", self._owner)
         self._calls[head.call] = (call, task)

@@ -1,7 +1,7 @@
-"""One call over the stream carrier: a handler of the gRPC server, and what it has for a context.
+"""One call over the stream transport, served by a handler of the gRPC server.
 
-The context has the few things of gRPC's that handlers use. So a service cannot behave differently
-on the two carriers, and a method that is added to the server is on both.
+The call object imitates the few parts of gRPC's context that handlers use. A service therefore
+behaves identically on both transports, and a new method is available on both.
 """
 
 from __future__ import annotations
@@ -19,25 +19,25 @@ from conveyor_sdk.handlers.calls.failures import handler_errors, kind_of
 from conveyor_sdk.wire.carrier_pb2 import Exchange
 
 REQUESTS_MAX = 16_384
-"""Requests of one call that wait to be read."""
+"""The maximum number of unread requests of one call."""
 
 _log = logging.getLogger("conveyor_sdk.stream_calls")
 
 
 class Caller(Protocol):
-    """Who has made the call (`call_sessions.CallSession`)."""
+    """The session that a call belongs to (`call_sessions.CallSession`)."""
 
     def say(self, call: int, message: tuple[bytes, ...], *, last: bool = False) -> None:
-        """Send a message of a call; after the last one it is over."""
+        """Send a message of a call. `last` ends the call."""
         ...
 
     async def writable(self) -> None:
-        """Wait until the caller has read most of what was sent, or is not there."""
+        """Wait until the caller has read most of what was sent, or has disconnected."""
         ...
 
 
 class CallEnded(Exception):  # noqa: N818 - internal signal
-    """The call ends with a status."""
+    """Ends the call with a gRPC status."""
 
     def __init__(self, code: grpc.StatusCode, details: str) -> None:
         super().__init__(details)
@@ -46,7 +46,7 @@ class CallEnded(Exception):  # noqa: N818 - internal signal
 
 
 class StreamedCall:
-    """One call, and what its handler has for a context."""
+    """One call, which also serves as its handler's context and request iterator."""
 
     def __init__(self, caller: Caller, head: Exchange, handler: Any) -> None:
         self._caller = caller
@@ -60,7 +60,7 @@ class StreamedCall:
 
     @property
     def answered_once(self) -> bool:
-        """Whether it has one request and one answer, and not a stream of them."""
+        """Whether the call is unary rather than streaming."""
         return self._handler.unary_unary is not None
 
     # For handlers
@@ -70,11 +70,11 @@ class StreamedCall:
         return (("traceparent", self._traceparent),) if self._traceparent else ()
 
     def lineage(self) -> bytes:
-        """Return the lineage of the request's records, which is computed only if it is wanted."""
+        """Compute the IDs of the request's records."""
         return lineage_of(self._index)
 
     async def write(self, answer: Any) -> None:
-        """Send an answer on a call with many; wait while the sidecar does not read."""
+        """Send a response on a streaming call, waiting if the sidecar is not reading."""
         serializer = self._handler.response_serializer
         self._send(answer if serializer is None else serializer(answer))
         await self._caller.writable()
@@ -98,19 +98,19 @@ class StreamedCall:
     # For the session
 
     def take(self, payload: memoryview) -> None:
-        """Let the handler have a further request.
+        """Queue a request for the handler.
 
         Raises:
-            DecodeError: It is none.
-            asyncio.QueueFull: The handler does not read them.
+            DecodeError: The request cannot be parsed.
+            asyncio.QueueFull: The handler is not reading its requests.
         """
         self._put(self._handler.request_deserializer(payload))
 
     def no_more(self) -> None:
-        """The sidecar has said its last request.
+        """Signal that the sidecar has sent its last request.
 
         Raises:
-            asyncio.QueueFull: The handler does not read them.
+            asyncio.QueueFull: The handler is not reading its requests.
         """
         self._put(None)
 

@@ -1,7 +1,7 @@
-"""The services of a process over the stream carrier: the same handlers as over gRPC.
+"""Serves a process's gRPC handlers over the stream transport.
 
-A sidecar learns from `Describe` where the stream is. On it, it calls the very methods that the gRPC
-server has. What becomes of its calls when a connection breaks stands in `call_sessions.py`.
+A sidecar learns the stream's address from `Describe`, and calls the same methods on it as over
+gRPC. `call_sessions.py` handles broken connections.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _log = logging.getLogger("conveyor_sdk.stream_server")
 
 @dataclass
 class _Details:
-    """What a generic handler of gRPC is asked with."""
+    """The call details that a generic gRPC handler expects."""
 
     method: str
     invocation_metadata: tuple[tuple[str, str | bytes], ...] = ()
@@ -39,8 +39,8 @@ class StreamServer:
     """Serves the handlers of a gRPC server on streams.
 
     Args:
-        handlers: By full name of the gRPC service.
-        token: What a connection has to show; empty: its ticket is enough.
+        handlers: The handlers, by full name of the gRPC service.
+        token: The token that a connection must present. If empty, its ticket is sufficient.
     """
 
     def __init__(self, handlers: Mapping[str, grpc.GenericRpcHandler], token: str = "") -> None:
@@ -59,26 +59,27 @@ class StreamServer:
         self.stopping = False
 
     async def start(self, host: str) -> None:
-        """Listen beside the gRPC server on `host`; without success there is only that one.
+        """Listen beside the gRPC server on `host`. If that fails, only gRPC is served.
 
-        Whoever chose a socket file for it has shared a folder, and perhaps no network.
+        Nothing is started if `host` is a Unix socket, because the sidecar may then share only a
+        directory with this process, and no network.
         """
         if host.startswith("unix:"):
             return
         try:
             place = await self._listener.listen_beside(host)
         except OSError as error:
-            _log.warning("only gRPC is served: no place for streams: %s", error)
+            _log.warning("serving only gRPC, because the stream transport cannot listen: %s", error)
             return
         self._offer = Offer(place, new_ticket())
 
     def offers(self) -> Iterable[str]:
-        """What `Describe` says of it."""
+        """Return the transport offers for the `Describe` response."""
         return () if self._offer is None else (str(self._offer),)
 
     @property
     def places(self) -> tuple[str | int, ...]:
-        """Where it listens, as `forks` names places."""
+        """The listening addresses, in the form that `forks.py` uses."""
         if self._offer is None:
             return ()
         kind, _, place = self._offer.place.partition(":")
@@ -94,7 +95,7 @@ class StreamServer:
         return self._known[method]
 
     async def close(self, drain: float) -> None:
-        """Let calls end within `drain` seconds, then close the connections."""
+        """Wait up to `drain` seconds for calls to finish, then close the connections."""
         self.stopping = True
         if self.tasks:
             await asyncio.wait(set(self.tasks), timeout=drain)
@@ -104,7 +105,7 @@ class StreamServer:
 
     def _meet(self, introduction: Introduction, stream: MessageStream) -> Receive:
         if self._offer is None or not self._offer.admits(introduction.ticket):
-            raise StreamRefused("the ticket is another process's")
+            raise StreamRefused("the ticket belongs to another process")
         if reason := refusal(self._token, introduction.token, "service"):
             raise StreamRefused(reason)
         name = introduction.session
