@@ -1,8 +1,7 @@
-"""How processes reach each other by gRPC: `open_channel` makes every channel, `make_server` every
-server.
+"""The only constructors of gRPC channels (`open_channel`) and servers (`make_server`).
 
-conveyor-raft and conveyor-sdk know nothing of each other, so this file stands in both, word for
-word; `tools/tests/test_channels.py` sees to it, and that nobody makes a channel elsewhere.
+conveyor-raft and conveyor-sdk do not depend on each other, so each has an identical copy of this
+module. `tools/tests/test_channels.py` checks that, and that no channel is created elsewhere.
 """
 
 from __future__ import annotations
@@ -14,26 +13,26 @@ import grpc
 import grpc.aio
 
 OPTIONS: Mapping[str, int | str] = {
-    # The proxy that http_proxy and its like name is for the web, and knows none of our processes.
+    # The proxy in http_proxy and related variables is for the web and cannot reach our processes.
     "grpc.enable_http_proxy": 0,
-    # Timeouts and retries are the caller's affair, not that of whoever runs the name server.
+    # The caller sets timeouts and retries; DNS records must not override them.
     "grpc.service_config_disable_resolution": 1,
-    # A connection of its own, with a history of its own.
+    # Each channel has its own connection and its own backoff state.
     "grpc.use_local_subchannel_pool": 1,
-    # A process may come back under another address, and gRPC would look the name up each 30 s only.
+    # A process may restart at another address, and gRPC would resolve its name only every 30 s.
     "grpc.dns_min_time_between_resolutions_ms": 1_000,
     "grpc.initial_reconnect_backoff_ms": 100,
     "grpc.max_reconnect_backoff_ms": 1_000,
-    # This is also the time that one attempt to connect has.
+    # This is also the timeout of one connection attempt.
     "grpc.min_reconnect_backoff_ms": 1_000,
     "grpc.max_receive_message_length": 16 * 1024 * 1024,
-    # An error's reason travels as metadata, of which gRPC takes 8 KiB; more hides the error itself.
+    # Error details travel as metadata. Above gRPC's default of 8 KiB, the real error is lost.
     "grpc.max_metadata_size": 1024 * 1024,
     "grpc.keepalive_time_ms": 30_000,
     "grpc.keepalive_timeout_ms": 10_000,
     "grpc.http2.max_pings_without_data": 0,
 }
-"""What every channel has, unless it is told otherwise."""
+"""The default options of every channel."""
 
 
 def open_channel(
@@ -43,12 +42,12 @@ def open_channel(
     credentials: grpc.ChannelCredentials | None = None,
     interceptors: Sequence[grpc.aio.ClientInterceptor] | None = None,
 ) -> grpc.aio.Channel:
-    """Return a channel; it connects when it is used.
+    """Return a channel that connects on first use.
 
     Args:
         address: `host:port`, or `unix:PATH`.
-        options: What is different from `OPTIONS`, by gRPC's names.
-        credentials: TLS; None speaks in the clear.
+        options: gRPC channel arguments that override `OPTIONS`.
+        credentials: TLS credentials, or None for plaintext.
         interceptors: Called around each call.
     """
     arguments = list({**OPTIONS, **(options or {})}.items())
@@ -65,14 +64,15 @@ def make_server(
 ) -> grpc.aio.Server:
     """Return a server, to which `add_..._to_server` functions add services.
 
-    Those functions add each method twice: under its service, which is enough, and by itself. gRPC
-    for asyncio waits for every method of the second kind apart, and looks at all of them whenever a
-    call comes: a server of 60 methods would spend most of a short call's time on that.
+    Those functions register each method twice: under its service, which is sufficient, and
+    individually. gRPC for asyncio waits on each individually registered method separately and scans
+    them all for every call, which with 60 methods would dominate a short call. This server ignores
+    the individual registrations.
 
     Args:
-        options: Channel arguments, by gRPC's names.
+        options: gRPC channel arguments.
         interceptors: Called around each call.
-        calls_max: More at once are refused.
+        calls_max: The maximum number of concurrent calls. Further calls are rejected.
     """
     server = grpc.aio.server(
         interceptors=interceptors, options=options, maximum_concurrent_rpcs=calls_max
@@ -82,4 +82,4 @@ def make_server(
 
 
 def _leave_out(service_name: str, method_handlers: Mapping[str, object]) -> None:
-    """Add nothing; see `make_server`."""
+    """Register nothing; see `make_server`."""
