@@ -239,7 +239,7 @@ async def test_a_silent_stream_is_dead(serve: Any) -> None:
     server, _ = await serve(quiet)
     seen = []
     async with LeaderChannel([server.address]) as channel:
-        with pytest.raises(errors.DeadlineError, match="silent"):
+        with pytest.raises(errors.DeadlineError, match="no message received"):
             async for event in channel.stream_any(watch, wire.WatchEventsRequest(), silence_s=0.2):
                 seen.append(event.revision)
         assert channel.watched == server.address

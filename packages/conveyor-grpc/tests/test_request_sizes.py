@@ -27,7 +27,7 @@ def test_two_million_empty_elements_are_refused_before_anybody_looks_at_them() -
     request = RegisterSidecarRequest()
     for _ in range(2):
         request.services.add(description=described)
-    with pytest.raises(TooLargeError, match="one is labels"):
+    with pytest.raises(TooLargeError, match="limit reached in labels"):
         parse_registration(request.SerializeToString())
 
 
@@ -58,7 +58,7 @@ def test_what_is_refused_was_never_parsed() -> None:
         return SidecarHeartbeatRequest.FromString(data)
 
     bounded: Any = bounded_parser(parse)
-    with pytest.raises(TooLargeError, match="one is stages"):
+    with pytest.raises(TooLargeError, match="limit reached in stages"):
         bounded(SidecarHeartbeatRequest(stages=[{}]).SerializeToString() * 2_000_000)
     assert not any(parsed)
 
@@ -67,7 +67,7 @@ def test_packed_numbers_count_each_and_other_fields_have_a_bound_too() -> None:
     """Else the counting would be what keeps the others waiting."""
     parse: Any = bounded_parser(LetterSelection.FromString)
     assert parse(LetterSelection(numbers=[1 << 60] * 200_000).SerializeToString())
-    with pytest.raises(TooLargeError, match="one is numbers"):
+    with pytest.raises(TooLargeError, match="limit reached in numbers"):
         parse(LetterSelection(numbers=[1 << 60] * 200_001).SerializeToString())
     with pytest.raises(TooLargeError, match="fields"):
         parse_apply(ApplyRequest(dry_run=True).SerializeToString() * (FIELDS_MAX + 1))

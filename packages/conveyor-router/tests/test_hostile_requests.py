@@ -102,7 +102,7 @@ async def test_what_cannot_be_seen_in_a_label_is_named(cluster: Any, odd: str) -
     (answer,) = (await cluster.admin.apply([labelled(cluster, labels)])).documents
     assert answer.outcome == admin_pb2.APPLY_OUTCOME_CREATED
     (warning,) = answer.problems
-    assert f"label owner has U+{ord(odd):04X}" in warning.message
+    assert f"label owner contains the invisible character U+{ord(odd):04X}" in warning.message
 
 
 async def test_metrics_have_no_words_of_users(cluster: Any) -> None:

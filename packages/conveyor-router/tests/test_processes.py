@@ -279,4 +279,4 @@ def test_two_nodes_with_one_id_do_not_form_a_cluster(launch: Any) -> None:
         time.sleep(0.05)
     ended = [router for router in routers if router.process.poll() is not None]
     assert ended[0].ended() == router_main.EXIT_FORMATION
-    assert "node id" in ended[0].output() or "node-id" in ended[0].output()
+    assert "node ID" in ended[0].output() or "node-id" in ended[0].output()

@@ -55,7 +55,7 @@ def test_a_loose_key_of_another_user_is_refused(files: IdentityFiles) -> None:
     """Its group may read it: so a secret is mounted for processes that are not root."""
     os.chown(files.key, 12_345, -1)
     files.key.chmod(0o644)
-    with pytest.raises(IdentityError, match=rf"\(mode 644\); .* \(chmod go= {files.key}; "):
+    with pytest.raises(IdentityError, match=rf"\(mode 644\); .* `chmod go= {files.key}`, "):
         Credentials(files, "conveyor")
     files.key.chmod(0o440)
     assert Credentials(files, "conveyor").principal == ANN

@@ -62,12 +62,12 @@ def service(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> Service:
     ("role", "name", "namespace", "message"),
     [
         ("sidecar", "etl", "default", "has access as sidecar etl of namespace shop"),
-        ("sidecar", "elt", "shop", "know no sidecar elt of namespace shop$"),
+        ("sidecar", "elt", "shop", "sidecar elt of namespace shop is not known to the routers$"),
         ("operator", "bob", "", "has access as reader bob of namespace shop"),
         ("reader", "bob", "", "has access as reader bob of namespace shop"),
-        ("reader", "Bob", "shop", "know no reader Bob"),
-        ("operator", "expired", "", "know no operator expired"),
-        ("router", "7", "", "know no router 7"),
+        ("reader", "Bob", "shop", "reader Bob .* is not known"),
+        ("operator", "expired", "", "operator expired is not known"),
+        ("router", "7", "", "router 7 is not known"),
     ],
 )
 async def test_an_unknown_identity_is_not_revoked(
@@ -151,7 +151,7 @@ async def test_an_operator_of_a_namespace_learns_nothing_about_others(service: S
     service.saw("/ns/shop/reader/eve")
     service.caller = Principal(Role.OPERATOR, "bob", "shop")
     assert await service.revoked() == {"/ns/shop/reader/eve": False}
-    with pytest.raises(NotFoundError, match=r"know no sidecar etl of namespace shop$"):
+    with pytest.raises(NotFoundError, match=r"sidecar etl of namespace shop is not known to the routers$"):
         await service.revoke("sidecar", "etl")
 
 

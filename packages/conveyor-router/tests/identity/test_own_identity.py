@@ -84,7 +84,7 @@ async def test_the_certificate_of_another_router_is_refused(tmp_path: Path) -> N
     files = IdentityFiles.within(tmp_path / "identity")
     given = {"certificate": files.certificate, "key": files.key, "ca": files.authorities}
     other = RouterSettings(node_id=2, data_dir=tmp_path / "two", security=given)
-    with pytest.raises(ConfigError, match="is that of router 1, and this is router 2"):
+    with pytest.raises(ConfigError, match="issued to router 1, but this process is router 2"):
         await found(other)
 
 

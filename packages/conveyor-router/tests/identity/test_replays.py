@@ -163,7 +163,7 @@ async def test_a_sidecar_vouches_for_its_own_processes(secured: IssuingRouter) -
         await SidecarClient(of_other).register_sidecar(
             sidecar_pb2.RegisterSidecarRequest(sidecar_id="a-3", boot_id="1", endpoint="b:9091")
         )
-        with pytest.raises(RefusedError, match="sidecar a-3 of namespace default is alive"):
+        with pytest.raises(RefusedError, match="sidecar a-3 of namespace default is already running"):
             await client.renew(key, worker=3)
     async with secured.channel(ANN) as channel:
         with pytest.raises(InvalidRequestError, match="operator ann has no 2"):

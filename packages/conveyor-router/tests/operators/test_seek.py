@@ -105,7 +105,7 @@ async def test_an_offset_is_for_sources_that_promise_stable_ones(cluster: Any) -
         ("fligts", {}, errors.NotFoundError, "did you mean 'default/flights'"),
         ("flights", {"stage": "mid"}, errors.NotFoundError, "its sources are in"),
         ("flights", {"partitions": ["p2"]}, errors.NotFoundError, "no partition 'p2'"),
-        ("flights", {"position": b"x"}, errors.InvalidRequestError, "say which: p0, p1"),
+        ("flights", {"position": b"x"}, errors.InvalidRequestError, "choose one of: p0, p1"),
         (
             "flights",
             {"partitions": ["p0"], "offset": 7},

@@ -323,7 +323,7 @@ def test_a_pipeline_that_fails_takes_no_other_one_with_it(
     finish(book.catch_up(world.state, set()))
     assert book.parts["default/one"] is before["default/one"]
     assert book.parts["default/two"].head != before["default/two"].head
-    assert "default/one: its sidecars keep" in caplog.text
+    assert "default/one; its sidecars keep" in caplog.text
     monkeypatch.setattr("conveyor_router.sidecars.table_parts.head_message", made)
     world.sidecar("b")
     finish(book.catch_up(world.state, set()))
