@@ -1,17 +1,16 @@
-"""The routing table as the engine needs it: plain, frozen, complete.
+"""The engine's routing table: plain, immutable and self-contained.
 
-The router agrees on pipelines and assignments; the shell turns the table of its sidecar into
-these dataclasses and hands them to the engine in one event. The engine compares the new table
-with the one it runs on and changes its own runtime in one step. Nothing here is mutable and
-nothing is looked up elsewhere, so a table that was logged explains every decision that was
-taken under it.
+The routers agree on pipelines and assignments. The shell converts its sidecar's table to these
+dataclasses and passes them to the engine in one event, and the engine applies the differences in
+one step. Nothing here is mutable or looked up elsewhere, so a logged table explains every decision
+made under it.
 
-Two identities carry all the fencing of the data plane:
+All fencing in the data plane rests on two kinds of term:
 
-* an **instance** (pipeline, stage, index) runs under an assignment **term**; a higher term is
-  another owner;
-* a source **partition** has a term of its own; positions are committed under it, and a commit
-  under an older term is refused.
+- An **instance** (pipeline, stage, index) runs under an assignment **term**. A higher term means a
+  new owner.
+- A source **partition** has its own term. Positions are committed under it, and a commit under an
+  older term is rejected.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from conveyor_sidecar.core.stage.quarantine import Quarantine
 
 
 class StageKind(Enum):
-    """What a stage does with records."""
+    """The kind of a stage."""
 
     SOURCE = "source"
     TRANSFORM = "transform"
@@ -34,7 +33,7 @@ class StageKind(Enum):
 
 
 class InstanceKey(NamedTuple):
-    """One instance of a stage. Its assignment term is kept beside it, because it changes."""
+    """Identifies a stage instance. Its assignment term changes, and so is kept separately."""
 
     pipeline: str
     stage: str
@@ -42,7 +41,7 @@ class InstanceKey(NamedTuple):
 
 
 class PartitionKey(NamedTuple):
-    """One partition of a source stage; fenced by its own term."""
+    """Identifies a partition of a source stage, which is fenced by its own term."""
 
     pipeline: str
     stage: str
@@ -51,13 +50,14 @@ class PartitionKey(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RetryPolicy:
-    """How often and how soon records are tried again.
+    """How often and how soon records are retried.
 
     Attributes:
-        attempts: Deliveries before a record becomes a dead letter; an answer "busy" does not count.
-        backoff_ms: Wait before the second attempt; doubled for each further one.
-        backoff_max_ms: No wait is longer, jitter included.
-        jitter: Share of the wait that is left to chance, 0 to 1.
+        attempts: The number of deliveries before a record is dead-lettered. Busy responses do not
+            count.
+        backoff_ms: The delay before the second attempt; it doubles for each further one.
+        backoff_max_ms: The maximum delay, including jitter.
+        jitter: The random fraction of the delay, from 0 to 1.
     """
 
     attempts: int = 5
@@ -68,7 +68,7 @@ class RetryPolicy:
 
 @dataclass(frozen=True, slots=True)
 class BatchPolicy:
-    """How many records one call to the service, or one frame, carries at most."""
+    """The maximum size of one service call or frame."""
 
     records: int = 2_000
     bytes: int = 1_048_576
@@ -77,11 +77,11 @@ class BatchPolicy:
 
 @dataclass(frozen=True, slots=True)
 class WatermarkPolicy:
-    """What is expected of a source's records.
+    """The expected event-time behaviour of a source's records.
 
     Attributes:
-        disorder_ms: A record is older than one before it in its partition by this at most.
-        idle_ms: After so long without a record a partition is not waited for.
+        disorder_ms: The most by which a record may be older than an earlier one in its partition.
+        idle_ms: A partition without a record for this long is not waited for.
     """
 
     disorder_ms: int = 5_000
@@ -90,29 +90,31 @@ class WatermarkPolicy:
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """A node of the pipeline.
+    """A stage of a pipeline.
 
     Attributes:
-        name: Id of the stage in its pipeline.
+        name: The stage's ID in its pipeline.
         kind: Source, transform or sink.
-        retry: Retry policy of its records.
-        batch: Limits of one call.
-        timeout_ms: A call that has not answered by then has failed.
-        config: Strings handed to the service in every call.
-        stable_offsets: Sources: an offset names the same record on every replay, so identity
-            leaves out the term.
-        spills: An edge spills at this stage or behind it: more may be un-ended here.
-        quarantine: Records that kill its service and must not reach it.
-        watermark: Sources: what is expected of their records' event times.
-        has_windows: Transforms: it gives out what it makes of earlier records, and says how far.
-        identity: Its name in record IDs, which a rename does not change; empty: `name`.
+        retry: The retry policy for its records.
+        batch: The limits of one call.
+        timeout_ms: The time after which a call without a response has failed.
+        config: The strings passed to the service in every call.
+        stable_offsets: For a source, whether an offset denotes the same record on every replay, so
+            that record IDs omit the term.
+        spills: Whether an edge from this stage or a downstream stage spills, which allows more
+            unacknowledged records here.
+        quarantine: The records that crash its service and must not reach it.
+        watermark: For a source, the watermark policy.
+        has_windows: For a transform, whether it emits results for earlier records and reports how
+            far it has emitted.
+        identity: Its name in record IDs, which a rename does not change; empty for `name`.
     """
 
     name: str
     kind: StageKind
     retry: RetryPolicy = RetryPolicy()
     batch: BatchPolicy = BatchPolicy()
-    timeout_ms: int = 30_000  # for tests; the routing table always says it
+    timeout_ms: int = 30_000  # For tests; the routing table always sets it.
     config: Mapping[str, str] = field(default_factory=dict)
     stable_offsets: bool = False
     spills: bool = False
@@ -123,7 +125,7 @@ class Stage:
 
 
 class Order(Enum):
-    """What an edge keeps in order; see `core/edges/order.py`."""
+    """The order that an edge preserves; see `core/edges/order.py`."""
 
     NONE = "none"
     KEY = "key"
@@ -131,7 +133,7 @@ class Order(Enum):
 
 
 class Slow(Enum):
-    """What an edge does when its consumers are slow; see `core/edges/slow_consumer_policy.py`."""
+    """An edge's policy for slow consumers; see `core/edges/slow_consumer_policy.py`."""
 
     BLOCK = "block"
     SPILL = "spill"
@@ -141,19 +143,19 @@ class Slow(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Edge:
-    """An arrow between two stages.
+    """An edge between two stages.
 
     Attributes:
-        producer: Stage that records come from.
-        consumer: Stage that records go to.
-        order: Records of one key, or of one source partition, go to the same instance, which
-            handles them in order.
-        condition: Answers for a frame with the places of the records that the edge takes, in
-            order; None takes all. It is compiled by the shell from the edge's predicate and
-            must neither fail nor remember anything.
-        slow: What becomes of records that its consumers do not take.
-        spill_bytes: How much may wait on disk, with `SPILL`.
-        timeout_ms: For how long a record may be on the edge, where it does not block.
+        producer: The upstream stage.
+        consumer: The downstream stage.
+        order: Whether the records of one key or source partition go to one instance, which
+            processes them in order.
+        condition: Returns the ascending indexes of the records in a frame that the edge selects;
+            None selects all. The shell compiles it from the edge's predicate. It must be stateless
+            and must not raise.
+        slow: The policy for records that the consumers do not accept in time.
+        spill_bytes: The limit on spilled data, with `SPILL`.
+        timeout_ms: How long a record may stay on the edge before it is dead-lettered or dropped.
     """
 
     producer: str
@@ -166,24 +168,24 @@ class Edge:
 
     @property
     def name(self) -> str:
-        """Id of the edge in its pipeline."""
+        """The edge's ID in its pipeline."""
         return f"{self.producer}>{self.consumer}"
 
 
 @dataclass(frozen=True, slots=True)
 class Instance:
-    """Who runs one instance of a stage.
+    """The assignment of one stage instance.
 
     Attributes:
-        stage: Id of the stage.
-        index: Number of the instance, from 0.
-        term: Assignment term.
+        stage: The stage's ID.
+        index: The instance's number, from 0.
+        term: The assignment term.
         sidecar_id: The sidecar that runs it.
-        endpoint: Where that sidecar accepts lanes.
-        service_id: The service instance beside it.
-        boot_id: Of that sidecar's process, where the router knows it; empty otherwise.
-        leaving: Its sidecar drains.
-        deserted: Its service has gone, and nobody has taken its place yet.
+        endpoint: The address at which that sidecar accepts lanes.
+        service_id: The service at that sidecar.
+        boot_id: That sidecar's boot ID if the router knows it, or else an empty string.
+        leaving: Whether its sidecar is draining.
+        deserted: Whether its service is gone and has not been replaced yet.
     """
 
     stage: str
@@ -198,7 +200,7 @@ class Instance:
 
     @property
     def place(self) -> tuple[int, str, str, str]:
-        """What lanes to it depend on: another one is another consumer."""
+        """The values that its lanes depend on; any change makes it a different consumer."""
         return self.term, self.sidecar_id, self.endpoint, self.boot_id
 
 
@@ -207,17 +209,18 @@ class SourcePartition:
     """A source partition that this sidecar owns.
 
     Attributes:
-        stage: Id of the source stage.
-        index: Instance of the stage that reads it.
-        partition: The source's name of it.
-        term: Assignment term of the partition.
-        replay_term: The term since which it is read from where an operator has put it; 0: never.
-        resume: Committed position, where reading goes on; empty with `from_start`.
-        from_start: Nothing has been committed yet.
-        next_ordinal: First ordinal to give out under this term: the committed one.
-        finished: The partition is finished and its end is committed.
-        draining: Stop reading, end what was read, commit, give it back.
-        pushed: Applications hand its records over and repeat them: there is no position to commit.
+        stage: The source stage's ID.
+        index: The number of the instance that reads it.
+        partition: The source's name for it.
+        term: The partition's assignment term.
+        replay_term: The term of the last seek by an operator, or 0 if there was none.
+        resume: The committed position at which reading resumes; empty with `from_start`.
+        from_start: Whether nothing has been committed yet.
+        next_ordinal: The committed ordinal, which is the first to assign under this term.
+        finished: Whether the partition is committed as finished.
+        draining: Whether the reader must stop, finish and commit its records, and release it.
+        pushed: Whether applications push and resend its records, so that it has no position to
+            commit.
         identity: As in `Stage`.
     """
 
@@ -236,10 +239,10 @@ class SourcePartition:
 
 
 def pushed_partition(instance: Instance, draining: bool = False) -> SourcePartition:
-    """The partition of an instance whose records are pushed.
+    """Return the partition of an instance whose records are pushed.
 
-    No other sidecar ever takes it over: what it has not ended its own clients repeat, and nobody
-    else could. So its name is the sidecar's, and its term that of the instance.
+    No other sidecar ever takes it over, because only this sidecar's clients can resend its
+    unacknowledged records. It is therefore named after the sidecar, and has the instance's term.
     """
     return SourcePartition(
         stage=instance.stage,
@@ -253,12 +256,12 @@ def pushed_partition(instance: Instance, draining: bool = False) -> SourcePartit
 
 @dataclass(frozen=True, slots=True)
 class Pipeline:
-    """One version of a pipeline, as far as it concerns a sidecar.
+    """The part of one pipeline version that concerns a sidecar.
 
     Attributes:
-        instances: Those of the stages that run here, and of the stages next to them.
+        instances: The instances of the local stages and of their adjacent stages.
         partitions: The source partitions that are read here.
-        is_exactly_once: Its manifest says so.
+        is_exactly_once: Whether its manifest requests exactly-once delivery.
     """
 
     name: str
@@ -270,10 +273,10 @@ class Pipeline:
     is_exactly_once: bool = False
 
     def continues(self, older: Pipeline) -> bool:
-        """Whether what is under way in an older version can go on in this one.
+        """Return whether records in flight under an older version can continue in this one.
 
-        It can if records take the same ways. How often they are tried, how long a call may take,
-        what a service is configured with and which records an edge takes may all have changed.
+        They can if the stages and edges are the same. Retry policies, timeouts, service
+        configuration and edge conditions may all differ.
         """
         return self.edges == older.edges and {
             (stage.name, stage.kind, stage.stable_offsets, stage.spills)
@@ -284,22 +287,22 @@ class Pipeline:
         }
 
     def edges_from(self, stage: str) -> tuple[Edge, ...]:
-        """The out-edges of a stage, in the order of the manifest."""
+        """Return a stage's outgoing edges in manifest order."""
         return tuple(edge for edge in self.edges if edge.producer == stage)
 
     def instances_of(self, stage: str) -> tuple[Instance, ...]:
-        """The instances of a stage, by index."""
+        """Return a stage's instances, ordered by index."""
         found = (instance for instance in self.instances if instance.stage == stage)
         return tuple(sorted(found, key=lambda instance: instance.index))
 
     def gives_up(self, instance: Instance) -> bool:
-        """Whether an instance leaves its work to others, because there are any."""
+        """Return whether an instance is leaving and another instance can take its work."""
         stays = (not one.leaving for one in self.instances if one.stage == instance.stage)
         return instance.leaving and any(stays)
 
     @property
     def interrupted(self) -> bool:
-        """Whether a stage has lost all its services: what is on its way there cannot end."""
+        """Whether a stage has lost all its services, so that its records cannot complete."""
         served = {one.stage for one in self.instances if not one.deserted}
         return any(
             one.stage not in served and self.stages[one.stage].kind is not StageKind.SOURCE
@@ -307,7 +310,7 @@ class Pipeline:
         )
 
     def partitions_of(self, instance: InstanceKey) -> dict[str, SourcePartition]:
-        """What an instance of a source stage reads here, by name."""
+        """Return the partitions that a source instance reads here, by name."""
         return {
             assigned.partition: assigned
             for assigned in self.partitions
@@ -317,12 +320,12 @@ class Pipeline:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """All that a sidecar takes part in, at one revision of the router's state.
+    """A sidecar's assignments at one revision of the routers' state.
 
     Attributes:
-        revision: Of that state.
-        pipelines: Those that run, by name.
-        idle: The sidecar's source partitions of those that do not run now, with their terms.
+        revision: The revision.
+        pipelines: The running pipelines, by name.
+        idle: The sidecar's source partitions of pipelines that are not running, with their terms.
     """
 
     revision: int = 0
@@ -330,7 +333,7 @@ class Table:
     idle: Mapping[PartitionKey, int] = field(default_factory=dict)
 
     def partition_terms(self) -> dict[PartitionKey, int]:
-        """The source partitions that the sidecar owns, with their terms."""
+        """Return the source partitions that the sidecar owns, with their terms."""
         running = {
             PartitionKey(pipeline.name, one.stage, one.partition): one.term
             for pipeline in self.pipelines.values()

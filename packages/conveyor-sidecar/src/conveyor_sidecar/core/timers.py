@@ -1,4 +1,4 @@
-"""What is due when: a heap of callbacks over the engine's virtual clock."""
+"""The engine's timers: a heap of callbacks on its virtual clock."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from itertools import count
 
 
 class Timer:
-    """One thing to do at one time, unless it is cancelled."""
+    """A scheduled callback that can be cancelled."""
 
     __slots__ = ("_timers", "action", "due_ms")
 
@@ -18,7 +18,7 @@ class Timer:
         self.action: Callable[[], None] | None = action
 
     def cancel(self) -> None:
-        """Do not do it."""
+        """Cancel the callback."""
         if self.action is not None:
             self.action = None
             self._timers.forget_one()
@@ -27,7 +27,7 @@ class Timer:
 class Timers:
     """All timers of one engine, earliest first.
 
-    Cancelled ones stay in the heap until they surface or are the greater part of it.
+    Cancelled timers stay in the heap until they reach the top or make up most of it.
     """
 
     def __init__(self) -> None:
@@ -37,20 +37,20 @@ class Timers:
 
     @property
     def next_due_ms(self) -> int | None:
-        """When the earliest is due."""
+        """When the earliest timer is due, or None if there is none."""
         while self._heap and self._heap[0][2].action is None:
             heapq.heappop(self._heap)
             self._cancelled -= 1
         return self._heap[0][0] if self._heap else None
 
     def at(self, due_ms: int, action: Callable[[], None]) -> Timer:
-        """Do `action` when the clock reaches `due_ms`."""
+        """Schedule `action` for when the clock reaches `due_ms`."""
         timer = Timer(self, due_ms, action)
         heapq.heappush(self._heap, (due_ms, next(self._numbers), timer))
         return timer
 
     def forget_one(self) -> None:
-        """Count a cancelled timer, and sweep them out when they are too many."""
+        """Count a cancelled timer, and compact the heap if there are too many."""
         self._cancelled += 1
         if self._cancelled > 64 and self._cancelled * 2 > len(self._heap):
             self._heap = [entry for entry in self._heap if entry[2].action is not None]
@@ -58,7 +58,7 @@ class Timers:
             self._cancelled = 0
 
     def run(self, now_ms: int) -> None:
-        """Do what is due, in the order of the times; what that adds for now is done as well."""
+        """Run the due timers in time order, including any that they schedule for now."""
         if not self._heap or self._heap[0][0] > now_ms:
             return
         while (due := self.next_due_ms) is not None and due <= now_ms:

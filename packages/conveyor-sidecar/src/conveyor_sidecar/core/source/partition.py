@@ -1,13 +1,13 @@
-"""A source partition: what was read of it, what has ended, and what is committed (R2).
+"""A source partition: what has been read, acknowledged and committed (R2).
 
-Batches are in custody in the order in which they were read. The low mark is the end of the last
-batch before which nothing is open; it is the only thing that is ever committed, under the
-partition's term, and a refusal means that the partition has another owner. Everything below the
-low mark is stable: sinks may forget it.
+Batches are tracked in the order in which they were read. The *low mark* is the end of the last
+batch up to which all batches are acknowledged. Only the low mark is ever committed, under the
+partition's term, and a rejected commit means that the partition has another owner. Everything below
+the low mark is stable, so sinks may stop tracking it.
 
-Ordinals number the records of a partition in the order in which they were read, by this sidecar
-and its predecessors; with stable offsets the source's own offsets take their place. Either only
-ever grows, so that the routers can tell an older commit from a newer one.
+Ordinals number a partition's records in the order in which this sidecar and its predecessors read
+them. With stable offsets, the source's offsets are used instead. Both only increase, so the routers
+can tell an older commit from a newer one.
 """
 
 from __future__ import annotations
@@ -27,27 +27,27 @@ from conveyor_sidecar.core.table import InstanceKey, PartitionKey, SourcePartiti
 
 
 class PartitionState(Enum):
-    """Where a partition stands with its source."""
+    """The state of a partition on its source stream."""
 
-    CLOSED = "closed"  # not asked for on the present stream
-    READING = "reading"  # asked for
-    REVOKING = "revoking"  # told to stop, and the answer is awaited
-    FINISHED = "finished"  # bounded, and read to its end
-    FAILED = "failed"  # the source cannot read it; it is asked again later
+    CLOSED = "closed"  # Not requested on the current stream.
+    READING = "reading"  # Requested.
+    REVOKING = "revoking"  # Revoked, and waiting for the source's confirmation.
+    FINISHED = "finished"  # Bounded, and read to its end.
+    FAILED = "failed"  # The source cannot read it; it is retried later.
 
 
 class Reading(PendingAck):
-    """A batch read from a source, until everything in it has ended.
+    """A batch read from a source, which stays open until all its records have ended.
 
     Attributes:
-        partition: Where it was read.
-        records: How many records, named ones included.
-        size: Bytes of their bodies.
-        end_ordinal: First ordinal after the batch.
-        end_position: Where reading resumes after the batch.
+        partition: The partition that it was read from.
+        records: The number of its records, including tombstones.
+        size: The size of their bodies.
+        end_ordinal: The first ordinal after the batch.
+        end_position: The position at which reading resumes after the batch.
         since_ms: When it was read.
-        push: Number of the batch, where it was pushed.
-        event_time_us: Of its last record.
+        push: The batch's number, if it was pushed.
+        event_time_us: The event time of its last record.
     """
 
     __slots__ = (
@@ -75,20 +75,20 @@ class Reading(PendingAck):
         self.event_time_us: int | None = None
 
     def on_end(self) -> None:
-        """The partition's low mark may move."""
+        """Let the partition advance its low mark."""
         self.partition.on_end(self)
 
 
 @dataclass(frozen=True, slots=True)
 class ResumePoint:
-    """Where this process left off a partition that it may read again under the same term.
+    """Where this process stopped reading a partition that it may resume under the same term.
 
-    Another reading under the same term begins at the low mark, and it may meet other records than
-    the first did; so ordinals, and with them identities, are never given twice. Stable offsets are
-    the source's own and name the same records again.
+    Reading resumes at the low mark, and the source may then send different records than before.
+    Ordinals, and thus record IDs, are therefore never reused. Stable offsets belong to the source
+    and always denote the same records.
 
     Attributes:
-        replays_from: The first ordinal whose record the source sends again under a new one.
+        replays_from: The first ordinal whose record the source resends under a new ordinal.
     """
 
     term: int
@@ -98,7 +98,7 @@ class ResumePoint:
     replays_from: int = 0
 
     def resume(self, assigned: SourcePartition, stable_offsets: bool) -> SourcePartition:
-        """Return the assignment, resuming here if it is of the same term."""
+        """Return the assignment, adjusted to resume here if it has the same term."""
         if assigned.term != self.term:
             return assigned
         return replace(
@@ -110,15 +110,14 @@ class ResumePoint:
 
 
 class InFlight:
-    """What was read of all partitions of one source instance together, so that nobody has to ask
-    each of them.
+    """Totals over all partitions of a source instance, kept to avoid iterating over them.
 
     Attributes:
-        readings: Batches that have not ended, the oldest first.
-        records: Those that have not passed a low mark.
-        bytes: Of their bodies.
-        uncommitted: Ordinals that have ended and are not committed.
-        ends: Partitions that were read to their end, which is not committed.
+        readings: The unacknowledged batches, oldest first.
+        records: The number of records above their partition's low mark.
+        bytes: The size of their bodies.
+        uncommitted: The number of ordinals that are acknowledged but not committed.
+        ends: The number of partitions that were read to their end but not committed as finished.
     """
 
     __slots__ = ("bytes", "ends", "readings", "records", "uncommitted")
@@ -132,7 +131,7 @@ class InFlight:
 
     @property
     def since_ms(self) -> int | None:
-        """When the oldest batch was read that has not ended."""
+        """When the oldest unacknowledged batch was read."""
         return next(iter(self.readings)).since_ms if self.readings else None
 
 
@@ -140,26 +139,26 @@ class Partition:
     """One source partition that this sidecar owns.
 
     Args:
-        key: Its name.
-        assigned: What the table says: term, where to begin.
-        stable_offsets: Records keep their identity when the owner changes.
-        on_ended: Called when a batch has ended, with the records that the low mark passed.
-        custody: Of the instance that reads it.
-        left_off: Where this process stopped reading it before, if it did.
-        awaits_marks: Its end is not committed until this is cleared; see `mark_barrier`.
+        key: The partition's key.
+        assigned: Its term and start position from the routing table.
+        stable_offsets: Whether records keep their IDs when the owner changes.
+        on_ended: Called when a batch ends, with the number of records that the low mark passed.
+        custody: The totals of the instance that reads it.
+        left_off: Where this process stopped reading it earlier, if it did.
+        awaits_marks: It is not committed as finished until this is cleared; see `mark_barrier`.
 
     Attributes:
-        instance: Which instance of the source reads it.
-        position: Where reading resumes after what was read.
-        next_ordinal: First ordinal after what was read.
-        low_ordinal: First ordinal that may not have ended.
-        low_position: Where reading would resume there.
-        read_out: The source has said that nothing follows.
-        held: Records that have not passed the low mark.
-        dropped: Another owner has it: nothing here matters any more.
-        released: Another owner may have it; see `release`.
+        instance: The source instance that reads it.
+        position: The position after the last batch read.
+        next_ordinal: The first ordinal after the last batch read.
+        low_ordinal: The low mark: the first ordinal that may be unacknowledged.
+        low_position: The position at the low mark.
+        read_out: Whether the source has reported the partition's end.
+        held: The number of records above the low mark.
+        dropped: Whether it has another owner, which makes this state irrelevant.
+        released: Whether it is ready for another owner; see `release`.
         clock: Its watermark.
-        problem: Why it could not be read the last time.
+        problem: Why it last could not be read.
     """
 
     def __init__(
@@ -215,22 +214,22 @@ class Partition:
 
     @property
     def empty(self) -> bool:
-        """Everything read has ended."""
+        """Whether all records read are acknowledged."""
         return not self._readings
 
     @property
     def reading(self) -> bool:
-        """The source was asked for it, and was not told to stop."""
+        """Whether it was requested from the source and has not been revoked."""
         return self.state is PartitionState.READING
 
     @property
     def uncommitted(self) -> int:
-        """Ordinals that have ended and are not committed."""
+        """The number of ordinals that are acknowledged but not committed."""
         return self.low_ordinal - self.committed_ordinal
 
     @property
     def due(self) -> bool:
-        """Something is to be committed."""
+        """Whether there is anything to commit."""
         return not self.dropped and (
             self.low_ordinal > self.committed_ordinal
             or (self._is_finished and not self.committed_end)
@@ -238,7 +237,7 @@ class Partition:
 
     @property
     def is_committed_to_end(self) -> bool:
-        """It is read to its end, and only the commit that says so is missing."""
+        """Whether it is fully read and committed, except for being marked as finished."""
         return self.read_out and self.empty and self.uncommitted <= 0
 
     @property
@@ -246,8 +245,10 @@ class Partition:
         return self.read_out and self.empty and not self.awaits_marks
 
     def release(self) -> bool:
-        """Whether it has just become free for another owner: told to drain, read no more, and all
-        that was read has ended and is committed.
+        """Return whether the partition has just become ready for another owner.
+
+        It is ready once it is draining, is no longer being read, and all records read are
+        acknowledged and committed.
         """
         before, self.released = (
             self.released,
@@ -262,7 +263,7 @@ class Partition:
         return self.released and not before
 
     def read(self, records: int, size: int, end_ordinal: int, position: bytes) -> Reading:
-        """Take a batch into custody."""
+        """Start tracking a batch that was read."""
         reading = Reading(self, records, size, end_ordinal, position)
         self._readings.append(reading)
         self.held += records
@@ -278,19 +279,19 @@ class Partition:
         return reading
 
     def read_to_end(self) -> None:
-        """The source has said that nothing follows."""
+        """Note that the source has reported the partition's end."""
         self.state = PartitionState.FINISHED
         self._custody.ends += not self.read_out
         self.read_out = True
 
     def fail(self, problem: str) -> None:
-        """The source cannot read it."""
+        """Note that the source cannot read the partition."""
         self.state = PartitionState.FAILED
         self.failures += 1
         self.problem = problem
 
     def on_end(self, reading: Reading) -> None:
-        """A batch has ended: move the low mark over all that have ended in a row."""
+        """Advance the low mark over all consecutive acknowledged batches."""
         readings, custody = self._readings, self._custody
         held, held_bytes, low_ordinal = self.held, self.held_bytes, self.low_ordinal
         while readings and readings[0].ended:
@@ -310,16 +311,16 @@ class Partition:
 
     @property
     def open_pushes(self) -> list[int]:
-        """Numbers of the pushed batches that have not ended."""
+        """The numbers of the unacknowledged pushed batches."""
         return [reading.push for reading in self._readings if reading.push and not reading.ended]
 
     def commit(self) -> PositionCommit:
-        """What may be committed now."""
+        """Return the position that can be committed now."""
         finished = self._is_finished
         return PositionCommit(self.key, self.term, self.low_ordinal, self.low_position, finished)
 
     def committed(self, commit: PositionCommit) -> None:
-        """A commit of this owner was taken."""
+        """Note that the routers have accepted a commit."""
         self._marks.committed = max(self._marks.committed, commit.ordinal)
         if commit.ordinal > self.committed_ordinal:
             self._custody.uncommitted -= commit.ordinal - self.committed_ordinal
@@ -329,12 +330,12 @@ class Partition:
             self.committed_end = True
 
     def commit_mark(self, *, stops: bool = False) -> CommitMark:
-        """Return what is committed, for transactional services; `stops`: the reader is stopping."""
+        """Return the commit mark for transactional services. `stops` marks a stopping reader."""
         is_done = self.empty and not self.due and (stops or self.draining or self.read_out)
         return self._marks.mark(is_last=is_done)
 
     def left_off(self) -> ResumePoint:
-        """Where another reading under the same term goes on."""
+        """Return the point at which to resume under the same term."""
         replays_from = self._marks.replays_from
         if replays_from is None or self.low_ordinal > self._marks.first_offset:
             replays_from = self.low_ordinal
@@ -343,7 +344,7 @@ class Partition:
         )
 
     def drop(self) -> int:
-        """Another owner has it, or will: forget it; return the records that were held."""
+        """Abandon the partition to another owner, and return how many records it held."""
         self.dropped = True
         custody = self._custody
         for reading in self._readings:

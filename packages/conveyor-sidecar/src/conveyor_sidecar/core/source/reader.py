@@ -1,14 +1,15 @@
-"""One source instance at work: its stream to the service, its partitions, its credit.
+"""A running source instance: its stream to the service, its partitions and its credit.
 
-The sidecar drives the source: it opens partitions at a position, grants credit, and tells what has
-ended. A stream that breaks, or that breaks the contract, is opened again after a back-off, and
-every partition is read on from the position after the last batch that arrived; nothing that was
-emitted is lost with the stream, since what did not arrive was not counted.
+The sidecar drives the source: it opens partitions at a position, grants credit, and reports
+committed positions. A stream that breaks or violates the contract is reopened after a backoff, and
+each partition resumes after the last batch that arrived. Records lost with the stream were never
+counted, so they are simply read again.
 
-Named records (above the limit) are dead letters that take an ordinal like any other.
+A tombstone for an oversize record takes an ordinal like any other record, and becomes a dead
+letter.
 
-A source may have thousands of partitions. So what is done for an event does not depend on their
-number: partitions whose state has changed are looked at when the reader settles, and no others.
+A source may have thousands of partitions, so the work per event does not depend on their number.
+When the reader settles, it visits only the partitions whose state has changed.
 """
 
 from __future__ import annotations
@@ -57,21 +58,21 @@ from conveyor_sidecar.core.table import (
 from conveyor_sidecar.core.timers import Timer
 
 _REJECTED_AGAIN_MS = 60_000
-"""A partition that its source will never read is asked for again: somebody may mend it."""
+"""A permanently failed partition is retried after this time, in case an operator has fixed it."""
 
 OPENED_MAX = 256
-"""Partitions that are opened in one turn; the others follow in the next ones."""
+"""The maximum number of partitions opened in one turn; the rest follow in later turns."""
 
 
 class Reader:
     """A source instance that this sidecar runs.
 
     Args:
-        context: The engine's.
+        context: The engine's context.
         carrier: The links.
-        letters: Dead letters on their way to the disk.
-        commits: Where positions go.
-        pipeline: Name and version of the pipeline, and its stages.
+        letters: The dead letters waiting to be stored.
+        commits: Commits the positions.
+        pipeline: The pipeline's current version.
         instance: The assignment.
     """
 
@@ -100,7 +101,7 @@ class Reader:
         self.watermark = SourceWatermark()
         self._custody = InFlight()
         self._changed: dict[Partition, None] = {}
-        self._wanted: dict[Partition, None] = {}  # closed, and to be opened
+        self._wanted: dict[Partition, None] = {}  # Closed and waiting to be opened.
         self._failed: dict[Partition, None] = {}
         self._released: dict[Partition, None] = {}
         self._opening: Timer | None = None
@@ -119,23 +120,23 @@ class Reader:
 
     @property
     def empty(self) -> bool:
-        """Everything read has ended."""
+        """Whether all records read are acknowledged."""
         return not self._custody.readings
 
     @property
     def in_use(self) -> bool:
-        """Something that the service has given has not ended, or its position is not committed."""
+        """Whether any of the service's records is unacknowledged or uncommitted."""
         custody = self._custody
         return bool(custody.readings or custody.uncommitted or custody.ends)
 
     @property
     def uncommitted(self) -> int:
-        """Ended records whose position is not known to be committed."""
+        """The number of acknowledged records whose position is not known to be committed."""
         return self._custody.uncommitted
 
     @property
     def open(self) -> OpenRecords:
-        """What was read and has not ended."""
+        """The records that were read and are not yet acknowledged."""
         custody = self._custody
         found = OpenRecords(custody.records, custody.bytes, custody.since_ms)
         found.uncommitted = custody.uncommitted
@@ -152,15 +153,16 @@ class Reader:
 
     @property
     def blocked(self) -> bool:
-        """No record can come, for want of a stream or of credit."""
+        """Whether no record can arrive, because there is no stream or no credit."""
         return self._credit is None or self._credit.exhausted
 
     def update(self, pipeline: Pipeline, instance: Instance) -> None:
-        """Take over what a newer table says about the same assignment."""
+        """Apply a newer table to the same assignment."""
         before, self.stage = self.stage, pipeline.stages[instance.stage]
         self.service_id = instance.service_id
         if self.stage.config != before.config:
-            self._close_stream()  # The next one tells the source, and goes on where this one was.
+            # The next stream carries the new config and resumes where this one stopped.
+            self._close_stream()
         self.out_edges.update(pipeline)
         mine = pipeline.partitions_of(self.key)
         for name, partition in list(self.partitions.items()):
@@ -183,7 +185,7 @@ class Reader:
                     left_off=left_off,
                     awaits_marks=pipeline.is_exactly_once,
                 )
-                self._send_mark(self.partitions[name])  # It says which records are replays.
+                self._send_mark(self.partitions[name])  # It marks which records are replays.
         self.look_at_all()
 
     def keeps_ids(self, frame: Frame) -> bool:
@@ -191,13 +193,13 @@ class Reader:
         return True
 
     def look_at_all(self) -> None:
-        """Something has changed for all partitions: look at them before this turn ends."""
+        """Mark all partitions as changed, so that they are visited in this turn."""
         self._changed.update(dict.fromkeys(self.partitions.values()))
         self.watermark.changed.update(self._changed)
         self._context.touch(self)
 
     def drop(self, partition: Partition) -> None:
-        """Another owner has the partition: stop reading it and forget what is under way."""
+        """Stop reading a partition that has another owner, and abandon its records."""
         if self.partitions.get(partition.key.partition) is not partition:
             return
         del self.partitions[partition.key.partition]
@@ -213,12 +215,12 @@ class Reader:
         self._context.touch(self)
 
     def fence(self, partition: Partition) -> None:
-        """A commit was refused: the partition has a newer owner; only a newer term revives it."""
+        """Drop a partition whose commit was rejected, until it is assigned a newer term."""
         self._fenced[partition.key.partition] = partition.term
         self.drop(partition)
 
     def close(self, reason: str) -> None:
-        """The assignment is over."""
+        """End the assignment."""
         for partition in list(self.partitions.values()):
             self.drop(partition)
         self._close_stream()
@@ -229,19 +231,19 @@ class Reader:
         self._letters.forget(self.key)
 
     def service_down(self) -> None:
-        """The service is gone; when it comes back, everything is asked for again."""
+        """Close the stream. All partitions are reopened when the service returns."""
         self.service = None
         self._close_stream()
         for partition in self.partitions.values():
             self._again(partition, partition.failures)
 
     def opened(self, stream: int) -> None:
-        """The stream stands."""
+        """Note that the stream is open."""
         if stream == self._stream:
             self._context.touch(self)
 
     def batch(self, event: SourceBatchRead) -> bool:
-        """Take records into custody, if they are of a partition that is being read."""
+        """Accept a batch if its partition is being read, and return whether it was accepted."""
         if event.stream != self._stream or self._credit is None:
             return False
         without_credit = self._credit.used_up
@@ -252,13 +254,13 @@ class Reader:
         if partition is None or event.partition in self._revoking:
             return False
         if without_credit or not partition.reading:
-            how = "without credit" if without_credit else "unasked"
+            how = "without credit" if without_credit else "without being asked"
             self.failed(event.stream, f"it sent records of partition {event.partition!r} {how}", 0)
             return False
         return self._take(partition, event, count)
 
     def only_record(self, event: SourceBatchRead) -> Frame | None:
-        """What `batch` will make of one record; None: of others, or something may be wrong."""
+        """Predict the frame that `batch` makes of a single record; None if uncertain."""
         partition = self.partitions.get(event.partition)
         if (
             event.stream != self._stream
@@ -274,10 +276,10 @@ class Reader:
         )
 
     def skipped(self, event: SourceSkipped) -> None:
-        """Take a gap as a batch without records, so that it is committed after earlier batches.
+        """Track a gap as a batch without records, so that it commits after earlier batches.
 
-        An empty gap only changes the position at which this sidecar reopens the partition: the
-        routers ignore a commit that does not advance.
+        An empty gap only changes the position at which this sidecar reopens the partition, because
+        the routers ignore a commit that does not advance.
         """
         partition = self._current(event.stream, event.partition)
         if partition is not None and event.next_offset >= partition.next_ordinal:
@@ -286,7 +288,7 @@ class Reader:
             reading.release()
 
     def finished(self, stream: int, name: str) -> None:
-        """A bounded partition has no more records."""
+        """Note that a bounded partition has no more records."""
         partition = self._current(stream, name)
         if partition is not None:
             partition.read_to_end()
@@ -294,7 +296,7 @@ class Reader:
             self._look_at(partition)
 
     def revoked(self, stream: int, name: str) -> None:
-        """The source has stopped reading a partition."""
+        """Note that the source has stopped reading a partition."""
         if stream != self._stream:
             return
         self._revoking.discard(name)
@@ -306,7 +308,7 @@ class Reader:
         self._look_at(partition)
 
     def partition_failed(self, event: SourcePartitionFailed) -> None:
-        """The source cannot read a partition now, or says that it never will."""
+        """Schedule a retry of a partition that the source cannot read."""
         partition = self._current(event.stream, event.partition)
         if partition is None:
             return
@@ -326,11 +328,11 @@ class Reader:
         self._context.timers.at(self._context.now_ms + wait, lambda: self._again(partition, tries))
 
     def failed(self, stream: int, reason: str, retry_after_ms: int) -> None:
-        """The stream is of no more use: open another one later."""
+        """Close a failed stream and schedule a new one."""
         if stream != self._stream:
             return
         self._context.note(
-            "the stream to a source failed and is opened again",
+            "the stream to a source failed; reopening it",
             pipeline=self.key.pipeline,
             stage=self.key.stage,
             service=self.service_id,
@@ -343,10 +345,10 @@ class Reader:
         self._reopen = self._context.timers.at(self._context.now_ms + wait, self._reopen_now)
 
     def settle(self) -> None:
-        """Send, open, revoke and grant what can be."""
+        """Send queued records, open and revoke partitions, and grant credit."""
         self.out_edges.pump()
         if self._context.has_bundle(LOCAL):
-            self._context.touch_later(self)  # the service beside this one gets its records first
+            self._context.touch_later(self)  # Let the local consumer's call start first.
             return
         if self._changed:
             self._look_at_changed()
@@ -364,7 +366,7 @@ class Reader:
         self._grant(self._stream)
 
     def committed(self, partition: Partition, commit: PositionCommit) -> None:
-        """A position is recorded: the source may forget what is before it."""
+        """Tell the source and the downstream services that a position is committed."""
         if self._stream is not None and commit.position:
             self._context.emit(
                 EndedUpTo(self.key, self._stream, partition.key.partition, commit.position)
@@ -377,7 +379,7 @@ class Reader:
         self._context.touch(self)
 
     def _take(self, partition: Partition, event: SourceBatchRead, count: int) -> bool:
-        """Take a batch into custody, if nothing is wrong with it."""
+        """Validate, number and send a batch. Return False if it is invalid."""
         try:
             batch = number_batch(
                 event, partition.origin, partition.next_ordinal, partition.stable_offsets
@@ -425,7 +427,7 @@ class Reader:
         self.out_edges.send_commit_mark(partition.commit_mark(stops=stops))
 
     def _mark_pushed(self, partition: Partition) -> None:
-        """Pushed records are committed batch by batch; send marks only as often as for others."""
+        """Send a pushed partition's mark, rate-limited because it commits after every batch."""
 
         def send() -> None:
             self._marking = None
@@ -438,19 +440,19 @@ class Reader:
             self._marking = self._context.timers.at(due_ms, send)
 
     def _current(self, stream: int, name: str) -> Partition | None:
-        """The partition that a source speaks of, if it is being read."""
+        """Return the partition that a source's message names, if it is being read."""
         partition = self.partitions.get(name)
         if stream != self._stream or name in self._revoking or partition is None:
             return None
         return partition if partition.reading else None
 
     def _look_at(self, partition: Partition) -> None:
-        """The state of a partition has changed: see what follows before this turn ends."""
+        """Mark a partition as changed, so that it is visited in this turn."""
         self._changed[partition] = self.watermark.changed[partition] = None
         self._context.touch(self)
 
     def _look_at_changed(self) -> None:
-        """Stop reading partitions, give them back, or remember that they are to be opened."""
+        """Revoke, release or queue for opening each partition that has changed."""
         changed, self._changed = self._changed, {}
         for partition in changed:
             if partition.dropped:
@@ -462,14 +464,14 @@ class Reader:
             if partition.release():
                 self._context.emit(PartitionReleased(partition.key))
             closed = partition.state is PartitionState.CLOSED
-            # One that its source still gives back is looked at again after that.
+            # A partition that is still being revoked is visited again afterwards.
             opens = wanted and closed and partition.key.partition not in self._revoking
             _mark(self._wanted, partition, opens)
             _mark(self._failed, partition, partition.state is PartitionState.FAILED)
             _mark(self._released, partition, partition.released)
 
     def _open_wanted(self, stream: int) -> None:
-        """Open partitions, and more of them later if they are many."""
+        """Open up to `OPENED_MAX` partitions, and schedule the rest."""
         for partition in list(islice(self._wanted, OPENED_MAX)):
             del self._wanted[partition]
             self._open_partition(stream, partition)
@@ -558,14 +560,14 @@ class Reader:
 
 
 def _dead_places(reading: Reading) -> tuple[int, ...]:
-    """Return where the dead-lettered records are in a pushed batch, which has no gaps."""
+    """Return the indexes of the dead-lettered records in a pushed batch, which has no gaps."""
     first, own = reading.end_ordinal - reading.records, reading.partition.origin
     places = [offset - first for origin, offset in reading.dead_letters if origin == own]
     return tuple(sorted(place for place in places if 0 <= place < reading.records))
 
 
 def _mark(those: dict[Partition, None], partition: Partition, belongs: bool) -> None:
-    """Have a partition among `those`, or not."""
+    """Add a partition to `those` or remove it."""
     if belongs:
         those[partition] = None
     else:

@@ -1,1 +1,1 @@
-"""A transform or sink instance: its calls, what waits for them, and what their failures mean."""
+"""A transform or sink instance: its queue, its calls and their failures."""

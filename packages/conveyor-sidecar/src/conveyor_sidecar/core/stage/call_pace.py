@@ -1,48 +1,48 @@
-"""How many records a call may carry, learned from the service.
+"""Adapts the number of records per call to the service's speed.
 
-A call has a time-out, and a call that is given up has to be made again, though the service may have
-handled every record of it. So a service is asked for no more at once than it has shown to manage
-well within its time-out. The first call has one record. While calls are full and quick, each next
-one may have twice as many, and up to eight times as many if that should still be quick.
+A call that times out must be repeated, even though the service may have processed all its records.
+A service therefore gets no more records per call than it has shown that it can process well within
+its timeout. The first call has one record. While calls are full and fast, each may be twice as
+large as the previous one, or up to eight times if it should still be fast.
 
-What a service can do with many records at a time may have another limit, of which only a failure
-tells. A call that fails as a whole, and is larger than those that were answered, makes the next
-ones smaller for a while.
+A service may also have a limit on the batch size that shows only as a failure. If a call fails as a
+whole and is larger than those that succeeded, the following calls are smaller for a while.
 
-A call costs something by itself (a transaction, a round trip) and something for each record. Both
-are estimated from calls of different sizes. A service whose records are slow gets calls of about
-`GOAL_MS`, so that a stop waits for little and instances share what there is; one that is slow
-whatever it gets (a bulk load) gets calls that are worth their price, up to most of its time-out.
+A call has a fixed cost, such as a transaction or a round trip, and a cost per record. Both are
+estimated from calls of different sizes. A service with a high cost per record gets calls of about
+`GOAL_MS`, so that shutdown is quick and instances share the backlog. A service with a high fixed
+cost, such as a bulk load, gets calls large enough to amortize it, up to most of its timeout.
 """
 
 from __future__ import annotations
 
 GOAL_MS = 1_000
-"""So long a call should take, if its size decides."""
+"""The target duration of a call whose time depends on its size."""
 WORTH = 2
-"""A call may take so many times what it costs by itself."""
+"""A call may take this multiple of its fixed cost."""
 TIMEOUT_SHARE = 0.8
-"""No call should take more of its time-out."""
+"""The maximum fraction of its timeout that a call should take."""
 QUICK_MS = 100
-"""Records that take longer together are shared among all calls that the service takes at a time."""
+"""A backlog that takes longer than this is split over all the service's concurrent calls."""
 _GROWTH, _QUICK_GROWTH = 2, 8
 STEADY_CALLS = 256
-"""After so many answers a call may be as large again as one that failed."""
+"""After this many responses, a call may again be as large as one that failed."""
 
 
 class CallPace:
-    """How many records the calls of one stage instance have.
+    """The number of records per call for one stage instance.
 
     Args:
-        first: Records of the first call.
-        timeout_ms: Of a call.
+        first: The number of records in the first call.
+        timeout_ms: The stage's timeout.
 
     Attributes:
-        records: How many records the next call may have.
-        ceiling: How many records a call may have that have not failed before; None: no limit.
-        learning: The last full call was so quick that the next ones may be twice as large or more.
-        quick_records: How many records the service manages in `QUICK_MS`, without what a call costs
-            by itself.
+        records: The maximum number of records in the next call.
+        ceiling: A temporary limit for calls of records that have not failed before, or None.
+        learning: Whether the last full call was so fast that the next may be at least twice as
+            large.
+        quick_records: How many records the service processes in `QUICK_MS`, excluding the fixed
+            cost.
     """
 
     def __init__(self, first: int, timeout_ms: int) -> None:
@@ -52,26 +52,26 @@ class CallPace:
         self.timeout_ms = timeout_ms
         self._call_ms = 0.0
         self._other: tuple[int, int] | None = None
-        """The latest call of clearly another size: its records, and the time that it took."""
+        """The size and duration of the latest call with a clearly different size."""
         self._latest: tuple[int, int] | None = None
         self._answered = 0.0
-        """Records of the largest call that was answered lately."""
+        """The size of the largest recent call that got a response."""
         self._answers = 0
 
     def answered(self, records: int) -> None:
-        """A call of so many records had an answer, and did not fail as a whole."""
+        """Note that a call of this size got a response and did not fail as a whole."""
         self._answered = max(records, self._answered * (1 - 1 / STEADY_CALLS))
         self._answers += 1
         if self._answers >= STEADY_CALLS:
             self.ceiling = None
 
     def failed(self, records: int) -> None:
-        """A call of so many records failed as a whole; its size may have been the cause."""
+        """Note that a call of this size failed as a whole, possibly because of its size."""
         if records > max(1, self._answered):
             self.ceiling, self._answers = max(records // 2, int(self._answered)), 0
 
     def took(self, records: int, took_ms: int) -> None:
-        """Learn from a call: so many records were handled in so much time."""
+        """Update the call size from a call's record count and duration."""
         if records < 1:
             return
         self._estimate(records, took_ms)
@@ -80,19 +80,20 @@ class CallPace:
         goal_ms = min(max(GOAL_MS, WORTH * self._call_ms), TIMEOUT_SHARE * self.timeout_ms)
         wanted = int((goal_ms - self._call_ms) / each_ms)
         if self._other is None and took_ms <= TIMEOUT_SHARE * self.timeout_ms / 2:
-            # Only another size tells what a call costs by itself.
+            # Estimating the fixed cost takes a call of another size.
             wanted = max(wanted, growth * records)
         tried = max(growth * records, self.records)
-        # Calls are made of whole frames: with more than half, a further one may not have fitted.
+        # Calls consist of whole frames, so one that is more than half full may have had no room for
+        # another.
         if 2 * records <= self.records:
-            wanted = min(wanted, self.records)  # it was not full: it shows no need for more
+            wanted = min(wanted, self.records)  # A partial call is no reason to grow.
         else:
             self.learning = wanted >= tried
         self.records = max(1, min(wanted, tried))
         self.quick_records = max(1, int(QUICK_MS / each_ms))
 
     def _estimate(self, records: int, took_ms: int) -> None:
-        """Work out what a call costs by itself, from two calls of clearly different sizes."""
+        """Estimate a call's fixed cost from two calls of clearly different sizes."""
         latest, self._latest = self._latest, (records, took_ms)
         if latest is not None and _differ(latest[0], records):
             self._other = latest
@@ -109,9 +110,9 @@ def _differ(one: int, other: int) -> bool:
 
 
 def late_reason(records: int, waited_ms: int) -> str:
-    """Say that a call was not answered in time, and which settings matter."""
+    """Describe a call's timeout, and name the setting that controls it."""
     what = "a record" if records == 1 else f"a call of {records} records"
     return (
-        f"no answer to {what} within {waited_ms / 1000:g} s; the stage's `timeout` says how long "
-        "one may take"
+        f"no response to {what} within {waited_ms / 1000:g} s; if the service needs longer, raise "
+        "the stage's `timeout`"
     )

@@ -1,9 +1,8 @@
-"""How large a request a service takes, learnt from those that were too large.
+"""Learns a service's request size limit from calls that were too large.
 
-Only the service knows its limit, and it says so by refusing a call for its size. The records of
-that call are split and called again at once, and the calls that follow are kept as small as the
-parts. A size that was answered once is never given up again: one record that blows an answer up
-must not make all calls small.
+A service reveals its limit only by rejecting a call for its size. That call's records are split and
+retried immediately, and later calls are kept as small as the parts. The limit never drops below a
+size that has succeeded, so one record with an oversized response does not make all calls small.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from conveyor_sidecar.core.events import ServiceUp
 
 
 class CallSize:
-    """The bytes of records in a call to one service."""
+    """The limit on the record bytes in a call to one service."""
 
     def __init__(self) -> None:
         self._service: ServiceUp | None = None
@@ -20,16 +19,16 @@ class CallSize:
         self._bytes_max: int | None = None
 
     def limit(self, service: ServiceUp, bytes_max: int) -> int:
-        """Return how many bytes a call may have, of `bytes_max`; another service begins anew."""
+        """Return the size limit, at most `bytes_max`. A new `service` resets what was learned."""
         if service is not self._service:
             self._service, self._answered, self._bytes_max = service, 0, None
         return bytes_max if self._bytes_max is None else min(bytes_max, self._bytes_max)
 
     def answered(self, size: int) -> None:
-        """A call of this size was answered."""
+        """Note that a call of this size got a response."""
         self._answered = max(self._answered, size)
 
     def refused(self, size: int) -> None:
-        """A call of this size was too large."""
+        """Note that a call of this size was too large."""
         if size > self._answered:
             self._bytes_max = max(size // 2, self._answered, 1)

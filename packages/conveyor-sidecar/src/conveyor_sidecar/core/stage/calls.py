@@ -1,19 +1,18 @@
-"""Calls to a local service: what waits for it, what it has, and what comes of its failures.
+"""Schedules an instance's calls to its local service, and handles their failures.
 
-One of these stands between an instance and its service. Fresh records wait in `key_order_queue`,
-which merges them up to the limits of a call and keeps an order where there is one; records that
-failed before travel alone, so that their attempts mean something and one bad record cannot spoil
-others again. At most `concurrency_max` calls are under way, as large as the service manages in time
-(`call_pace`). While the service has enough to do, a call that would not be full waits for more
-records, until one ends or `EngineContext.linger_ms` have passed since the last one began; so does
-one that is full while calls still grow.
+New records wait in `key_order_queue`, which merges them up to the limits of a call and preserves
+any order. Records that have failed are not merged with others, so that their attempt counts stay
+meaningful and one bad record cannot fail others again. At most `concurrency_max` calls are in
+flight, each as large as the service can process in time (`call_pace`). While the service is busy, a
+partial call waits for more records until another call ends or `EngineContext.linger_ms` has passed
+since the last one started. A full call waits in the same way while the call size is still growing.
 
-Each call has a deadline of the engine's own, because a service that never answers must not hold
-records for ever. One with several records has more time than its time-out says: whatever the
-service has done of them would be done twice if it was given up.
+The engine enforces its own deadline on each call, so that a service that never responds cannot hold
+records forever. A call with several records gets more time than the stage's timeout, because
+cancelling it would repeat whatever the service has already processed.
 
-Records whose service died are tried apart from all others until it is known whether it was one of
-them (`service_process`); the one that it was never reaches a service of this stage again
+Records that a service held when it crashed are retried in isolation until it is known whether one
+of them was the cause (`service_process`). That record never reaches a service of this stage again
 (`quarantine`).
 """
 
@@ -51,20 +50,20 @@ from conveyor_sidecar.core.table import Stage
 from conveyor_sidecar.core.timers import Timer
 
 _ENOUGH_CALLS = 2
-"""With one under way and the next one at hand, a service does not wait for the sidecar."""
+"""With one call running and the next one queued, a service never waits for the sidecar."""
 
 _WITH_REST = 1.25
-"""A call has so many times its share rather than that a frame is cut for a small rest."""
+"""A call may exceed its share by this factor, to avoid splitting a frame for a small remainder."""
 
 
 class CallOwner(Caller, DeadLetterOwner, Protocol):
-    """Whose calls these are (`runner.Runner`)."""
+    """The instance that makes the calls (`runner.Runner`)."""
 
     stage: Stage
     marks: ServiceMarks
     nacks: Nacks
     alone: bool
-    """The stage has no other instance."""
+    """Whether the stage has no other instance."""
 
     @property
     def watermark_us(self) -> int | None:
@@ -76,13 +75,13 @@ class CallOwner(Caller, DeadLetterOwner, Protocol):
         ...
 
     def discard(self, tracked: TrackedFrame) -> bool:
-        """Whether these records need not be carried on."""
+        """Return whether these records need no further processing."""
         ...
 
 
 @dataclass(slots=True)
 class OpenCall:
-    """A call under way."""
+    """A call in flight."""
 
     tracked: TrackedFrame
     deadline: Timer
@@ -91,11 +90,11 @@ class OpenCall:
 
 
 class Calls:
-    """What waits for a service and what it has.
+    """The queued records and the calls in flight of one instance.
 
     Args:
-        context: The engine's.
-        letters: Where records go that are given up.
+        context: The engine's context.
+        letters: Receives the records that are dead-lettered.
         owner: The instance.
     """
 
@@ -121,37 +120,37 @@ class Calls:
 
     @property
     def open(self) -> int:
-        """Calls under way."""
+        """The number of calls in flight."""
         return len(self._open)
 
     @property
     def since_ms(self) -> int | None:
-        """When the first of them began."""
+        """When the oldest call in flight started."""
         return min([call.since_ms for call in self._open.values()], default=None)
 
     @property
     def stalled_since_ms(self) -> int | None:
-        """Since when the service is called without progress, across timeouts and retries."""
+        """Since when calls have made no progress, across timeouts and retries."""
         return self._stalled_ms if self.records else None
 
     @property
     def put_off(self) -> int:
-        """Records that wait to be tried again."""
+        """The number of records waiting for a retry."""
         return sum([tracked.frame.count for tracked in self._delayed.values()])
 
     @property
     def empty(self) -> bool:
-        """Nothing waits and nothing is under way."""
+        """Whether no records are queued or in a call."""
         return not (self._turns.tracked_frames or self._again or self._delayed or self._open)
 
     @property
     def within_reach(self) -> int:
-        """How many records should be here at a time, so that the service never waits for any."""
+        """How many records should be held here so that the service is never idle."""
         calls = max(2, self._service.concurrency_max)
         return calls * min(self._pace.records, self._owner.stage.batch.records)
 
     def add(self, tracked: TrackedFrame) -> None:
-        """Let these records wait for their first delivery."""
+        """Queue records for their first delivery."""
         if not self.records:
             self._stalled_ms = None
         self._count(tracked.frame.count, len(tracked.frame.body))
@@ -162,7 +161,7 @@ class Calls:
         self._context.touch(self._owner)
 
     def start(self, service: ServiceUp) -> None:
-        """Start as many calls as the service takes."""
+        """Start as many calls as the service accepts."""
         process = self._context.process(service.process or service.service_id)
         if self._process is None:
             self._pace = process.take_pace(self._owner.key) or self._pace
@@ -191,7 +190,8 @@ class Calls:
                 tracked = self._fresh(min(records_max, self._share(service)), bytes_max)
             if tracked is None:
                 break
-            if tracked.suspicion is not None and not suspicious:  # it had waited for its turn
+            # A suspect that was queued; it needs an isolated call.
+            if tracked.suspicion is not None and not suspicious:
                 self._again.append(tracked)
                 continue
             tracked = self._without_poison(tracked)
@@ -202,16 +202,16 @@ class Calls:
 
     @property
     def waits(self) -> bool:
-        """Records are here for further calls."""
+        """Whether records are waiting for further calls."""
         return bool(self._again) or not self._turns.free_for_all
 
     def called_with(self, call_id: int) -> Frame | None:
-        """The records of a call under way, if somebody waits for them."""
+        """Return the records of a call in flight, unless they are abandoned."""
         call = self._open.get(call_id)
         return None if call is None or call.tracked.abandoned else call.tracked.frame
 
     def call_at_once(self, service: ServiceUp, frame: Frame) -> CallService | None:
-        """The call that a record gets alone if it is added now; None: in doubt."""
+        """Predict the call for a single record that is added now; None if uncertain."""
         context = self._context
         if (
             self.waits
@@ -226,7 +226,7 @@ class Calls:
         return self._call_of(frame, attempt, next(context.numbers))
 
     def pause(self) -> None:
-        """No call can start for now; nobody has to wait for one."""
+        """Stop waiting for the process, because no call can start for now."""
         if self._process is not None:
             self._process.stand_back(self._owner)
 
@@ -237,13 +237,13 @@ class Calls:
         untouched: int = 0,
         together: int = 0,
     ) -> TrackedFrame | None:
-        """A call has ended: take its records, or None if nobody waits for it.
+        """Complete a call and return its records, or None if it is no longer awaited.
 
         Args:
-            call_id: Of the call.
-            failure: Why there is no answer; None: there is one.
-            untouched: Records that the service did not begin with.
-            together: Records that have failed together, without one being known as the cause.
+            call_id: The call's ID.
+            failure: Why there is no usable response, or None if there is one.
+            untouched: The number of records that the service did not start.
+            together: The number of records that failed together, with no single known cause.
         """
         call = self.remove(call_id)
         if call is None:
@@ -252,7 +252,7 @@ class Calls:
         return call.tracked
 
     def remove(self, call_id: int) -> OpenCall | None:
-        """A call has ended: take it out; `learn` has to follow. None: nobody waits for it."""
+        """Remove a finished call, or return None if unknown. `learn` must be called next."""
         call = self._open.pop(call_id, None)
         if call is not None:
             del self._context.callers[call_id]
@@ -267,7 +267,7 @@ class Calls:
         untouched: int = 0,
         together: int = 0,
     ) -> None:
-        """Draw the consequences of how a call has ended that was removed; see `take`."""
+        """Update the pacing, ordering and suspicion state for a removed call; see `take`."""
         if failure in (None, CallFailureKind.DEADLINE):
             took_ms = self._context.now_ms - call.since_ms
             self._pace.took(call.tracked.frame.count - untouched, took_ms)
@@ -292,20 +292,20 @@ class Calls:
             call.process.ended(call_id)
 
     def succeeded(self, records: int) -> None:
-        """The service has processed so many records of a call."""
+        """Note that the service has processed this many records of a call."""
         self.recent_failures.successes += records
         if records:
             self._stalled_ms = self._context.now_ms if self._open else None
 
     def worked_off(self, tracked: TrackedFrame) -> None:
-        """The records of a call need no further delivery to this service."""
+        """Release records that need no further delivery to this service."""
         self._count(-tracked.frame.count, -len(tracked.frame.body))
         tracked.release()
 
     def failed(
         self, tracked: TrackedFrame, kind: CallFailureKind, reason: str, detail: str, wish_ms: int
     ) -> None:
-        """A whole call has no usable answer."""
+        """Retry, split or dead-letter the records of a call without a usable response."""
         self._context.counters(self._owner.key).calls_failed += 1
         if kind is CallFailureKind.DEADLINE:
             self._say_late(tracked, reason)
@@ -320,15 +320,17 @@ class Calls:
             return
         tries = tracked.attempt
         if kind is CallFailureKind.LOST:
-            # Only the deaths with nothing else in hand are surely theirs.
+            # Only crashes during which the process had no other call count against these records.
             tries = 0 if tracked.suspicion is None else tracked.suspicion.deaths_alone
         if tracked.frame.count == 1 and self._given_up(tracked, tries, reason, detail):
             self.worked_off(tracked)
             return
-        # A service may still be at work on what came too late: once more here finds it there.
+        # The service may still be processing a timed-out call, so retry here once before moving the
+        # records.
         here = kind is CallFailureKind.DEADLINE and tracked.attempt % 2 == 1
         if kind is CallFailureKind.DEADLINE and tracked.frame.key_hashes_column:
-            # It could finish after newer records of its key. Risk that only to avoid a dead letter.
+            # The timed-out call could finish after newer records of its key. Risk that only to
+            # avoid a dead letter.
             here = tracked.attempt + 1 < self._owner.stage.retry.attempts
         tries += kind is CallFailureKind.LOST
         self._in_parts(tracked, tries, wish_ms, "" if here else reason, tracked.frame.count == 1)
@@ -336,9 +338,9 @@ class Calls:
     def _in_parts(
         self, tracked: TrackedFrame, tries: int, wish_ms: int, failed: str, alone: bool
     ) -> None:
-        """Deliver records again that failed together; the cause may be any one of them.
+        """Retry records that failed together, splitting them to isolate the cause.
 
-        See `_delay` for `failed`; `alone`: the call had one record.
+        See `_delay` for `failed`. `alone` means that the call had one record.
         """
         frame, policy = tracked.frame, self._owner.stage.retry
         self._context.counters(self._owner.key).retried += frame.count
@@ -347,17 +349,18 @@ class Calls:
         attempt = min(tracked.attempt + 1, policy.attempts)
         self.recent_failures.add(frame.count)
         if frame.key_hashes_column and not alone:
-            failed = ""  # an ordered record leaves its instance only after it has failed alone
+            failed = ""  # An ordered record leaves its instance only after failing alone.
             if policy.attempts > 2 and not self._owner.alone:
-                attempt = min(attempt, policy.attempts - 1)  # keep one for another instance
+                # Keep one attempt for another instance.
+                attempt = min(attempt, policy.attempts - 1)
         wait = backoff_ms(policy, tracked.attempt, wish_ms, self._context.chance)
         for part in split_tracked(tracked, frame.split(size, len(frame.body)), attempt, 0):
             self._delay(part, wait, failed)
 
     def failed_records(self, tracked: TrackedFrame, failures: Sequence[Failure]) -> None:
-        """Single records of an answered call failed; `tracked` itself is then worked off."""
+        """Handle the per-record failures of a response. The caller then releases `tracked`."""
         if any(failure.kind is FailureKind.REJECT for failure in failures):
-            self._stalled_ms = None  # a rejection is a final result
+            self._stalled_ms = None  # A rejection is a final result.
         attempts = self._owner.stage.retry.attempts
         groups: dict[FailureKind, list[Failure]] = {kind: [] for kind in FailureKind}
         together: list[Failure] = []
@@ -386,10 +389,10 @@ class Calls:
                 self._put_off(tracked, groups[kind], busy=kind is FailureKind.BUSY)
 
     def deliver_next(self, tracked: TrackedFrame, places: Sequence[int], retried: int) -> None:
-        """Deliver records of an answered call before all that came after them.
+        """Requeue records of a completed call ahead of all later records.
 
-        Some of them the service has `retried` in vain or too early: they follow those of their turn
-        that failed. It has not begun with the others.
+        `retried` of them were processed too early, after a failed record of their turn, and must
+        follow it. The service did not start the others.
         """
         self._context.counters(self._owner.key).retried += retried
         frame = tracked.frame.select(places)
@@ -397,7 +400,7 @@ class Calls:
         self._turns.park(tracked.fork(frame, tracked.attempt, tracked.refusals))
 
     def close(self) -> None:
-        """The instance is gone."""
+        """Cancel all calls and discard all records, because the instance is gone."""
         for call_id, call in self._open.items():
             del self._context.callers[call_id]
             call.deadline.cancel()
@@ -426,7 +429,7 @@ class Calls:
         self._context.budget.bytes += size
 
     def _share(self, service: ServiceUp) -> int:
-        """How many records of those that wait one call may have, so that no other goes without."""
+        """Return one call's share of the queued records, so that all free calls get some."""
         free = max(1, service.concurrency_max) - len(self._open)
         waiting = self._turns.fresh_records
         share = max(self._pace.quick_records, -(-waiting // free))
@@ -435,7 +438,7 @@ class Calls:
         return share if self._pace.ceiling is None else min(share, self._pace.ceiling)
 
     def _lingers(self, records_max: int, bytes_max: int) -> bool:
-        """Whether what there is for the next call waits for more."""
+        """Return whether the next call should wait for more records."""
         turns = self._turns
         idle = len(self._open) < _ENOUGH_CALLS
         full = turns.fresh_records >= records_max or turns.fresh_bytes >= bytes_max
@@ -451,7 +454,7 @@ class Calls:
         return True
 
     def _grows(self, records_max: int) -> bool:
-        """Whether calls are only small because the service has not been tried with larger ones."""
+        """Return whether calls are small only because larger ones have not been tried yet."""
         pace = self._pace
         return pace.learning and records_max == pace.records < self._owner.stage.batch.records
 
@@ -460,15 +463,15 @@ class Calls:
         self._context.touch(self._owner)
 
     def _fresh(self, records_max: int, bytes_max: int) -> TrackedFrame | None:
-        """Take what the next call carries of records that were not called with yet."""
+        """Take the next call's records from those that have not been delivered yet."""
         if self._lingers(records_max, bytes_max):
             return None
         return self._turns.next(records_max, bytes_max)
 
     def _let_others_first(self, process: Process, records_max: int, bytes_max: int) -> bool:
-        """Put somebody else before a record that the process may have died of; False: wait for one.
+        """Put other records ahead of a crash suspect. Return False to wait for some.
 
-        What becomes of the others tells a record that kills from a service that is broken.
+        Their outcome distinguishes a poison record from a broken service.
         """
         if not self._again or not process.doubts(self._again[0].suspicion):
             return True
@@ -484,7 +487,7 @@ class Calls:
         return all(process.doubts(tracked.suspicion) for tracked in self._delayed.values())
 
     def _discard(self, tracked: TrackedFrame) -> bool:
-        """Drop the tracked frame if nobody waits for it."""
+        """Drop a tracked frame if it is abandoned, and return whether it was dropped."""
         if not self._owner.discard(tracked):
             return False
         self._context.counters(self._owner.key).abandoned += tracked.frame.count
@@ -492,7 +495,7 @@ class Calls:
         return True
 
     def _cut(self, tracked: TrackedFrame, records_max: int, bytes_max: int) -> TrackedFrame:
-        """Cut a tracked frame that is too large for one call; the rest comes next."""
+        """Split a tracked frame that is too large for one call; the rest goes next."""
         frame = tracked.frame
         parts = cut_to_fit(tracked, records_max, bytes_max)
         if len(parts) == 1:
@@ -539,7 +542,7 @@ class Calls:
         )
 
     def _too_late(self, call_id: int, deadline_ms: int) -> None:
-        """The engine's own deadline; one of gRPC may come first, and ends in `failed`, too."""
+        """Handle the engine's deadline. gRPC's may expire first, and also leads to `failed`."""
         tracked = self.take(call_id, CallFailureKind.DEADLINE)
         if tracked is not None:
             reason = late_reason(tracked.frame.count, deadline_ms)
@@ -547,10 +550,10 @@ class Calls:
             self.failed(tracked, CallFailureKind.DEADLINE, reason, "", 0)
 
     def _too_large(self, tracked: TrackedFrame, reason: str) -> None:
-        """Call with half of the records at once; a single one is a dead letter."""
+        """Retry an oversized call immediately in halves, or dead-letter a single record."""
         frame, size = tracked.frame, len(tracked.frame.body)
         if frame.count == 1:
-            reason = f"the record, of {size} bytes, is too large for the service: {reason}"
+            reason = f"the record ({size} bytes) is too large for the service: {reason}"
             self._bury(tracked, frame, (Failure(0, FailureKind.REJECT, reason),))
             self.worked_off(tracked)
             return
@@ -564,7 +567,8 @@ class Calls:
         key = self._owner.key
         self._context.counters(key).calls_late += 1
         self._context.note(
-            "a call is given up; what the service has done of it may be done again",
+            "a call timed out; records that the service has already processed may be processed "
+            "again",
             pipeline=key.pipeline,
             stage=key.stage,
             service_id=self._owner.service_id,
@@ -573,14 +577,14 @@ class Calls:
         )
 
     def _refused(self, tracked: TrackedFrame, wish_ms: int) -> None:
-        """The same records later again; the refusal does not count."""
+        """Retry the same records later, without counting an attempt."""
         self._context.counters(self._owner.key).retried += tracked.frame.count
         tracked.refusals += 1
         policy = self._owner.stage.retry
         self._delay(tracked, backoff_ms(policy, tracked.refusals, wish_ms, self._context.chance))
 
     def _put_off(self, tracked: TrackedFrame, failures: list[Failure], busy: bool) -> None:
-        """Deliver single records of a call again."""
+        """Schedule a retry of individual records of a call."""
         frame = tracked.frame.select([failure.index for failure in failures])
         if busy:
             again = tracked.fork(frame, tracked.attempt, tracked.refusals + 1)
@@ -596,7 +600,7 @@ class Calls:
         self._delay(again, wait, "" if busy else failures[0].reason)
 
     def _delay(self, tracked: TrackedFrame, wait_ms: int, failed: str = "") -> None:
-        """Have records tried again after a wait, by another instance if they have `failed`."""
+        """Retry records after a delay; on another instance, if `failed` gives a reason."""
         now = self._turns.again(tracked)
         if now is None:
             return
@@ -613,17 +617,19 @@ class Calls:
         self._delayed[timer] = now
 
     def _give_back(self, tracked: TrackedFrame, reason: str) -> bool:
-        """Have records that failed tried by another instance, if that is possible."""
+        """Return failed records to their producer for another instance, if possible."""
         if tracked.frame.key_hashes_column:
             return self._recall(tracked, reason)
-        # The last attempt is made here: on their way records meet others that fail, too.
+        # The last attempt stays here, because a resend could merge the records with others that
+        # fail.
         last = tracked.attempt >= self._owner.stage.retry.attempts
         return not last and self._owner.nacks.give_back(tracked, reason)
 
     def _recall(self, failed: TrackedFrame, reason: str) -> bool:
-        """Return ordered records with those that wait, if this instance looks broken."""
+        """Return ordered records with their queued successors, if this instance looks broken."""
         retried = [*self._again, *self._delayed.values()]
-        # A recall pauses the lane until all else is done, and a busy record may never be.
+        # A recall pauses the lane until all its other records end, which a busy record may never
+        # do.
         if not self.recent_failures.prevail or any(one.refusals for one in self._delayed.values()):
             return False
         turns = set(failed.frame.key_hashes or ())
@@ -641,7 +647,7 @@ class Calls:
         return True
 
     def _given_up(self, tracked: TrackedFrame, tries: int, reason: str, detail: str) -> bool:
-        """Whether a single record has had its last delivery; then it is a dead letter."""
+        """Dead-letter a single record if it has no attempts left, and return whether it did."""
         if tracked.suspicion is not None and tracked.suspicion.is_poison:
             known = verdict(self._owner.key, tracked.frame.body, reason)
             self._context.emit(known)
@@ -654,12 +660,12 @@ class Calls:
         return True
 
     def _without_poison(self, tracked: TrackedFrame) -> TrackedFrame | None:
-        """Set quarantined records aside; None if there are no others."""
+        """Dead-letter quarantined records, and return the others or None."""
         poison = self._owner.stage.quarantine.places(tracked.frame)
         if not poison:
             return tracked
         self._turns.free(tracked.frame)
-        reason = "quarantined: this record is known to kill the service of this stage"
+        reason = "quarantined: this record is known to crash the service of this stage"
         failures = [Failure(place, FailureKind.POISON, reason) for place in range(len(poison))]
         self._bury(tracked, tracked.frame.select(poison), tuple(failures))
         others = sorted(set(range(tracked.frame.count)).difference(poison))

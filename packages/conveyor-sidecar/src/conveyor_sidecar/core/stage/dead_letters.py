@@ -1,8 +1,7 @@
-"""Dead letters on their way to the disk: the records are ended only when they are stored.
+"""Dead letters waiting to be stored. Their records end only once they are on disk.
 
-A letter that could not be stored is tried again for as long as it takes; its records stay un-ended
-meanwhile, which at last stops the source. Blocking is the right answer to a full disk: dropping is
-never done.
+A failed write is retried indefinitely. Its records stay unacknowledged in the meantime, which
+eventually stops the source. A full disk therefore causes backpressure and never data loss.
 """
 
 from __future__ import annotations
@@ -19,27 +18,27 @@ from conveyor_sidecar.core.stage.stored_dead_letters import StoredDeadLetters
 from conveyor_sidecar.core.table import InstanceKey
 
 SAID_AGAIN_MS = 60_000
-"""So often it is said that letters of a stage cannot be stored: the log may lie on that disk."""
+"""The minimum interval between a stage's storage warnings, as the log may be on the same disk."""
 
 
 class DeadLetterOwner(Protocol):
-    """An instance that gives records up."""
+    """An instance that dead-letters records."""
 
     key: InstanceKey
     term: int
     service_id: str
 
     def keeps_ids(self, frame: Frame) -> bool:
-        """Whether these records may be redriven under their IDs.
+        """Return whether these records may be redriven under their original IDs.
 
-        Not downstream of a source sidecar that sends no commit marks: services may then skip the
+        They may not if their source's sidecar sends no commit marks. Services could then skip the
         replay of a dead-lettered record, and an upgraded source would report it as complete.
         """
         ...
 
 
 class PendingDeadLetters:
-    """Dead letters of all instances that are not on disk yet."""
+    """The dead letters of all instances that are not on disk yet."""
 
     def __init__(self, context: EngineContext) -> None:
         self._context = context
@@ -52,11 +51,11 @@ class PendingDeadLetters:
         return len(self._letters)
 
     def pending(self, instance: InstanceKey) -> bool:
-        """Whether an instance has letters that are not on disk yet."""
+        """Return whether an instance has dead letters that are not on disk yet."""
         return any(owner == instance for _, _, owner in self._letters.values())
 
     def refused(self, instance: InstanceKey) -> int:
-        """How many records that an instance holds have a letter that could not be stored yet."""
+        """Return how many of an instance's records have a dead letter that failed to store."""
         letters = [self._letters[letter_id] for letter_id in self._refused]
         return sum([max(1, one.frame.count) for one, _, owner in letters if owner == instance])
 
@@ -68,9 +67,10 @@ class PendingDeadLetters:
         tombstone: Oversize | None = None,
         stage: str = "",
     ) -> None:
-        """Store the records of `tracked`, which `owner` gives up, and only then end them.
+        """Store the records of `tracked` as dead letters, and only then end them.
 
-        They are letters of `stage` if that never took what `owner` had for it.
+        `stage` names the consumer stage if the records are dead-lettered because it never accepted
+        them.
         """
         letter = StoreDeadLetter(
             next(self._context.numbers),
@@ -88,7 +88,7 @@ class PendingDeadLetters:
         self._context.emit(letter)
 
     def on_stored(self, letter_id: int) -> None:
-        """A letter is on disk."""
+        """Release the records of a dead letter that is now on disk."""
         found = self._letters.pop(letter_id, None)
         self._refused.discard(letter_id)
         if found is None:
@@ -104,13 +104,13 @@ class PendingDeadLetters:
         self._stored.remember(letter.instance, tracked, self._context.now_ms)
 
     def has_stored(self, instance: InstanceKey) -> bool:
-        """Whether `without_stored` may leave records of this stage out."""
+        """Return whether `without_stored` may omit records of this stage."""
         return self._stored.has_some(instance)
 
     def without_stored(
         self, instance: InstanceKey, frame: Frame, ack: PendingAck | TrackedFrame
     ) -> Frame:
-        """Leave out records that came again though their letter is stored: they have ended."""
+        """Omit redelivered records that already have a stored dead letter."""
         places = self._stored.places(instance, frame, self._context.now_ms)
         if not places:
             return frame
@@ -119,7 +119,7 @@ class PendingDeadLetters:
         return frame.select(sorted(set(range(frame.count)).difference(places)))
 
     def on_failed(self, letter_id: int, reason: str) -> None:
-        """A letter could not be stored: later again."""
+        """Schedule a retry of a dead letter that could not be stored."""
         found = self._letters.get(letter_id)
         if found is None:
             return
@@ -129,7 +129,7 @@ class PendingDeadLetters:
         self._context.timers.at(due, lambda: self._again(letter_id))
 
     def forget(self, instance: InstanceKey) -> None:
-        """The instance is gone; whoever has custody upstream delivers its records again."""
+        """Drop a closed instance's dead letters; upstream redelivers their records."""
         self._said_ms.pop(instance, None)
         for letter_id, (_, tracked, owner) in list(self._letters.items()):
             if owner == instance:
@@ -144,7 +144,7 @@ class PendingDeadLetters:
             return
         self._said_ms[stage] = now_ms
         self._context.note(
-            "dead letters cannot be stored; their records stay open until they can",
+            "cannot store dead letters; their records stay unacknowledged until this succeeds",
             stage=stage.stage,
             pipeline=stage.pipeline,
             reason=reason,

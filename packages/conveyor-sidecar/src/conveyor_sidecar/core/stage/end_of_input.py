@@ -1,18 +1,21 @@
-"""The end of input: an instance with windows gives out what it still has.
+"""The end of input, at which a windowed instance emits its remaining results.
 
-When every source that leads to a stage is finished, and every such stage before it, the routers
-give its instance a partition, as if it were a source. Then its service gets a record that says so
-(`conveyor_sdk.carrier.end_of_input`), and another one as long as something comes of it. Each is in
-custody like what a source has sent, and has its number as an offset that is stable: whoever goes on
-after a crash asks the same again, and a service that remembers its answers gives the same. The end
-of the partition is committed when all of that has ended, and the pipeline is completed after it.
+When all upstream sources and windowed stages have finished, the routers assign the instance a
+partition, as if it were a source. Its service then gets an end-of-input record
+(`conveyor_sdk.carrier.end_of_input`), and another one for as long as it produces outputs. Each such
+record is tracked like a source's, with its number as a stable offset. After a crash the next owner
+therefore sends the same record, and a service that stores its outputs returns the same ones. The
+partition is committed as finished once all of this is acknowledged, and the pipeline completes
+after that.
 
-Such a record is tried until it succeeds, however often it fails: as a dead letter it would come
-back alone, when nobody asks for the rest any more. So a pipeline is not completed before its last
-windows are there. Only one that kills its service is given up, like any other.
+An end-of-input record is retried until it succeeds, however often it fails. As a dead letter it
+would be redriven alone, with nothing to request the remaining windows. A pipeline therefore does
+not complete before its last windows are emitted. The only exception is a record that crashes its
+service, which is quarantined like any other.
 
-The service is told that it may forget its answers with one more record, after the first of which
-nothing came. Before, a position that was not committed yet could lead back to one of them.
+After the first record that produces no output, one more record tells the service that it may delete
+its stored outputs. Any earlier, an uncommitted position could still cause one of them to be
+requested again.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ _TYPE = END_OF_INPUT.encode()
 
 
 class EndOwner(Protocol):
-    """The instance that is asked (`runner.Runner`)."""
+    """The instance that gets the end of input (`runner.Runner`)."""
 
     key: InstanceKey
     leaves: bool
@@ -46,7 +49,7 @@ class EndOwner(Protocol):
         ...
 
     def take(self, frame: Frame, ack: PendingAck) -> None:
-        """Take records into the stage; `ack` ends with them."""
+        """Accept records into the stage; `ack` ends with them."""
         ...
 
     def take_commit_mark(self, mark: CommitMark) -> None:
@@ -54,21 +57,21 @@ class EndOwner(Protocol):
         ...
 
     def raise_stable(self, origin: Origin, below: int) -> None:
-        """Forget what is below the mark, and tell those downstream."""
+        """Stop tracking records below the mark, and pass it downstream."""
         ...
 
 
 class EndOfInput:
-    """What one instance is asked at the end.
+    """Sends the end-of-input records of one instance.
 
     Args:
-        context: The engine's.
-        commits: Where positions go.
+        context: The engine's context.
+        commits: Commits the positions.
         owner: The instance.
 
     Attributes:
-        is_over: The routers have said that nothing is left.
-        custody: What the service was asked and what has come of it, until it is committed.
+        is_over: Whether the routers have recorded the end of input as finished.
+        custody: The totals of the end-of-input records that are not yet committed.
     """
 
     def __init__(self, context: EngineContext, commits: Commits, owner: EndOwner) -> None:
@@ -80,20 +83,20 @@ class EndOfInput:
         self._partitions: dict[str, Partition] = {}
         self._fenced: dict[str, int] = {}
         self._gave: set[Partition] = set()
-        """Something came of the last record."""
+        """The partitions whose last record produced outputs."""
         self._forgets: set[Partition] = set()
-        """The service may forget what it has answered."""
+        """The partitions whose stored outputs the service may delete."""
 
     @property
     def has_ended(self) -> bool:
-        """Whether nothing is left, as far as it is known here."""
+        """Whether the end of input is known here to be finished."""
         partitions = self._partitions.values()
         return self.is_over or (
             bool(partitions) and all(partition.committed_end for partition in partitions)
         )
 
     def update(self, pipeline: Pipeline) -> None:
-        """Ask for what the table says, and for nothing else."""
+        """Match the end-of-input partitions to the routing table."""
         mine = pipeline.partitions_of(self._owner.key)
         self.is_over = bool(mine) and all(one.finished for one in mine.values())
         for name, partition in list(self._partitions.items()):
@@ -119,11 +122,11 @@ class EndOfInput:
 
     @property
     def rests(self) -> bool:
-        """Nothing is to be asked, whatever happens."""
+        """Whether the instance has no end-of-input partition."""
         return not self._partitions
 
     def settle(self) -> None:
-        """Ask, unless an answer is awaited, all is said, or others are to ask."""
+        """Send the next record, unless one is in flight or the partition is done or leaving."""
         if self._context.reads_no_more or self._owner.leaves:
             return
         for partition in self._partitions.values():
@@ -131,7 +134,7 @@ class EndOfInput:
                 self._ask(partition)
 
     def gave(self, tracked: TrackedFrame) -> None:
-        """Something came of these records."""
+        """Note that these records produced outputs."""
         if not self._partitions:
             return
         for ack in tracked.acks:
@@ -139,14 +142,14 @@ class EndOfInput:
                 self._gave.add(ack.partition)
 
     def fence(self, partition: Partition) -> None:
-        """A commit was refused: somebody else asks; only a newer term revives it."""
+        """Drop a partition whose commit was rejected, until it is assigned a newer term."""
         name = partition.key.partition
         if self._partitions.get(name) is partition:
             self._fenced[name] = partition.term
             self._drop(partition)
 
     def close(self) -> None:
-        """The instance is gone."""
+        """Drop all partitions, because the instance is gone."""
         for partition in list(self._partitions.values()):
             self._drop(partition)
 
@@ -182,7 +185,7 @@ class EndOfInput:
 
 
 def asks_on(tracked: TrackedFrame, place: int = 0) -> bool:
-    """Whether a record is a question of `EndOfInput`, after which others may follow."""
+    """Return whether a record is an end-of-input record, which others may follow."""
     return (
         any(isinstance(ack, Reading) for ack in tracked.acks)
         and _TYPE in tracked.frame.select([place]).body

@@ -1,13 +1,13 @@
-"""Records that wait for a service, in the order in which they came or one that must be kept.
+"""The queue of records waiting for a service, which preserves any required order.
 
-Where an edge keeps an order, its records bear their turn (`order`). One of them may be handed out
-when no earlier one of its turn is under way: in a call, waiting for its next delivery, or on its
-way to the dead letters. Whoever must wait is parked, and others pass. What is parked is in custody
-like everything else, so that the credit of its lanes ends when too much of it has come together.
+On an ordered edge each record carries its turn (`order`). A record may be dispatched when no
+earlier record of its turn is in progress: in a call, waiting for a retry, or waiting to be
+dead-lettered. Records that must wait are parked, and others pass them. Parked records remain
+unacknowledged, so their lanes run out of credit if too many accumulate.
 
-Turns are *taken* when records are handed out and *free* when nothing of them is under way any more.
-Records of one turn may share a call; they stand in it in their order. What failed comes back to the
-front of what is parked, unless it can be delivered again by itself.
+A turn is *taken* when its records are dispatched, and *free* when none of them is in progress.
+Records of one turn may share a call, in order. A failed record returns to the front of the parked
+records, unless it can be retried on its own.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from conveyor_sidecar.core.lanes.ack_tracking import (
 
 
 class KeyOrderQueue:
-    """Who may go next among the records of one instance.
+    """Decides which of an instance's records are dispatched next.
 
     Args:
-        on_free: Called when turns get free by themselves.
-        discard: Drops a tracked frame that nobody waits for any more, and says whether it did.
+        on_free: Called when turns become free other than by the end of a call.
+        discard: Drops a tracked frame if it is abandoned, and returns whether it did.
 
     Attributes:
-        fresh_records: How many wait for their first delivery and are not parked.
-        fresh_bytes: Of their bodies.
+        fresh_records: The number of unparked records waiting for their first delivery.
+        fresh_bytes: The size of their bodies.
     """
 
     def __init__(
@@ -53,37 +53,37 @@ class KeyOrderQueue:
 
     @property
     def has_parked(self) -> bool:
-        """Records that had to wait may have their turn now."""
+        """Whether any parked records may have become ready."""
         return self._look_again and bool(self._parked)
 
     @property
     def has_some(self) -> bool:
-        """`next` may have something to hand out."""
+        """Whether `next` may return records."""
         return bool(self._fresh) or self.has_parked
 
     @property
     def free_for_all(self) -> bool:
-        """Nothing waits, and nobody has to wait for a turn."""
+        """Whether no records are waiting and no turn is taken."""
         return not (self._fresh or self._parked or self._taken)
 
     @property
     def tracked_frames(self) -> list[TrackedFrame]:
-        """All that waits."""
+        """All waiting frames."""
         return [*self._parked, *self._fresh]
 
     def add(self, tracked: TrackedFrame) -> None:
-        """Let records wait for their first delivery."""
+        """Queue records for their first delivery."""
         self._fresh.append(tracked)
         self._count_fresh(tracked, 1)
 
     def clear(self) -> None:
-        """Forget what waits."""
+        """Discard all waiting records."""
         self.fresh_records = self.fresh_bytes = 0
         self._fresh.clear()
         self._parked.clear()
 
     def remove(self, places: Mapping[TrackedFrame, Collection[int]]) -> None:
-        """Remove the records at these places of waiting frames; the others keep their order."""
+        """Remove the records at these indexes of waiting frames, keeping the others' order."""
         for queue in (self._parked, self._fresh):
             for _ in range(len(queue)):
                 tracked = queue.popleft()
@@ -98,7 +98,7 @@ class KeyOrderQueue:
             self._count_fresh(tracked, 1)
 
     def next(self, records_max: int, bytes_max: int) -> TrackedFrame | None:
-        """Hand out what the next call carries, within both limits or one record; None: nothing."""
+        """Return the next call's records, within both limits or just one, or else None."""
         if len(self._fresh) == 1 and not (self._look_again or self._taken):
             frame = self._fresh[0].frame
             fits = frame.count <= records_max and len(frame.body) <= bytes_max
@@ -124,7 +124,7 @@ class KeyOrderQueue:
         return tracked
 
     def free(self, frame: Frame) -> None:
-        """A call is over: its turns are free, unless `again` or `hold` takes them anew."""
+        """Free the turns of a finished call, unless `again` or `hold` retakes them."""
         turns = frame.key_hashes
         self._returned = 0
         if turns is not None:
@@ -132,9 +132,9 @@ class KeyOrderQueue:
             self._look_again = self._look_again or not self._awaited.isdisjoint(turns)
 
     def again(self, tracked: TrackedFrame) -> TrackedFrame | None:
-        """Take the turns of records that failed; those that must wait for others are parked.
+        """Retake the turns of failed records, parking those that must wait for others.
 
-        To be called for the parts of a call in their order, after `free`.
+        Call this after `free`, for the parts of a call in their order.
         """
         now, later = self._divide(tracked)
         if later is not None:
@@ -144,25 +144,25 @@ class KeyOrderQueue:
         return now
 
     def park(self, tracked: TrackedFrame) -> None:
-        """Put records of the call that is over before all that came after them."""
+        """Park records of the finished call ahead of all later records."""
         self._parked.insert(self._returned, tracked)
         self._returned += 1
         self._look_again = True
 
     def hold(self, frame: Frame) -> PendingAck:
-        """Take the turns of records until the pending ack that is returned has ended."""
+        """Take the turns of these records until the returned pending ack ends."""
         turns = frozenset(frame.key_hashes or ())
         self._taken |= turns
         return _Hold(self, turns)
 
     def end_hold(self, turns: frozenset[int]) -> None:
-        """The records of a `hold` are out of the way."""
+        """Free the turns of a `hold`."""
         self._taken -= turns
         self._look_again = True
         self._on_free()
 
     def _gather(self, queue: deque[TrackedFrame], load: _Load) -> None:
-        """Put from a queue into a load what may go, and park what may not, until it is full."""
+        """Fill a load with the ready records of a queue, parking the others."""
         fresh = queue is self._fresh
         while queue and not load.full:
             tracked = queue.popleft()
@@ -185,7 +185,7 @@ class KeyOrderQueue:
         self.fresh_bytes += times * len(tracked.frame.body)
 
     def _divide(self, tracked: TrackedFrame) -> tuple[TrackedFrame | None, TrackedFrame | None]:
-        """Return the records whose turns are free, and the others, in the place of `tracked`."""
+        """Split `tracked` into the records whose turns are free and the others."""
         taken = self._taken
         turns = tracked.frame.key_hashes
         if not taken or turns is None or taken.isdisjoint(turns):
@@ -200,7 +200,7 @@ class KeyOrderQueue:
 
 
 class _Load:
-    """What a call will carry."""
+    """The records being collected for one call."""
 
     def __init__(self, records_max: int, bytes_max: int) -> None:
         self.tracked_frames: list[TrackedFrame] = []
@@ -211,9 +211,9 @@ class _Load:
         self._bytes = 0
 
     def add(self, tracked: TrackedFrame) -> Sequence[TrackedFrame]:
-        """Take a tracked frame if it fits; return what is left of it, in order.
+        """Add as much of a tracked frame as fits, and return the remainder in order.
 
-        Records that were delivered before travel alone, and ordered ones not with others.
+        Previously delivered records are not merged with others, nor ordered with unordered ones.
         """
         frame = tracked.frame
         alone = tracked.attempt > 1 or tracked.refusals > 0 or tracked.suspicion is not None
@@ -240,7 +240,7 @@ class _Load:
 
 
 class _Hold(PendingAck):
-    """Turns that are taken by records which no call has."""
+    """Holds the turns of records that are not in a call."""
 
     __slots__ = ("_turns", "_which")
 
@@ -250,5 +250,5 @@ class _Hold(PendingAck):
         self._which = which
 
     def on_end(self) -> None:
-        """The turns are free."""
+        """Free the turns."""
         self._turns.end_hold(self._which)

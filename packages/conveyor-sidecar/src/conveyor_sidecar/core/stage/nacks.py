@@ -1,16 +1,16 @@
-"""Records that failed here and go back to their producers, so that another instance tries them.
+"""Returns failed records to their producers, so that another instance retries them.
 
-A service that fails may be the one that is broken, and the same service elsewhere is not. So where
-a stage has other instances a record is tried again by one of them, after its back-off. It goes back
-on the lane that brought it, with the number of its next attempt, and stays in custody here until
-its producer has taken it. If the lane ends before that, the record is tried again here: its
-producer sends elsewhere what it has kept, and a sink must end what it has seen.
+The fault may lie with this instance of the service and not with the record. If the stage has other
+instances, one of them therefore retries the record after its backoff. The record is returned on the
+lane that delivered it, with the number of its next attempt, and is retained here until the producer
+confirms. If the lane ends before that, the record is retried here: the producer reroutes what it
+retains, and a sink must finish every record that it has seen.
 
-On an ordered edge a record goes back only in a *recall* (`edges.recall`): together with all records
-of its lane that wait here, and all that arrive until the producer has paused the lane. If that lane
-ends, its recalled records are dropped: the producer redelivers them, in order.
+On an ordered edge a record is returned only in a *recall* (`edges.recall`), together with all
+records of its lane that are queued here and all that arrive before the producer pauses the lane. If
+that lane ends, its recalled records are dropped, and the producer redelivers them in order.
 
-What a process may have died of stays with that process (`service_process`).
+Records suspected of crashing a process stay with that process (`service_process`).
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ from conveyor_sidecar.core.messages import Nack, NackTaken
 
 
 class NackOwner(Protocol):
-    """The instance whose records these are (`runner.Runner`)."""
+    """The instance that returns the records (`runner.Runner`)."""
 
     def try_here(self, tracked: TrackedFrame) -> None:
-        """Nobody else has these records: try them again."""
+        """Retry records here, because their producer did not take them back."""
         ...
 
     def gave_back(self, frame: Frame) -> None:
-        """These records will not be handled here; if they arrive again, they are new."""
+        """Note that these records were returned; if they arrive again, they are new."""
         ...
 
 
 class _Share(NamedTuple):
-    """The records of a tracked frame that came in one frame: their places in the two."""
+    """The records that a tracked frame and a receipt share, with their indexes in each."""
 
     receipt: Receipt
     own: list[int]
@@ -47,14 +47,14 @@ class _Share(NamedTuple):
 
 
 class Nacks:
-    """What one instance has given back and is not taken yet.
+    """The records that one instance has returned and their producers have not confirmed.
 
     Args:
-        context: The engine's.
+        context: The engine's context.
         owner: The instance.
 
     Attributes:
-        recalled: Lanes in a recall, each with the sequence at which its producer has paused it;
+        recalled: The lanes in a recall, each with the sequence at which its producer paused it, or
             0 until that is known.
     """
 
@@ -66,11 +66,11 @@ class Nacks:
 
     @property
     def empty(self) -> bool:
-        """Producers have taken everything."""
+        """Whether the producers have confirmed all nacks."""
         return not self._open
 
     def give_back(self, tracked: TrackedFrame, reason: str) -> bool:
-        """Give records back to whoever sent them; False if that is not possible."""
+        """Return records to their producers. The result is False if that is not possible."""
         if tracked.suspicion is not None or tracked.refusals or tracked.frame.key_hashes_column:
             return False
         shares = _shares(tracked)
@@ -83,10 +83,11 @@ class Nacks:
     def recall(
         self, failed: TrackedFrame, reason: str, waiting: Sequence[TrackedFrame]
     ) -> dict[TrackedFrame, set[int]] | None:
-        """Return ordered records that failed, and the waiting ones of their lanes: all or none.
+        """Return failed ordered records with the queued records of their lanes, all or none.
 
         Returns:
-            The places that the caller has to remove from each of `waiting`; None: not possible.
+            The indexes that the caller must remove from each of `waiting`, or None if a recall is
+                not possible.
         """
         shares = _shares(failed)
         lanes = {share.receipt.lane for share in shares}
@@ -112,7 +113,7 @@ class Nacks:
         }
 
     def bounce(self, receipt: Receipt, frame: Frame) -> bool:
-        """Return a frame that has just arrived, if it was sent before its lane was paused."""
+        """Nack a frame that has just arrived, if it was sent before its lane was paused."""
         paused_at = self.recalled.get(receipt.lane)
         if paused_at is None or not frame.key_hashes_column:
             return False
@@ -123,7 +124,7 @@ class Nacks:
         return True
 
     def taken(self, lane: LaneConsumer, taken: NackTaken) -> None:
-        """A producer has these records in its custody."""
+        """Release the records of a nack that the producer has confirmed."""
         if taken.number in self._open and self._open[taken.number][0] is lane:
             _, _, tracked = self._open.pop(taken.number)
             if lane in self.recalled:
@@ -133,14 +134,14 @@ class Nacks:
             tracked.release()
 
     def repeat(self, lane: LaneConsumer) -> None:
-        """A lane goes on, perhaps on another link: its producer may not have heard everything."""
+        """Resend a resumed lane's open nacks, which the producer may have missed."""
         if lane.link is not None:
             nacks = [nack for of, nack, _ in self._open.values() if of is lane]
             if nacks:
                 self._context.bundle(lane.link).nacks += nacks
 
     def lane_over(self, lane: LaneConsumer) -> None:
-        """A lane was given up: its producer takes nothing back any more."""
+        """Resolve the open nacks of a closed lane, which will never be confirmed."""
         self.recalled.pop(lane, None)
         for number, (of, _, tracked) in list(self._open.items()):
             if of is lane:
@@ -152,7 +153,7 @@ class Nacks:
                     self._owner.try_here(tracked)
 
     def close(self) -> None:
-        """The instance is gone."""
+        """Discard all nacks, because the instance is gone."""
         for _, _, tracked in self._open.values():
             self._context.budget.bytes -= len(tracked.frame.body)
         self._open.clear()
@@ -176,7 +177,7 @@ class Nacks:
 
 
 def _shares(tracked: TrackedFrame) -> list[_Share]:
-    """Find in which frames the records came; nothing if any of them came without a lane."""
+    """Find the receipts of the records; return none if any did not arrive on a lane."""
     shares = []
     for ack in tracked.acks:
         if not isinstance(ack, Receipt):
@@ -186,7 +187,7 @@ def _shares(tracked: TrackedFrame) -> list[_Share]:
 
 
 def _cover(shares: list[_Share], tracked: TrackedFrame) -> bool:
-    """Whether each record was found exactly once; one that came twice cannot be named."""
+    """Return whether each record matches exactly once; a duplicate would be ambiguous."""
     unique = all(len(share.own) == len(share.places) for share in shares)
     return unique and sum([len(share.own) for share in shares]) == tracked.frame.count
 

@@ -1,16 +1,14 @@
-"""Records that are known to kill a stage's service, recognised before it is called.
+"""Recognizes records that are known to crash a stage's service, before it is called.
 
-The routers hand out their fingerprints with the table. A fingerprint is a digest of what a record
-says, so that the same record is known again wherever it comes from: read again by another owner,
-sent again by another sidecar, produced again upstream. Its bytes alone would not do: protobuf
-leaves the order of headers and fields to whoever writes a record, and a process may write the same
-one differently after each start. So the digest is taken of the fields in the order of their
-numbers, with the headers in an order, too.
+The routing table carries their fingerprints. A fingerprint is a digest of a record's content, so
+the record is recognized wherever it comes from: reread by another owner, resent by another sidecar,
+or produced again upstream. Hashing its bytes would not be enough, because protobuf does not fix the
+order of fields and headers, and a process may serialize the same record differently after a
+restart. The digest therefore covers the fields sorted by number, with the headers sorted too.
 
-Digests are taken only of records that have the length of a known one; a stage without quarantined
-records pays nothing.
+Only records with the size of a quarantined record are hashed, so a stage without any pays nothing.
 
-Redriven records pass: somebody has said that they are to be tried again.
+Redriven records bypass the quarantine, because an operator has asked to retry them.
 """
 
 from __future__ import annotations
@@ -25,16 +23,16 @@ from conveyor_sidecar.protobuf_fields import Field, fields_of
 FINGERPRINT_BYTES = 16
 _PERSON = b"conveyor-poison"
 _MESSAGES = frozenset({4, 5})
-"""Fields of `Record` that are messages: the entries of its headers, and the event time."""
+"""The message-typed fields of `Record`: header entries and the event time."""
 
 
 def fingerprint(record: bytes) -> bytes:
-    """The digest by which a record is known again, from its bytes in a frame's body."""
+    """Return a record's fingerprint, given its bytes in a frame's body."""
     return _digest(_in_order(record))
 
 
 def fingerprints(record: bytes) -> tuple[bytes, ...]:
-    """All digests by which a record may be known; some sidecars report that of its bytes."""
+    """Return all of a record's fingerprints; some sidecars report that of the raw bytes."""
     ordered = _in_order(record)
     return (_digest(record),) if ordered == record else (_digest(ordered), _digest(record))
 
@@ -44,10 +42,10 @@ def _digest(data: bytes) -> bytes:
 
 
 def _in_order(record: bytes) -> bytes:
-    """A record with its fields in order, still as one field of a frame's body.
+    """Return a record with its fields sorted, still encoded as a field of a frame's body.
 
-    What there is several times of one number is ordered by its bytes: headers, and maps that this
-    release does not know.
+    Repeated fields are sorted by their bytes. That covers headers, and maps that this release does
+    not know.
     """
     try:
         (outer,) = fields_of(record)
@@ -55,12 +53,12 @@ def _in_order(record: bytes) -> bytes:
             return record
         parts = sorted([(field.number, _inner(field)) for field in fields_of(outer.value)])
     except ValueError:
-        return record  # nobody can read it: its bytes are all there is
+        return record  # It cannot be parsed, so use its bytes.
     return _with_value(outer, [part for _, part in parts])
 
 
 def _inner(field: Field[bytes]) -> bytes:
-    """The bytes of a record's field; where it is a message, its fields are in order, too."""
+    """Return the bytes of a record's field, with its subfields sorted if it is a message."""
     if field.number not in _MESSAGES or not isinstance(field.value, bytes):
         return field.raw
     parts = sorted([(part.number, part.raw) for part in fields_of(field.value)])
@@ -68,18 +66,18 @@ def _inner(field: Field[bytes]) -> bytes:
 
 
 def _with_value(field: Field[bytes], parts: list[bytes]) -> bytes:
-    """A field whose value has the same bytes in another order."""
+    """Return a field with its value replaced by the same bytes in another order."""
     assert isinstance(field.value, bytes)
     return field.raw[: len(field.raw) - len(field.value)] + b"".join(parts)
 
 
 @dataclass(frozen=True, slots=True)
 class Quarantine:
-    """The records of one stage that are set aside.
+    """The quarantined records of one stage.
 
     Attributes:
-        fingerprints: Of the records.
-        sizes: Bytes that such records take in a frame's body.
+        fingerprints: The records' fingerprints.
+        sizes: Their sizes in a frame's body.
     """
 
     fingerprints: frozenset[bytes] = frozenset()
@@ -87,12 +85,12 @@ class Quarantine:
 
     @classmethod
     def of(cls, records: Iterable[tuple[bytes, int]]) -> Quarantine:
-        """From fingerprints and sizes."""
+        """Build a quarantine from (fingerprint, size) pairs."""
         known = list(records)
         return cls(frozenset(one for one, _ in known), frozenset(size for _, size in known))
 
     def places(self, frame: Frame) -> list[int]:
-        """Where in a frame such records are."""
+        """Return the indexes of the quarantined records in a frame."""
         if not self.fingerprints:
             return []
         suspects = [place for place, size in enumerate(frame.lengths) if size in self.sizes]

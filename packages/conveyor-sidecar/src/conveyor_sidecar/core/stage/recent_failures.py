@@ -1,4 +1,4 @@
-"""Whether an instance fails for most of its records at the moment."""
+"""Detects whether most of an instance's records are currently failing."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ _MOSTLY = 1.5
 
 
 class RecentFailures:
-    """Weighs the latest failed calls of an instance against the successes between them.
+    """Weighs an instance's latest failed calls against the successes between them.
 
     Attributes:
-        successes: Records that have succeeded since the last failure; the caller adds to it.
+        successes: The records that have succeeded since the last failure; the caller adds to it.
     """
 
     def __init__(self) -> None:
@@ -18,7 +18,7 @@ class RecentFailures:
         self._failed = self._succeeded = 0.0
 
     def add(self, records: int) -> None:
-        """A call has failed for so many records; earlier calls count half from now on."""
+        """Count a call's failed records, and halve the weight of earlier calls."""
         self._failed = self._failed / 2 + records
         # Capped, or a long healthy past would hide that the instance has just broken.
         self._succeeded = self._succeeded / 2 + min(records, self.successes)
@@ -26,5 +26,5 @@ class RecentFailures:
 
     @property
     def prevail(self) -> bool:
-        """More than one record has failed, and few have succeeded."""
+        """Whether more than one record has failed and few have succeeded."""
         return self._failed > max(1, _MOSTLY * (self._succeeded + self.successes))

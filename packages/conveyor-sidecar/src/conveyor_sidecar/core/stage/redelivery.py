@@ -1,15 +1,15 @@
-"""Dead letters that come back: records that reach a stage without a lane.
+"""Delivers redriven dead letters, which reach a stage without a lane.
 
-A redriven record enters the stage that somebody chose for it as if a producer had sent it, and its
-end is reported when it, and everything derived from it, has ended: written, filtered, or a dead
-letter once more. Until then whoever holds the letter keeps it (R1). If the stage's instance is
-closed before, the record is reported as *not ended*, and comes again, to whoever runs the stage.
+A redriven record enters its target stage as if a producer had sent it. It is acknowledged once it
+and all records derived from it are written, filtered or dead-lettered again. Until then the sidecar
+that holds the dead letter keeps it (R1). If the instance is closed first, the record is reported as
+unacknowledged and is resent to the stage's next instance.
 
-Redriven records have an origin of their own, with a replay id, so that a sink which has seen the
-record before does not take it for a repetition; and a letter that is sent twice under one replay id
-is recognised like any other repetition. Services see the original ID where it is known
-(`redrive_ids`). Otherwise everything of that origin below the event's stable mark is acknowledged,
-so that no service has to keep its ID.
+Redriven records have a separate origin with a replay ID, so a sink that has seen the record before
+does not treat it as a duplicate. A dead letter that is sent twice under one replay ID is
+deduplicated as usual. Services see the original ID if it is known (`redrive_ids`). Otherwise all
+records of that origin below the event's stable mark are acknowledged, so no service has to keep
+their IDs.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from conveyor_sidecar.core.table import InstanceKey
 
 
 class Redeliveries:
-    """Redriven records that this sidecar's stages have.
+    """The redriven records in this sidecar's stages.
 
     Args:
-        context: The engine's.
-        runners: The engine's instances.
+        context: The engine's context.
+        runners: The engine's transform and sink instances.
     """
 
     def __init__(self, context: EngineContext, runners: Mapping[InstanceKey, Runner]) -> None:
@@ -38,14 +38,14 @@ class Redeliveries:
         self._open: dict[int, _Redelivery] = {}
 
     def begin(self, event: Redeliver) -> None:
-        """Let a stage have redriven records, if it has an instance here."""
+        """Deliver redriven records to a local instance of their stage, or reject them."""
         place = (event.pipeline, event.stage)
         keys = sorted(key for key in self._runners if (key.pipeline, key.stage) == place)
         refusal = "" if keys else "this sidecar does not run the stage"
         if self._context.draining:
-            refusal = "this sidecar drains"
+            refusal = "this sidecar is draining"
         elif self._full():
-            refusal = "this sidecar holds as much as it may"
+            refusal = "this sidecar's buffer is full"
         if refusal:
             self._context.emit(Redelivered(event.request_id, refusal))
             return
@@ -62,23 +62,25 @@ class Redeliveries:
         return budget.records >= budget.records_max or budget.bytes >= budget.bytes_max
 
     def ended(self, redelivery: _Redelivery) -> None:
-        """The records, and all that was made of them, have ended."""
+        """Acknowledge redriven records that have ended, with all their outputs."""
         if self._open.pop(redelivery.request_id, None) is not None:
             self._context.budget.records -= redelivery.records
             self._context.emit(Redelivered(redelivery.request_id))
 
     def closed(self, instance: InstanceKey) -> None:
-        """An instance is gone, with what it had."""
+        """Fail the redeliveries of an instance that was closed."""
         for request_id, redelivery in list(self._open.items()):
             if redelivery.instance == instance:
                 del self._open[request_id]
                 redelivery.abandoned = True
                 self._context.budget.records -= redelivery.records
-                self._context.emit(Redelivered(request_id, "the stage is run by another instance"))
+                self._context.emit(
+                    Redelivered(request_id, "the stage has moved to another instance")
+                )
 
 
 class _Redelivery(PendingAck):
-    """Redriven records whose end is awaited."""
+    """Redriven records whose acknowledgement is awaited."""
 
     __slots__ = ("_all", "instance", "records", "request_id")
 
@@ -92,5 +94,5 @@ class _Redelivery(PendingAck):
         self.records = records
 
     def on_end(self) -> None:
-        """They have ended."""
+        """Acknowledge the redelivery."""
         self._all.ended(self)

@@ -1,9 +1,9 @@
-"""Whether a service's answer keeps the contract, checked before anything of it is used.
+"""Checks a service's response against the contract before any of it is used.
 
-A service may be written by anybody. What it says about records that it was not given, or twice, or
-in columns that do not fit, makes the whole answer worthless: using the rest would lose records or
-double them. The text says what is wrong and where; it becomes the reason of the dead letter if the
-service never answers properly.
+Services are untrusted. A response that refers to records outside the call, reports one twice, or
+has inconsistent columns is rejected as a whole, because using the rest could lose or duplicate
+records. The returned message describes the problem, and becomes the dead letter's reason if no
+retry succeeds.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from conveyor_sidecar.core.events import Failure, Outputs
 
 
 def failures_problem(count: int, failures: Sequence[Failure]) -> str:
-    """Say what is wrong with the failures of a call of `count` records; empty: nothing."""
+    """Describe what is wrong with the failures of a call of `count` records, if anything."""
     seen: set[int] = set()
     for failure in failures:
         if not 0 <= failure.index < count:
             return (
-                f"the answer reports a failure of record {failure.index}; "
-                f"the call had records 0 to {count - 1}"
+                f"the response reports a failure of record {failure.index}; the call had records "
+                f"0 to {count - 1}"
             )
         if failure.index in seen:
-            return f"the answer reports record {failure.index} as failed twice"
+            return f"the response reports record {failure.index} as failed twice"
         seen.add(failure.index)
     return ""
 
@@ -33,22 +33,22 @@ def failures_problem(count: int, failures: Sequence[Failure]) -> str:
 def outputs_problem(
     count: int, outputs: Outputs | None, failures: Sequence[Failure], consumers: Collection[str]
 ) -> str:
-    """Say what is wrong with a transform's outputs; empty: nothing.
+    """Describe what is wrong with a transform's outputs, or return an empty string.
 
     Args:
-        count: Records of the call.
-        outputs: What the transform made of them.
-        failures: Checked by `failures_problem`.
-        consumers: Stages that routes may name.
+        count: The number of records in the call.
+        outputs: The transform's outputs.
+        failures: The failures, already checked by `failures_problem`.
+        consumers: The stages that routes may name.
     """
     if outputs is None:
-        return "a transform's answer must say what became of its records; this one is a sink's"
+        return "expected a transform's response with outputs, but got a sink's response"
     made = len(outputs.lengths) // 4
     parents = outputs.parents
     if len(parents) != made:
-        return f"the answer has {made} records and {len(parents)} parents; it must be one for each"
+        return f"the response has {made} records and {len(parents)} parents; each record needs one"
     if len(outputs.key_hashes) not in (0, 8 * made):
-        return f"the answer has {made} records and {len(outputs.key_hashes) // 8} key hashes"
+        return f"the response has {made} records and {len(outputs.key_hashes) // 8} key hashes"
     if made and parents != range(count) and max(parents) >= count:
         return (
             f"an output names record {max(parents)} as its parent; "
@@ -60,11 +60,11 @@ def outputs_problem(
             return f"record {min(both)} both failed and has an output"
     if outputs.routes:
         if len(outputs.routes) != made:
-            return f"the answer has {made} records and {len(outputs.routes)} routes"
+            return f"the response has {made} records and {len(outputs.routes)} routes"
         unknown = set(filterfalse(is_dead_letter, set(outputs.routes).difference(consumers, ("",))))
         if unknown:
             return (
-                f"an output is routed to {min(unknown)[:80]!r}; "
-                f"the stage's out-edges lead to {', '.join(sorted(consumers)) or 'nothing'}"
+                f"an output is routed to {min(unknown)[:80]!r}; the stage's outgoing edges lead "
+                f"to {', '.join(sorted(consumers)) or 'nothing'}"
             )
     return ""

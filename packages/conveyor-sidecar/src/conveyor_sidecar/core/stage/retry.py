@@ -1,15 +1,14 @@
-"""When records are tried again, and what a failure of a whole call means for them.
+"""The retry policy, and how the failure of a whole call affects its records.
 
-A failure that a service reports for a record concerns this record alone: it is tried again after
-a back-off, until its attempts are used up. A call that fails as a whole (the service died, did
-not answer, answered garbage) leaves open which record was the cause, and so does a handler that
-raised something for a whole batch. The same records are tried once more together, since most such
-failures are the service's own; from then on they are split, so that one poisonous record ends as a
-dead letter alone and takes no other with it.
+A failure that a service reports for one record concerns only that record, which is retried with
+backoff until it has no attempts left. When a call fails as a whole (a crash, a timeout or an
+invalid response), or a handler raises for a whole batch, the cause is unknown. The records are
+first retried together, since most such failures are the service's own. After that they are split,
+so that a poison record is dead-lettered alone.
 
-Refusals (busy, unreachable) say nothing about the records and do not count as attempts. Neither
-does a call that was too large: its records are halved at once, until they fit or one is left, which
-no later attempt would make smaller.
+A busy or unreachable service says nothing about the records, so these failures do not count as
+attempts. Neither does a call that was too large: its records are halved immediately until they fit
+or one is left, which no retry could make smaller.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from conveyor_sidecar.core.options import RandomSource
 from conveyor_sidecar.core.table import RetryPolicy
 
 SPLIT_PARTS = 8
-"""Into how many parts the records of a failed call are split."""
+"""The number of parts that a failed call's records are split into."""
 
 COUNTED: dict[CallFailureKind, bool] = {
     CallFailureKind.UNREACHABLE: False,
@@ -30,17 +29,18 @@ COUNTED: dict[CallFailureKind, bool] = {
     CallFailureKind.GARBAGE: True,
     CallFailureKind.TOO_LARGE: False,
 }
-"""Whether a failed call counts as an attempt of its records."""
+"""Whether a failed call counts as an attempt for its records."""
 
 
 def backoff_ms(policy: RetryPolicy, tries: int, wish_ms: int, chance: RandomSource) -> int:
-    """Return the wait before the next delivery.
+    """Return the delay before the next delivery.
 
     Args:
-        policy: Of the stage.
-        tries: Deliveries that failed in a row, at least 1.
-        wish_ms: What the service asked for; the wait is not shorter, nor longer than the maximum.
-        chance: For the jitter.
+        policy: The stage's retry policy.
+        tries: The number of consecutive failed deliveries, at least 1.
+        wish_ms: The delay that the service requested. It is a lower bound, but the policy's maximum
+            still applies.
+        chance: The random source for jitter.
     """
     wait = policy.backoff_ms * 2.0 ** min(tries - 1, 30)
     wait *= 1 + policy.jitter * (2 * chance.random() - 1)
@@ -48,5 +48,5 @@ def backoff_ms(policy: RetryPolicy, tries: int, wish_ms: int, chance: RandomSour
 
 
 def parts_after_failure(count: int, attempt: int, attempts: int) -> int:
-    """Return into how many parts `count` records go whose delivery number `attempt` failed."""
+    """Return how many parts to split `count` records into after `attempt` has failed."""
     return min(SPLIT_PARTS, count) if attempt >= min(2, attempts) else 1

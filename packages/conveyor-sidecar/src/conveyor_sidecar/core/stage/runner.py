@@ -1,11 +1,11 @@
-"""One transform or sink instance at work.
+"""A running transform or sink instance.
 
-Records come in on lanes (`incoming_lanes`), wait for the service and are handed to it (`calls`),
-and what it made of them leaves on edges (`out_edges`); a sink's records end when it has written
-them. Before it calls, a sink asks its memory whether it has seen the records (`deduplication`).
+Records arrive on lanes (`incoming_lanes`), are queued and passed to the service (`calls`), and the
+outputs leave on edges (`out_edges`). A sink's records end when it has written them. A sink instance
+checks for duplicates before it calls the service (`deduplication`).
 
-The runner starts no call while its edges hold as much as the stage may: a transform that makes more
-than its consumers take would otherwise fill the process.
+The runner starts no call while its outgoing edges are full, because a transform that produces
+faster than its consumers accept would otherwise exhaust the process's memory.
 """
 
 from __future__ import annotations
@@ -57,11 +57,11 @@ class Runner:
     """A transform or sink instance that this sidecar runs.
 
     Args:
-        context: The engine's.
+        context: The engine's context.
         carrier: The links, for outgoing lanes.
-        letters: Dead letters on their way to the disk.
-        commits: Where positions go.
-        pipeline: Name and version of the pipeline, and its stages.
+        letters: The dead letters waiting to be stored.
+        commits: Commits the positions of the end of input.
+        pipeline: The pipeline's current version.
         instance: The assignment.
     """
 
@@ -97,19 +97,19 @@ class Runner:
 
     @property
     def empty(self) -> bool:
-        """Nothing of anybody's is in custody here."""
+        """Whether the instance holds no records and has no call for marks in flight."""
         has_records = self.incoming_lanes.records or not (self.calls.empty and self.out_edges.empty)
         return not has_records and not self.marks.is_busy
 
     @property
     def done_here(self) -> bool:
-        """Nothing is under way, and what waits will not be worked on here."""
+        """Whether nothing is in flight, and any queued records will not be processed here."""
         idle = self.leaves or self._context.closing or self.service is None
         return self.empty or (idle and not self.in_use)
 
     @property
     def in_use(self) -> bool:
-        """The service has calls, or what came of its calls is still held, or not said, here."""
+        """Whether calls are in flight, or their results are still retained or unreported."""
         return (
             not self.rests
             or self.marks.is_busy
@@ -120,12 +120,12 @@ class Runner:
 
     @property
     def rests(self) -> bool:
-        """No call is under way, and all that calls have made has ended."""
+        """Whether no call is in flight and all outputs are acknowledged."""
         return not self.calls.open and self.out_edges.empty
 
     @property
     def watermark_us(self) -> int | None:
-        """See `calls.CallOwner`; what comes after the end is late."""
+        """See `calls.CallOwner`. After the end of input, every record is late."""
         if self.end_of_input.is_over:
             return HIGHEST_WATERMARK_US
         return self._context.watermarks.get(self.key)
@@ -137,12 +137,12 @@ class Runner:
 
     @property
     def uncommitted(self) -> int:
-        """What has ended of the end of input, and is not known to be committed."""
+        """The number of acknowledged end-of-input records not known to be committed."""
         return self.end_of_input.custody.uncommitted
 
     @property
     def open(self) -> OpenRecords:
-        """What was received, or is given out at the end of input, and has not ended."""
+        """The unacknowledged records, both received ones and end-of-input records."""
         found = self.incoming_lanes.open_records
         asked = self.end_of_input.custody
         found.add(OpenRecords(asked.records, asked.bytes, asked.since_ms, asked.uncommitted))
@@ -156,11 +156,12 @@ class Runner:
         return found
 
     def update(self, pipeline: Pipeline, instance: Instance) -> None:
-        """Take over what a newer table says about the same assignment."""
+        """Apply a newer table to the same assignment."""
         self.stage = pipeline.stages[instance.stage]
         self.service_id = instance.service_id
         self.alone = len(pipeline.instances_of(instance.stage)) < 2
-        # What was released may be taken away at any moment, also when all others leave by now.
+        # A released instance may be removed at any moment, even if all the others are now leaving
+        # too.
         self.leaves = pipeline.gives_up(instance) or (instance.leaving and self._released)
         self.out_edges.update(pipeline)
         self.incoming_lanes.update(pipeline)
@@ -168,7 +169,7 @@ class Runner:
         self._context.touch(self)
 
     def close(self, reason: str) -> None:
-        """The assignment is over: drop everything; whoever sent it still has it."""
+        """End the assignment and discard all records, which their senders still retain."""
         self.end_of_input.close()
         self.nacks.close()
         self.calls.close()
@@ -179,20 +180,21 @@ class Runner:
         self._letters.forget(self.key)
 
     def discard(self, tracked: TrackedFrame) -> bool:
-        """A transform need not work on what nobody waits for; a sink must end what it has seen.
+        """Return whether to skip abandoned records, which only a transform may do.
 
-        Where an order is kept nothing is left out, or what comes after it would go before it.
+        A sink must finish every record that it has seen. Ordered records are never skipped, because
+        later ones would overtake them.
         """
         return self._seen is None and tracked.abandoned and not tracked.frame.key_hashes_column
 
     def receive(self, lane: LaneConsumer, frame: Frame) -> None:
-        """Take a frame that came on a lane."""
+        """Accept a frame from a lane."""
         receipt = self.incoming_lanes.accept(lane, frame)
         if receipt is not None and not (self.nacks.recalled and self.nacks.bounce(receipt, frame)):
             self.take(frame, receipt)
 
     def take(self, frame: Frame, ack: PendingAck) -> None:
-        """Take records into the stage; `ack` ends with them."""
+        """Accept records into the stage; `ack` ends with them."""
         self._counters.received += frame.count
         if self._seen is not None:
             frame = self._unseen(self._seen, frame, ack)
@@ -220,7 +222,7 @@ class Runner:
             tracked.release()
 
     def raise_stable(self, origin: Origin, below: int) -> None:
-        """Forget what is below the mark, and tell those downstream."""
+        """Stop tracking records below the mark, and pass it downstream."""
         if self._seen is not None:
             self._seen.raise_stable(origin, below)
         if self.service is not None and self.service.transactional:
@@ -243,7 +245,7 @@ class Runner:
         self.out_edges.send_barrier(barrier)
 
     def finished(self, event: CallFinished) -> None:
-        """The service answered a call."""
+        """Handle the service's response to a call."""
         self.given_out.answered(event.given_out_us)
         self.marks.answered(event)
         if not event.failures and self.stage.kind is StageKind.TRANSFORM:
@@ -256,7 +258,7 @@ class Runner:
         if tracked is None:
             return
         count = tracked.frame.count
-        if len(untouched) == count:  # a service that begins with nothing is not called at once
+        if len(untouched) == count:  # The service started no record, so back off.
             failures = tuple([replace(one, kind=FailureKind.BUSY) for one in failures])
             untouched.clear()
         again = untouched
@@ -288,7 +290,7 @@ class Runner:
         self._worked_off(tracked, count - len(again))
 
     def _all_handled(self, event: CallFinished) -> None:
-        """A transform has failed with no record: what it made leaves before anything is counted."""
+        """Handle a transform's response without failures, sending the outputs first."""
         call = self.calls.remove(event.call_id)
         if call is None:
             return
@@ -308,23 +310,23 @@ class Runner:
 
     def _broke_contract(self, tracked: TrackedFrame, problem: str) -> None:
         self._context.note(
-            "a service broke the contract",
+            "a service violated the contract",
             pipeline=self.key.pipeline,
             stage=self.key.stage,
             service=self.service_id,
             reason=problem,
         )
-        reason = f"the service broke the contract: {problem}"
+        reason = f"the service violated the contract: {problem}"
         self.calls.failed(tracked, CallFailureKind.GARBAGE, reason, "", 0)
 
     def failed(self, event: CallFailed) -> None:
-        """A call has no usable answer."""
+        """Handle a call that has no usable response."""
         tracked = self.calls.take(event.call_id, event.kind)
         if tracked is not None:
             self.calls.failed(tracked, event.kind, event.reason, event.detail, event.retry_after_ms)
 
     def only_output(self, event: CallFinished) -> Frame | None:
-        """What a transform has made of a record, if it is one other; None: in doubt."""
+        """Predict the frame for a transform's single output of one record; None if uncertain."""
         outputs, inputs = event.outputs, self.calls.called_with(event.call_id)
         if (
             outputs is None
@@ -344,7 +346,7 @@ class Runner:
         return derive_one(inputs, outputs.body, identity, outputs.traceparent or inputs.traceparent)
 
     def call_at_once(self, frame: Frame) -> CallService | None:
-        """The call that a record gets alone if it is received now; None: in doubt."""
+        """Predict the call for a single record that is received now; None if uncertain."""
         if (
             self.service is None
             or self.service.transactional
@@ -360,12 +362,12 @@ class Runner:
         return self.calls.call_at_once(self.service, frame)
 
     def service_down(self) -> None:
-        """The service no longer answers; the calls that it had are reported one by one."""
+        """Note that the service is down. Its calls in flight fail individually."""
         self.service = None
         self._context.touch(self)
 
     def settle(self) -> None:
-        """Send, call, grant and acknowledge what can be."""
+        """Send outputs, start calls, grant credit and send acknowledgements."""
         self.end_of_input.settle()
         self.out_edges.pump()
         self._context.records_first()
@@ -383,7 +385,7 @@ class Runner:
             self._context.emit(InstanceReleased(self.key))
 
     def _unseen(self, seen: SeenRecords, frame: Frame, ack: PendingAck) -> Frame:
-        """Leave of a sink's frame what it has not seen; wait for what is still open elsewhere."""
+        """Remove duplicates from a sink's frame, and make `ack` wait for open originals."""
         sighting = seen.see(frame, ack)
         self._counters.duplicates += sighting.duplicates
         self._counters.superseded += sighting.superseded
@@ -394,7 +396,7 @@ class Runner:
     def _pass_on(
         self, tracked: TrackedFrame, outputs: Outputs, again: set[int], failures: Sequence[Failure]
     ) -> str:
-        """Put a transform's outputs on the out-edges; say what is wrong with them, if anything."""
+        """Send a transform's outputs to its edges. Return a problem, or an empty string."""
         inputs = tracked.frame
         try:
             identity = self.stage.identity or self.stage.name
@@ -431,7 +433,7 @@ class Runner:
                 tracked.release()
 
     def _worked_off(self, tracked: TrackedFrame, records: int) -> None:
-        """The service has dealt with so many records of an answered call."""
+        """Release a completed call, in which the service processed this many records."""
         for ack in tracked.acks:
             if isinstance(ack, Receipt):
                 records -= self.incoming_lanes.worked_off(ack, records)
@@ -441,7 +443,7 @@ class Runner:
 def _part(
     tracked: TrackedFrame, again: set[int], failures: Sequence[Failure]
 ) -> TrackedFrame | None:
-    """Return what a call has handled, if frames of it stay open for other records."""
+    """Track a call's processed records separately if their frames stay open for others."""
     if not again and not failures and all(one.pending == 1 for one in tracked.acks):
         return None
     left = again.union([failure.index for failure in failures])

@@ -1,12 +1,12 @@
 """Tells a transactional service which deduplication records it may delete.
 
-Marks travel with the next call. When no records follow, a call without records delivers them: after
-a second, or at once for a partition's last mark. Delivery is best effort, because a lost mark only
-leaves some rows behind.
+Marks are sent with the next call. If no records follow, a call without records delivers them: after
+a second, or immediately for a partition's last mark. Delivery is best effort, because a lost mark
+only leaves some rows behind.
 
 A service that does not declare `commit_marks` gets an offset below which it ignores all records.
-That is the committed offset, too. If the service ignored a replayed record whose first delivery was
-dead-lettered, the source would take the record for complete, and its redrive would be ignored.
+That offset is also the committed one. If the service ignored a replayed record whose first delivery
+was dead-lettered, the source would treat the record as complete, and its redrive would be ignored.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from conveyor_sidecar.core.timers import Timer
 IDLE_MS = 1_000
 """How long a mark waits for a call with records."""
 OTHER_MARKS_MAX = 1_024
-"""Marks in one call for partitions that have no record in it."""
+"""The maximum number of marks in a call for partitions that have no record in it."""
 
 
 class MarksOwner(Protocol):
@@ -57,8 +57,8 @@ class ServiceMarks:
     """The marks of one instance.
 
     Attributes:
-        stable: Used for origins without commit marks: dead letters that are redriven under new
-            IDs, and sources behind a sidecar of release 0.2.0 or earlier.
+        stable: The marks for origins without commit marks: dead letters that are redriven under new
+            IDs, and sources whose sidecar is of release 0.2.0 or earlier.
     """
 
     def __init__(self, context: EngineContext, owner: MarksOwner) -> None:
@@ -79,7 +79,7 @@ class ServiceMarks:
         return self._own_call is not None
 
     def update(self, mark: CommitMark) -> None:
-        """Take a mark from upstream."""
+        """Accept a mark from upstream."""
         if self._latest.update(mark) and mark.committed:
             self._pending[mark.origin] = mark
             self._is_due |= mark.is_last
@@ -106,7 +106,7 @@ class ServiceMarks:
         ]
 
     def follow_commits(self, origins: Sequence[Origin]) -> bool:
-        """Whether the services are told only what is committed of these origins."""
+        """Return whether services get only committed offsets for these origins."""
         return all(one.replay_id or self._latest.of_partition(one) for one in origins)
 
     def for_call(self, call_id: int, frame: Frame) -> Sequence[CommitMark] | None:
@@ -116,7 +116,7 @@ class ServiceMarks:
             return None
         marks = dict(islice(self._pending.items(), OTHER_MARKS_MAX))
         for origin in frame.origins:
-            # A mark of a newer term tells the service that the record's own term is over.
+            # A mark of a newer term tells the service that the record's own term has ended.
             if (mark := self._latest.of_partition(unwrapped(origin))) is None:
                 continue
             if mark.origin in self._pending:
@@ -129,7 +129,7 @@ class ServiceMarks:
         return list(marks.values())
 
     def answered(self, event: CallFinished) -> None:
-        """A call has a response. If all its records failed, it may have been rolled back."""
+        """Confirm a call's marks, unless all its records failed and it may have rolled back."""
         count, marks = self._in_calls.pop(event.call_id, (0, ()))
         if count and len(event.failures) == count:
             return
@@ -142,7 +142,7 @@ class ServiceMarks:
             self._stop_timer()
 
     def settle(self) -> None:
-        """Deliver pending marks if it is time. The caller has no call in flight."""
+        """Deliver pending marks if they are due. The caller has no call in flight."""
         service = self._owner.service
         if not self._pending:
             self._is_due = False
@@ -154,7 +154,7 @@ class ServiceMarks:
             self._timer = self._context.timers.at(self._context.now_ms + IDLE_MS, self._time_is_up)
 
     def close(self) -> None:
-        """The instance is gone. A call in flight is left to finish."""
+        """Stop, because the instance is gone. A call in flight is left to finish."""
         self._end_call()
 
     def finished(self, event: CallFinished) -> None:

@@ -1,24 +1,25 @@
-"""Service processes, and which records they may have died of.
+"""Poison-record isolation: determines which record crashes a service process.
 
-A process that dies with records in hand says nothing of the cause: it may have been restarted, it
-may have run out of memory by itself, or one of the records killed it. All that it had in hand come
-under *suspicion*, and suspects are tried apart: while a process has a suspicious call it has no
-other, of whatever stage or pipeline. So the next death accuses exactly the records of that call,
-and splitting them leads to a single one.
+A crash does not show its cause. The process may have been restarted or run out of memory, or one of
+its records may have crashed it. All records that it held come under *suspicion*, and suspects are
+retried in isolation: while a process has a call with suspects, it has no other call, from any stage
+or pipeline. The next crash then implicates exactly that call's records, and splitting them leads to
+a single one.
 
-A record is *poison* when its process has died twice with this record and nothing else in hand, and
-has answered others since the record first came under suspicion. The second half protects every
-record whose service is broken: a process that dies whatever it is given proves nothing. So others
-are tried first, as soon as a record has such a death against it.
-An answer, of any kind, clears a suspect.
+A record is *poison* if its process has crashed twice while holding only that record, and has
+responded to other calls since the record first came under suspicion. The second condition protects
+the records of a broken service, since a process that crashes on any input proves nothing. Other
+records are therefore tried first once a record has one such crash against it. Any response clears a
+suspect.
 
-A process dies once. All that it had in hand when it was last known to live end with one death; a
-call that begins later and finds the connection dead has reached nobody, and is held against no
-record. The process is known to live again when its service is up anew, or answers.
+One crash is counted once. It ends all calls that the process held when it was last known to be
+alive. A later call that finds the connection dead never reached the service and does not count
+against its records. The process is known to be alive again when its service comes back up or
+responds.
 
-Suspicion outlives the stage's instance. A service that stays away is given up by the routers, its
-stage begins anew when it is back, and its records come again from upstream: without a memory
-(`Suspects`) the killer would begin anew as well, and kill for ever.
+Suspicion outlives the stage's instance. If a service stays down, the routers remove its instance.
+The stage restarts when the service returns, and its records are redelivered from upstream. Without
+`Suspects`, the count would restart too, and the poison record would crash the service forever.
 """
 
 from __future__ import annotations
@@ -34,35 +35,35 @@ from conveyor_sidecar.core.stage.suspects import Suspicion
 from conveyor_sidecar.core.table import InstanceKey
 
 DEATHS_ALONE = 2
-"""So often a process has to die of a record that it had alone."""
+"""How many crashes with only this record in the process make it poison."""
 PACES_MAX = 256
-"""Closed instances of which it is remembered how much they ask for at a time."""
+"""The number of closed instances whose learned call size is kept."""
 
 
 def verdict(instance: InstanceKey, record: bytes, reason: str) -> QuarantineRecord:
-    """What all are to know of a poison record; `reason` is how its last call failed."""
+    """Build the cluster-wide report of a poison record. `reason` is its last failure."""
     return QuarantineRecord(
         instance.pipeline,
         instance.stage,
         fingerprint(record),
         len(record),
-        f"the service died {DEATHS_ALONE} times of this record: {reason}",
+        f"the service crashed {DEATHS_ALONE} times on this record: {reason}",
     )
 
 
 @dataclass(slots=True)
 class _Call:
-    """A call in hand: in which life of the process it began, and whether it is the only one."""
+    """A call in flight: the process lifetime in which it started, and whether it is alone."""
 
     life: int
     alone: bool
 
 
 class Process:
-    """What one service process has in hand.
+    """The calls that one service process holds, and its crash history.
 
     Args:
-        wake: Settles a part that was refused and may ask again.
+        wake: Settles a part whose call was denied, so that it asks again.
     """
 
     def __init__(self, wake: Callable[[Part], None]) -> None:
@@ -79,16 +80,16 @@ class Process:
         self._paces: dict[InstanceKey, CallPace] = {}
 
     def admits(self, part: Part, suspicious: bool) -> bool:
-        """Whether a call of `part` may begin now; if not, `part` is woken when it may ask again.
+        """Return whether `part` may start a call now; if not, it is woken to ask again.
 
-        A suspicious call needs the process for itself. Whoever waits for that is next: nothing
-        else begins until it had its turn or stands back.
+        A call with suspects needs exclusive use of the process. A part that waits for that goes
+        next: no other call starts until it has made its call or called `stand_back`.
         """
         if self._next is None or self._next is part:
             waited, self._next = self._next is part, None
             if not self._trial and not (suspicious and self._calls):
                 if waited:
-                    # It may begin nothing in the end: its suspect has gone, or is set aside.
+                    # The part may start no call after all, if its suspect is gone or quarantined.
                     self._wake_refused()
                 return True
             if suspicious:
@@ -97,29 +98,29 @@ class Process:
         return False
 
     def take_pace(self, instance: InstanceKey) -> CallPace | None:
-        """Return what an instance had learned when it was closed, as by a pause of its pipeline."""
+        """Return the call size that an instance had learned when it closed, as in a pause."""
         return self._paces.pop(instance, None)
 
     def keep_pace(self, instance: InstanceKey, pace: CallPace) -> None:
-        """Remember it."""
+        """Keep a closed instance's learned call size."""
         self._paces[instance] = pace
         if len(self._paces) > PACES_MAX:
             del self._paces[next(iter(self._paces))]
 
     @property
     def free_for_all(self) -> bool:
-        """Nobody has the process for itself, or waits."""
+        """Whether no part has exclusive use of the process or is waiting for it."""
         return not (self._trial or self._refused or self._next is not None)
 
     def stand_back(self, part: Part) -> None:
-        """`part` has no call to begin at the moment."""
+        """Note that `part` has no call to start at the moment."""
         self._refused.pop(part, None)
         if self._next is part:
             self._next = None
             self._wake_refused()
 
     def began(self, call_id: int, suspicious: bool) -> None:
-        """A call that was admitted has begun."""
+        """Note that an admitted call has started."""
         alone = not self._calls and not self._may_hold_abandoned_call
         for call in self._calls.values():
             call.alone = False
@@ -127,27 +128,27 @@ class Process:
         self._trial = suspicious
 
     def doubts(self, known: Suspicion | None) -> bool:
-        """Whether records it has died of alone may be innocent: it has answered nobody since."""
+        """Return whether a lone suspect may be innocent: no call has had a response since."""
         return known is not None and known.deaths_alone > 0 and self._answered <= known.answered
 
     @property
     def answers(self) -> int:
-        """How many calls it has answered."""
+        """The number of calls that the process has responded to."""
         return self._answered
 
     def lives(self) -> None:
-        """The process was reached anew: what begins from here on can be ended by another death."""
+        """Note that the process is reachable again, so a further crash counts separately."""
         self._life += 1
 
     def answered(self, call_id: int) -> None:
-        """The process lives, and has answered."""
+        """Note a response, which shows that the process is alive."""
         self._answered += 1
         if self._began_dead(call_id):
             self.lives()
         self.ended(call_id)
 
     def died(self, call_id: int, known: Suspicion | None) -> Suspicion | None:
-        """The connection ended with this call in hand; say what speaks against its records now."""
+        """Note that the connection broke during a call, and return its records' suspicion."""
         if self._began_dead(call_id):
             self.ended(call_id)
             return known and replace(known, renewed=False)
@@ -163,12 +164,12 @@ class Process:
         return Suspicion(before, deaths, deaths >= DEATHS_ALONE and self._answered > before)
 
     def let_go(self, call_id: int) -> None:
-        """Nobody waits for a call any more, but the process may have its records until it dies."""
+        """Abandon a call. The process may hold its records until it dies."""
         self._may_hold_abandoned_call = True
         self.ended(call_id)
 
     def ended(self, call_id: int) -> None:
-        """A call is over, whatever became of it."""
+        """Note that a call has ended, whatever its outcome."""
         del self._calls[call_id]
         self._bereft.discard(call_id)
         if not self._calls:
@@ -176,7 +177,7 @@ class Process:
             self._wake_refused()
 
     def _began_dead(self, call_id: int) -> bool:
-        """Whether a call began after a death, and before the process was known to live again."""
+        """Return whether a call started after a crash and before the process was back."""
         return self._calls[call_id].life <= self._dead and call_id not in self._bereft
 
     def _wake_refused(self) -> None:

@@ -1,8 +1,8 @@
-"""Records whose dead letter is on disk, and whose sender does not know yet.
+"""Tracks records that have a stored dead letter but whose frame is not acknowledged.
 
-A frame is done when all its records have ended. If its stage begins anew before that, after a death
-of its service say, the whole frame comes again, and a record that has its dead letter would get
-another one. It is known again by its lineage for as long as its frame may come.
+A frame is acknowledged when all its records have ended. If its stage restarts before that, for
+example after a service crash, the whole frame is redelivered, and a dead-lettered record would get
+a second dead letter. Its record ID is therefore kept for as long as the frame may be redelivered.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from conveyor_sidecar.core.lanes.ack_tracking import PendingAck, TrackedFrame
 from conveyor_sidecar.core.table import InstanceKey
 
 STORED_MAX = 10_000
-"""Records that are remembered; the oldest are forgotten first."""
+"""The maximum number of tracked records per stage; the oldest are dropped first."""
 AGAIN_MS = 600_000
-"""A frame that has not come again after this time is read anew because somebody wants it to be."""
+"""A record that arrives after this time is treated as a deliberate replay."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,13 +28,13 @@ class _Stored:
 
 
 class StoredDeadLetters:
-    """The records of all stages that have a dead letter and are still open."""
+    """The records of all stages that have a dead letter and whose frames are still open."""
 
     def __init__(self) -> None:
         self._known: dict[tuple[str, str], dict[bytes, _Stored]] = {}
 
     def remember(self, instance: InstanceKey, tracked: TrackedFrame, now_ms: int) -> None:
-        """The letters of these records are on disk."""
+        """Note that the dead letters of these records are on disk."""
         open_ones = [ack for ack in tracked.acks if not ack.over]
         if not open_ones:
             return
@@ -45,11 +45,11 @@ class StoredDeadLetters:
             del known[next(iter(known))]
 
     def has_some(self, instance: InstanceKey) -> bool:
-        """Whether there may be records of this stage."""
+        """Return whether any record of this stage may be tracked."""
         return bool(self._known.get((instance.pipeline, instance.stage)))
 
     def places(self, instance: InstanceKey, frame: Frame, now_ms: int) -> list[int]:
-        """Where in a frame such records are."""
+        """Return the indexes of the tracked records in a frame."""
         known = self._known.get((instance.pipeline, instance.stage))
         if not known:
             return []
@@ -58,7 +58,7 @@ class StoredDeadLetters:
 
     @staticmethod
     def _forget(known: dict[bytes, _Stored], now_ms: int) -> None:
-        """Drop what has ended since, or is too old."""
+        """Drop the records whose frames have ended, or that are too old."""
         for lineage, stored in list(known.items()):
             if now_ms - stored.at_ms > AGAIN_MS or all(one.over for one in stored.acks):
                 del known[lineage]

@@ -1,4 +1,4 @@
-"""Records that a service process may have died of; `service_process` says how they are tried."""
+"""Records suspected of crashing a service; `service_process` explains their isolation."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from conveyor_sidecar.core.stage.quarantine import fingerprint
 from conveyor_sidecar.core.table import InstanceKey
 
 SUSPECTS_MAX = 10_000
-"""Records of closed instances that are remembered."""
+"""The maximum number of suspects that are kept from closed instances."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Suspicion:
-    """What speaks against records whose process died while it had them.
+    """The evidence against records whose process crashed while it held them.
 
     Attributes:
-        answered: Calls that the process had answered when they came under suspicion.
-        deaths_alone: Deaths of the process while it had them and nothing else.
-        is_poison: It was one of them, without doubt.
-        renewed: The last call of the records ended with a death, and did not come after one.
+        answered: How many calls the process had responded to when they came under suspicion.
+        deaths_alone: The number of crashes while the process held only these records.
+        is_poison: Whether one of them is certainly the cause.
+        renewed: Whether their last call ended in a crash, as opposed to starting after one.
     """
 
     answered: int
@@ -30,15 +30,15 @@ class Suspicion:
     renewed: bool = True
 
     def of_part(self) -> Suspicion:
-        """What speaks against some of the records: no death was theirs alone."""
+        """Return the suspicion for a subset of the records, which has no crash of its own."""
         return replace(self, deaths_alone=0, is_poison=False)
 
 
 class Suspects:
-    """Records under suspicion whose instance was closed, by stage and fingerprint.
+    """The suspects of closed instances, by stage and fingerprint.
 
-    They are remembered until their service has answered for them. A record may be there more than
-    once: a source that is read again gives it another identity, but not other bytes.
+    They are kept until their service has responded for them. A record may occur more than once,
+    because rereading a source gives it a new ID but the same content.
     """
 
     def __init__(self) -> None:
@@ -47,11 +47,11 @@ class Suspects:
 
     @property
     def present(self) -> bool:
-        """There are some."""
+        """Whether there are any suspects."""
         return bool(self._known)
 
     def remember(self, instance: InstanceKey, frame: Frame, suspicion: Suspicion) -> None:
-        """Keep what speaks against records that will come again; of two copies, the worse."""
+        """Keep the suspicion of records that will be redelivered; of two copies, the stronger."""
         for key in _keys(instance, frame):
             known = self._known.get(key)
             if known is None or known.deaths_alone <= suspicion.deaths_alone:
@@ -61,17 +61,14 @@ class Suspects:
             del self._known[next(iter(self._known))]
 
     def clear(self, instance: InstanceKey, frame: Frame) -> None:
-        """The service has answered for these records."""
+        """Clear the records that the service has responded for."""
         for key in _keys(instance, frame):
             self._known.pop(key, None)
         if not self._known:
             self._sizes.clear()
 
     def among(self, instance: InstanceKey, frame: Frame) -> list[tuple[Suspicion | None, int]]:
-        """What is known against a frame's records, and how many have that in a row.
-
-        Empty: there is nothing against any of them.
-        """
+        """Return a frame's records as runs of (suspicion, count); empty if none is suspect."""
         if not self._known or self._sizes.isdisjoint(frame.lengths):
             return []
         found = [
@@ -89,5 +86,5 @@ def _keys(instance: InstanceKey, frame: Frame) -> list[tuple[str, str, bytes]]:
 
 
 def _key(instance: InstanceKey, record: bytes) -> tuple[str, str, bytes]:
-    """A record by what it says: who reads it again gives it another lineage."""
+    """Identify a record by its content, since rereading it changes its ID."""
     return instance.pipeline, instance.stage, fingerprint(record)
