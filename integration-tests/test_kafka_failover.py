@@ -13,7 +13,7 @@ from harness.servers.kafka import kafka
 from conveyor_sdk import Busy, Reject
 from conveyor_sdk.databases import KafkaDatabase
 from conveyor_sdk.destinations.deduplication.written_runs import Changes, Run
-from conveyor_sdk.destinations.kafka.dedup import NOTES, KafkaNotes
+from conveyor_sdk.destinations.kafka.dedup import DEDUP_TOPIC, KafkaDedup
 from conveyor_sdk.kafka_topics import KafkaTopic
 
 pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(400)]
@@ -54,7 +54,7 @@ def test_an_unresponsive_leader_does_not_look_like_an_empty_deduplication_topic(
         database = KafkaDatabase(single.servers)
         database.written("stage")
         database.add([], "stage", Changes([], [], [Run(0, 1)]))
-        records = KafkaNotes(database.client, NOTES, "stage")
+        records = KafkaDedup(database.client, DEDUP_TOPIC, "stage")
         assert records.read() == [Run(0, 1)]
         single.brokers[1].send_signal(signal.SIGSTOP)
         os.waitid(os.P_PID, single.brokers[1].pid, os.WSTOPPED)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from conveyor_sdk.destinations.kafka.dedup import NOTES
+from conveyor_sdk.destinations.kafka.dedup import DEDUP_TOPIC
 from harness.servers.kafka_clients import coordinator, partition_state
 
 VICTIMS = ("only", "leader", "coordinator", "deduplication")
@@ -27,5 +27,5 @@ class BrokerVictim(NamedTuple):
         """Return the process that has the role for a sink."""
         if self.role == "coordinator":
             return self.pids[coordinator(servers, f"conveyor {stage}")]
-        name = NOTES if self.role == "deduplication" else topic
+        name = DEDUP_TOPIC if self.role == "deduplication" else topic
         return self.pids[partition_state(servers, name).leader]
