@@ -1,4 +1,4 @@
-"""The walk of docs/operate-raft.md, typed into a shell, shows what the page says."""
+"""The walkthrough of docs/operate-raft.md, typed into a shell, shows what the page says."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def test_the_walk(tmp_path: Path) -> None:
     ports = {f"700{number}": str(base + number) for number in (1, 2, 3)}
     ports |= {f"800{number}": str(base + 3 + number) for number in (1, 2, 3)}
     ports |= {"8000": str(base + 3)}
-    type_in(section("docs/operate-raft.md", "A walk"), tmp_path, ports)
+    type_in(section("docs/operate-raft.md", "Walkthrough"), tmp_path, ports)
 
 
 def test_the_certificates_of_the_page_are_what_nodes_ask_for(tmp_path: Path) -> None:

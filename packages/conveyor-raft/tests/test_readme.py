@@ -1,4 +1,4 @@
-"""The samples of the README and of the specification run as they stand."""
+"""The samples of the README, the guide and the specification run unchanged."""
 
 from __future__ import annotations
 
@@ -26,8 +26,11 @@ from conveyor_raft.config import RECONFIGURABLE
 from conveyor_raft.router import RouterState
 
 README = Path(__file__).parent.parent / "README.md"
+GUIDE = (Path(__file__).parents[3] / "docs" / "raft.md").read_text()
 NAMES = re.compile(r"`(\w+)`")
-SAMPLES = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
+PYTHON = re.compile(r"```python\n(.*?)```", re.DOTALL)
+(FIRST_CLUSTER,) = PYTHON.findall(README.read_text())
+PROGRAM, SESSION = PYTHON.findall(GUIDE)
 
 
 def free_ports(count: int) -> list[int]:
@@ -40,30 +43,44 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
+def on_free_ports(sample: str) -> str:
+    ports = dict(zip(("7001", "7002", "7003"), free_ports(3), strict=True))
+    return re.sub(r"700[123]", lambda found: str(ports[found[0]]), sample)
+
+
+def output_of(script: str, directory: Path) -> str:
+    done = subprocess.run(
+        [sys.executable, "-c", script],
+        cwd=directory,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
 @pytest.mark.processes
 def test_the_first_cluster_runs_twice(tmp_path: Path) -> None:
-    """As a script in an empty directory, on other ports; the second run finds the first one's."""
-    sample = SAMPLES[0]
-    for number, port in enumerate(free_ports(3), 7001):
-        sample = sample.replace(str(number), str(port))
+    """The second run finds the cluster that the first one left on disk."""
+    script = on_free_ports(FIRST_CLUSTER)
     for _ in range(2):
-        done = subprocess.run(
-            [sys.executable, "-c", sample],
-            cwd=tmp_path,
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
-        assert done.returncode == 0, done.stderr
-        assert done.stdout == "{'colour': b'green'}\n"
+        assert output_of(script, tmp_path) == "{'color': b'green'}\n"
+
+
+@pytest.mark.processes
+def test_the_program_of_the_guide_prints_what_the_guide_shows(tmp_path: Path) -> None:
+    """It runs as a script in an empty directory."""
+    (shown,) = re.findall(r"```text\n(.*?)```", GUIDE, re.DOTALL)
+    assert output_of(on_free_ports(PROGRAM), tmp_path) == shown
 
 
 @pytest.mark.asyncio
 async def test_the_state_machine_sample_works() -> None:
     """Results, refusals, and a restart from its snapshot."""
     namespace: dict[str, object] = {}
-    exec(SAMPLES[1], namespace)
+    exec(PROGRAM.removesuffix("asyncio.run(main())\n"), namespace)
     accounts = namespace["Accounts"]
     assert isinstance(accounts, type)
     machine, again = accounts(), accounts()
@@ -78,7 +95,7 @@ async def test_the_state_machine_sample_works() -> None:
 @pytest.mark.asyncio
 async def test_the_session_sample_works() -> None:
     """Within a function, on a node of its own."""
-    lines = SAMPLES[2].replace("\n", "\n    ")
+    lines = SESSION.replace("\n", "\n    ")
     namespace: dict[str, Any] = {
         "UnknownInSession": UnknownInSession,
         "command": KeyValueCommand.put("colour", b"green"),
@@ -91,22 +108,12 @@ async def test_the_session_sample_works() -> None:
 
 def test_every_setting_is_in_the_table_with_what_can_change() -> None:
     """By its name, and marked if `reconfigure` takes it; nothing else is in it."""
-    table = README.read_text().partition("## Settings")[2].partition("\n## ")[0]
+    table = GUIDE.partition("## Settings")[2].partition("\n## ")[0]
     rows = [row for row in table.splitlines() if row.startswith("| `")]
     named = {
         name: "•" in row.split("|")[1] for row in rows for name in NAMES.findall(row.split("|")[1])
     }
     assert named == {name: name in RECONFIGURABLE for name in RaftConfig.model_fields}
-
-
-@pytest.mark.processes
-@pytest.mark.long
-def test_the_simulator_sample_runs() -> None:
-    """With the accounts of the sample before it."""
-    namespace: dict[str, Any] = {}
-    exec(SAMPLES[1], namespace)
-    assert "simulate(Transfers()" in SAMPLES[3]
-    exec(SAMPLES[3], namespace)
 
 
 @pytest.mark.asyncio
