@@ -1,9 +1,8 @@
-"""Calls of services over a stream: the same messages as over gRPC, and an index beside them.
+"""Service calls over the stream transport: the gRPC messages, each with an index.
 
-What a sidecar needs to know of an answer with records is where each of them begins. Over gRPC it
-has to parse the answer to see that; here the side that has just made the records says it
-(`Exchange.lengths`), and the sidecar cuts the run out in one piece. A record that does not parse is
-then noticed by the next service, like one that no plain service would accept.
+A sidecar needs to know where each record of a response begins. Over gRPC it must parse the response
+to find out. Here the service sends the lengths (`Exchange.lengths`), and the sidecar cuts out the
+records in one piece. A malformed record is then detected by the next service.
 """
 
 from __future__ import annotations
@@ -33,14 +32,15 @@ from conveyor_sdk.wire.carrier_pb2 import Exchange
 
 SERVICES_PURPOSE = "services/1"
 SERVICES_SILENCE_S = 660.0
-"""Longer than any call may take (10 min): a process whose handler blocks cannot say that it is
-alive. One that ends closes its connections by itself."""
+"""The silence timeout. It exceeds the longest call (10 min), because a process whose handler blocks
+cannot send keepalives. A process that exits closes its connections anyway.
+"""
 PROCESS_METHOD = "/conveyor.service.v1.Transform/Process"
 WRITE_METHOD = "/conveyor.service.v1.Sink/Write"
 READ_METHOD = "/conveyor.service.v1.Source/Read"
 
 SHORT_BYTES = 4 * 1024
-"""So short an answer is quicker taken apart by compiled loops than by its index and protobuf."""
+"""Below this size, the compiled loops split a response faster than its index and protobuf do."""
 
 _HEAD = struct.Struct(">I")
 
@@ -52,9 +52,9 @@ def exchange_parts(head: Exchange, *payload: bytes) -> tuple[bytes, ...]:
 
 
 def too_large(call: int, message: tuple[bytes, ...], bytes_max: int) -> Exchange | None:
-    """Return the end of a call if its message is longer than its receiver takes, else None.
+    """Return a message that fails the call if `message` exceeds `bytes_max`, or else None.
 
-    It has the status and the words that gRPC has for it.
+    The status and text are the same as gRPC's.
     """
     size = sum(map(len, message))
     if size <= bytes_max:
@@ -68,10 +68,10 @@ def too_large(call: int, message: tuple[bytes, ...], bytes_max: int) -> Exchange
 
 
 def split_exchange(message: Received) -> tuple[Exchange, memoryview]:
-    """Return the head and the payload of a message, the latter where it stands.
+    """Split a message into its head and its payload, without copying the payload.
 
     Raises:
-        MalformedStream: It has none.
+        MalformedStream: The head is truncated or invalid.
     """
     size = _HEAD.unpack_from(message)[0] if len(message) >= _HEAD.size else len(message)
     end = _HEAD.size + size
@@ -85,7 +85,7 @@ def split_exchange(message: Received) -> tuple[Exchange, memoryview]:
 
 
 def index_of(frame: Frame) -> frame_pb2.Data:
-    """Return the index of a frame for `Exchange.index`: enough to compute the lineage."""
+    """Return the part of a frame's index that is needed to compute its record IDs."""
     return frame_pb2.Data(
         count=frame.count,
         origin_indexes=frame.origin_indexes_column,
@@ -96,11 +96,11 @@ def index_of(frame: Frame) -> frame_pb2.Data:
 
 
 def indexed_answer(method: str, data: bytes) -> tuple[Exchange, bytes]:
-    """Return the head for an answer, and the answer as it goes on the stream.
+    """Return the head for a response, and the response as it is sent on the stream.
 
     Args:
-        method: What was called.
-        data: The serialized answer, made by protobuf: fields in the order of their numbers.
+        method: The called method.
+        data: The response as serialized by protobuf, with its fields in numerical order.
     """
     if method == PROCESS_METHOD:
         lengths = run_lengths(data, 0, opened=False)
@@ -125,23 +125,23 @@ def indexed_answer(method: str, data: bytes) -> tuple[Exchange, bytes]:
 
 
 def transform_answer_of(head: Exchange, payload: memoryview) -> TransformAnswer:
-    """Return a transform's answer, its records closed.
+    """Split a transform's response, leaving its records serialized.
 
     Raises:
-        MalformedMessage: It is none.
+        MalformedMessage: The response or its index is invalid.
     """
     body, rest = _cut(head, payload)
     answer = transform_answer(body, head.lengths, rest)
     if answer is None:
-        raise MalformedMessage("the index of an answer leaves out some of its records")
+        raise MalformedMessage("the index of a response omits some of its records")
     return answer
 
 
 def source_answer_of(head: Exchange, payload: memoryview) -> SourceAnswer:
-    """Return what a source says, its records closed.
+    """Split a source's response, leaving its records serialized.
 
     Raises:
-        MalformedMessage: It is no `ReadResponse`.
+        MalformedMessage: The message is not a `ReadResponse`.
     """
     if not head.records_at:
         return split_read_response(bytes(payload))
@@ -156,19 +156,19 @@ def source_answer_of(head: Exchange, payload: memoryview) -> SourceAnswer:
 def _cut(head: Exchange, payload: memoryview) -> tuple[bytes, bytes]:
     """Return the run of records, and the message without it."""
     if len(head.lengths) % 4:
-        raise MalformedMessage("the index of an answer has a broken length")
+        raise MalformedMessage("the index of a response has an invalid length")
     start = head.records_at
     end = start + sum_u32(head.lengths)
     if end > len(payload):
-        raise MalformedMessage("the index of an answer goes beyond its end")
+        raise MalformedMessage("the index of a response extends beyond its end")
     return bytes(payload[start:end]), b"".join((payload[:start], payload[end:]))
 
 
 def lineage_of(index: frame_pb2.Data) -> bytes:
-    """Return the lineage of the records that an index belongs to: 16 bytes each.
+    """Return the 16-byte IDs of the records that an index describes.
 
     Raises:
-        MalformedFrame: Its columns do not fit together.
+        MalformedFrame: The columns are inconsistent.
     """
     count = index.count
     origins = tuple(map(Origin.decode, index.origins))

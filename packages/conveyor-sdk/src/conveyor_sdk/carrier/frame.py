@@ -1,27 +1,29 @@
-"""The frame: records that travel together between sidecars, never opened on the way.
+"""The frame: a batch of records that travels between sidecars without being parsed.
 
-What for. A data plane in Python is as fast as it leaves records alone: parsing and rebuilding 500
-records costs fifty times what moving their bytes does. A frame therefore has three parts. Its
-*header* is plain fields (lane, sequence, term, count). Its *index* is columns: arrays of
-little-endian unsigned integers, one entry per record (length, which origin, offset, path and for
-keyed edges the hash of the key), kept as `bytes` and read through `memoryview.cast`. Its *body* is
-the records as they stand in a request to a service: a run of `records` fields (tag 2: 0x12, length,
-record). Any part of such a run is such a run, so that splitting a frame is slicing, merging frames
-is joining, and calling a service is putting a prefix before the body (`carrier/requests.py`).
+Parsing and rebuilding records in Python costs about fifty times as much as moving their bytes, so a
+frame has three parts:
 
-Rules. A frame is a value: nothing changes it, `select`, `merge_frames` and `replace` make new ones,
-and retained frames share their columns and body with those that were sent. An empty column (never
-`lengths`) means all zero, so that records of one origin straight from a source carry two columns.
-`from_wire` trusts nothing: a column of the wrong size or lengths that do not add up to the body are
-refused with `MalformedFrame`. Columns are little-endian on the wire and on every host; a big-endian
-host swaps when it reads.
+- The *header* has plain fields: lane, sequence, term and count.
+- The *index* has columns with one unsigned integer per record: length, origin, offset, path and, on
+  keyed edges, the key's hash. They are stored as `bytes` and read through `memoryview.cast`.
+- The *body* has the records as they appear in a request to a service: a run of `records` fields
+  (0x12, length, record).
 
-The engine, the simulator and every carrier use this one codec. The idea of columns beside an opaque
-body is Arrow's IPC format (schema-less here) and Kafka's record batch v2.
+Any slice of such a run is again a run. Splitting a frame is therefore slicing, merging is joining,
+and calling a service is prefixing the body (`requests.py`). Columns beside an opaque body follow
+Arrow's IPC format and Kafka's record batch v2.
 
-Measured (one core of a 2.x GHz virtual machine, 500 records of 200 bytes, 100 KiB of body): encode
-7 µs, decode and check 13 µs, read all columns into lists 20 µs, select every second record 74 µs,
-select a contiguous part 9 µs, merge two frames 11 µs, derive a transform's outputs 25 µs.
+Invariants:
+
+- Frames are never mutated. `select`, `merge_frames` and `replace` make new ones, and retained
+  frames share their columns and body with the frames that were sent.
+- An empty column, other than `lengths`, means all zeros. Records of one origin straight from a
+  source thus need only two columns.
+- `from_wire` validates everything, and raises `MalformedFrame` for a column or body of the wrong
+  size.
+- Columns are little-endian on every host. A big-endian host swaps them when it reads.
+
+The engine, the simulator and every transport use this codec.
 """
 
 from __future__ import annotations
@@ -67,13 +69,13 @@ __all__ = [
 ]
 
 FRAME_RECORDS_MAX = 500
-"""Records after which a frame is full."""
+"""The number of records at which a frame is full."""
 FRAME_BYTES_TARGET = 256 * 1024
-"""Bytes of body after which a frame is full."""
+"""The body size at which a frame is full."""
 FRAME_BYTES_MAX = 4 * 1024 * 1024 - 64 * 1024
-"""Bytes of body that a frame of more than one record never exceeds."""
+"""The maximum body size of a frame with more than one record."""
 RECORD_BYTES_MAX = 4 * 1024 * 1024 - 64 * 1024
-"""Serialized bytes of the largest record."""
+"""The maximum serialized size of a record."""
 
 _SEQUENCE_TAG, _COUNT_TAG = bytes([2 << 3]), bytes([4 << 3])
 _LENGTHS_TAG, _ORIGIN_INDEXES_TAG = bytes([5 << 3 | 2]), bytes([6 << 3 | 2])
@@ -85,23 +87,23 @@ _DATA_TAG = bytes([3 << 3 | 2])
 
 @dataclass(slots=True)
 class Frame:
-    """Records with their index. Build one with `from_records`, `outputs.derive` or `from_wire`.
+    """Records with their index. Build one with `from_records`, `derive` or `from_wire`.
 
     Attributes:
-        count: Number of records.
-        lengths_column: u32: bytes of each record in `body`, its tag and length prefix included.
-        origin_indexes_column: u32: index into `origins`; empty means all 0.
-        offsets_column: u64: the source's stable offset, else the sidecar's ordinal; empty means all
-            0.
-        paths_column: u64: see `carrier/lineage.py`; empty means all 0.
-        key_hashes_column: u64: present on keyed edges; empty elsewhere.
-        origins: The origins that occur.
+        count: The number of records.
+        lengths_column: u32. The size of each record in `body`, including its tag and length prefix.
+        origin_indexes_column: u32. Each record's index in `origins`. Empty means all 0.
+        offsets_column: u64. The source's stable offset, or else the sidecar's ordinal. Empty means
+            all 0.
+        paths_column: u64. Each record's path; see `lineage.py`. Empty means all 0.
+        key_hashes_column: u64. The hash of each key on a keyed edge, and empty elsewhere.
+        origins: The distinct origins of the records.
         body: The run of `records` fields.
-        lane: Number of the lane on the stream; 0 while the frame is on none.
-        sequence: From 1, without gaps; 0 while the frame is on no lane.
-        producer_term: Assignment term of the producing stage instance.
-        attempt: Which delivery of these records to the consuming stage this is, from 1.
-        traceparent: W3C trace context, or empty.
+        lane: The lane's number on the stream, or 0 if the frame is not on a lane.
+        sequence: The frame's number on its lane, consecutive from 1, or 0 if it is not on a lane.
+        producer_term: The assignment term of the producing instance.
+        attempt: The delivery attempt of these records at the consuming stage, starting at 1.
+        traceparent: The W3C trace context, or an empty string.
     """
 
     count: int
@@ -120,32 +122,32 @@ class Frame:
 
     @property
     def lengths(self) -> Column:
-        """Bytes of each record in the body."""
+        """The size of each record in the body."""
         return read_u32(self.lengths_column)
 
     @property
     def origin_indexes(self) -> Column:
-        """For each record its index in `origins`."""
+        """Each record's index in `origins`."""
         return read_u32(self.origin_indexes_column or bytes(4 * self.count))
 
     @property
     def offsets(self) -> Column:
-        """For each record its offset at the source."""
+        """Each record's offset at the source."""
         return read_u64(self.offsets_column or bytes(8 * self.count))
 
     @property
     def paths(self) -> Column:
-        """For each record its path from the source."""
+        """Each record's path from the source."""
         return read_u64(self.paths_column or bytes(8 * self.count))
 
     @property
     def key_hashes(self) -> Column | None:
-        """For each record the hash of its key, or None if the frame does not carry them."""
+        """The hash of each record's key, or None if the frame has no key hashes."""
         return read_u64(self.key_hashes_column) if self.key_hashes_column else None
 
     @property
     def size(self) -> int:
-        """Bytes that the frame holds: its body and its columns."""
+        """The total size of the body and the columns, in bytes."""
         return (
             len(self.body)
             + len(self.lengths_column)
@@ -156,11 +158,11 @@ class Frame:
         )
 
     def starts(self) -> list[int]:
-        """Return where each record begins in the body, and at the end the length of the body."""
+        """Return the start of each record in the body, followed by the body's length."""
         return list(accumulate(self.lengths, initial=0))
 
     def lineage(self) -> bytes:
-        """Return the lineage of each record, joined: 16 bytes each."""
+        """Return the concatenated 16-byte IDs of the records."""
         if self.count == 1 and not self.origin_indexes_column:
             offset = int.from_bytes(self.offsets_column, "little")
             return lineage(self.origins[0], offset, int.from_bytes(self.paths_column, "little"))
@@ -173,7 +175,7 @@ class Frame:
 
     def on_lane(self, lane: int, sequence: int, producer_term: int) -> Frame:
         """Return the same records as frame `sequence` of `lane`."""
-        return Frame(  # `replace` takes three times as long, and every frame comes by here
+        return Frame(  # `replace` takes three times as long, and this runs for every frame.
             self.count,
             self.lengths_column,
             self.origin_indexes_column,
@@ -194,7 +196,7 @@ class Frame:
         return replace(self, key_hashes_column=write_u64(hashes))
 
     def select(self, indices: Sequence[int]) -> Frame:
-        """Return the records at `indices`, which must ascend; the header stays."""
+        """Return a frame with the same header and the records at the ascending `indices`."""
         count = len(indices)
         if count == self.count:
             return self
@@ -230,7 +232,7 @@ class Frame:
         )
 
     def split(self, records_max: int, bytes_max: int) -> list[Frame]:
-        """Return the frame cut into parts within both limits; a larger record is a part alone."""
+        """Split the frame into parts within both limits. An oversized record gets its own part."""
         if self.count <= records_max and len(self.body) <= bytes_max:
             return [self]
         parts: list[Frame] = []
@@ -272,14 +274,14 @@ class Frame:
 
     @staticmethod
     def from_wire(data: bytes | frame_pb2.Data, body: bytes | None = None) -> Frame:
-        """Return the frame that a `Data` message, serialized or parsed, holds.
+        """Build a frame from a serialized or parsed `Data` message.
 
         Args:
             data: The message.
-            body: Its body, if that was taken out of it.
+            body: The message's body, if it was extracted separately.
 
         Raises:
-            MalformedFrame: It is not a frame.
+            MalformedFrame: The message is not a valid frame.
         """
         if isinstance(data, bytes):
             try:
@@ -307,7 +309,7 @@ class Frame:
 
 @lru_cache(maxsize=1024)
 def _unchanging(lane: int, producer_term: int, attempt: int, origins: tuple[Origin, ...]) -> bytes:
-    """Return the fields of a `Data` message that hardly differ from one frame to the next."""
+    """Serialize the fields of a `Data` message that rarely change between frames."""
     return frame_pb2.Data(
         lane=lane,
         producer_term=producer_term,
@@ -317,10 +319,10 @@ def _unchanging(lane: int, producer_term: int, attempt: int, origins: tuple[Orig
 
 
 def check_frame(frame: Frame) -> None:
-    """Refuse a frame whose parts do not fit together.
+    """Check that a frame's columns and body are consistent.
 
     Raises:
-        MalformedFrame: With the column and the two numbers that differ.
+        MalformedFrame: They are not. The message names the column and the differing sizes.
     """
     count = frame.count
     for name, column, width in (
@@ -358,18 +360,18 @@ def from_records(
     attempt: int = 1,
     traceparent: str = "",
 ) -> Frame:
-    """Return the frame of records that come from one origin with path 0: what a source sends.
+    """Build a frame of source records, which share one origin and have path 0.
 
     Args:
-        body: A run of `records` fields, as `carrier/requests.py` takes it out of a message.
-        lengths: The u32 column that comes with it.
-        origin: Where they come from.
-        offsets: For each record its offset.
+        body: A run of `records` fields, as extracted by `requests.py`.
+        lengths: The u32 column of their sizes.
+        origin: The origin of the records.
+        offsets: Each record's offset.
         attempt: See `Frame`.
         traceparent: See `Frame`.
 
     Raises:
-        MalformedFrame: The parts do not fit together.
+        MalformedFrame: The arguments are inconsistent.
     """
     frame = Frame(
         count=len(lengths) // 4,
@@ -388,10 +390,10 @@ def from_records(
 
 
 def merge_frames(frames: Sequence[Frame]) -> Frame:
-    """Return the records of all `frames`, in order, on no lane.
+    """Concatenate frames into one that is not on a lane.
 
-    The attempt is the highest among them, the trace context the first. Key hashes are kept if every
-    frame carries them.
+    The result has the highest attempt and the first trace context. Key hashes are kept if every
+    frame has them.
 
     Raises:
         ValueError: There are no frames.
@@ -430,9 +432,9 @@ def merge_frames(frames: Sequence[Frame]) -> Frame:
 
 
 def lane_message(control: frame_pb2.LaneMessage | None, frames: Iterable[Frame]) -> list[bytes]:
-    """Return a serialized `LaneMessage` with the parts of `control` and one `data` per frame.
+    """Serialize a `LaneMessage` with the fields of `control` and one `data` per frame.
 
-    It comes in parts to be joined, so that the bodies are copied once at most.
+    The result is a list of parts to join, so that the bodies are copied at most once.
     """
     parts = [] if control is None else [control.SerializeToString()]
     for frame in frames:

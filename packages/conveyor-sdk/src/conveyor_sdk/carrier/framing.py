@@ -1,18 +1,17 @@
-"""Messages in a stream of bytes: a length, then that many bytes.
+"""Length-prefixed messages in a byte stream.
 
-The length is a 32-bit big-endian word. 0 says only that the sender is alive. With the highest bit
-set, what follows are *last words*: a sentence after which the sender sends nothing more, so that
-both ends know why a connection ended.
+The length is a 32-bit big-endian word. A length of 0 is a keepalive. If the highest bit is set, the
+message is the sender's *last words*: the reason for closing, after which it sends nothing more.
 
-`MessageReader` is the receiving side without a socket: it lends a buffer to be filled and gives the
-messages that are complete. Small messages are cut out of one buffer; a large one gets a buffer of
-its own as soon as its length is known, and the rest of it is received in place. So a hostile peer
-that sends single bytes costs no more memory than the message that it has announced, and none above
-the bound is ever begun. The last large buffer is used again if its message was given back: new
-memory would have to be cleared, which takes as long as to receive something in it.
+`MessageReader` is the receiving side, without I/O. It lends out a buffer to fill and returns the
+complete messages. Small messages are sliced from a shared buffer. A large one gets its own buffer
+once its length is known, and is received in place. A hostile peer that sends single bytes thus
+costs no more memory than the message that it announced, and a message above the limit is never
+started. The last large buffer is reused if it was given back, because zeroing new memory takes as
+long as receiving into it.
 
-Whoever reads handles all messages of one reception before anything else in its process has a turn.
-So where they are small and many, less is received at a time.
+All messages of one read are handled before anything else in the process runs, so the read size
+shrinks when messages are small and numerous.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from conveyor_sdk.carrier.errors import MalformedStream
 LAST_WORDS_BYTES_MAX = 1024
 
 MESSAGES_AT_A_TIME = 64
-"""When one reception has brought more messages, the next one is half as long."""
+"""When one read yields more messages than this, the next read is half as long."""
 
 _ROOM_BYTES_MIN = 1024
 
@@ -33,19 +32,19 @@ _LENGTH = struct.Struct(">I")
 _LAST_WORDS = 0x8000_0000
 
 ALIVE = _LENGTH.pack(0)
-"""Says that the sender is alive."""
+"""The keepalive message."""
 
 
 Received = bytes | bytearray
-"""A message as it came: a large one is the very buffer that it was received in."""
+"""A received message. A large one is the buffer that it was received into."""
 
 
 class Message(NamedTuple):
-    """What was received.
+    """A received message.
 
     Attributes:
-        data: The message, or the sender's last words. It belongs to whoever gets it.
-        last: These are last words.
+        data: The message, or the sender's last words. The receiver owns it.
+        last: Whether these are the sender's last words.
     """
 
     data: Received
@@ -53,22 +52,22 @@ class Message(NamedTuple):
 
 
 def message_head(size: int) -> bytes:
-    """Return what stands before a message of `size` bytes."""
+    """Return the length prefix of a message of `size` bytes."""
     return _LENGTH.pack(size)
 
 
 def last_words(text: str) -> bytes:
-    """Return the bytes that end a stream with a sentence."""
+    """Return the bytes that end a stream with a reason."""
     data = text.encode(errors="replace")[:LAST_WORDS_BYTES_MAX]
     return _LENGTH.pack(len(data) | _LAST_WORDS) + data
 
 
 class MessageReader:
-    """Cuts a stream of bytes into messages.
+    """Splits a byte stream into messages.
 
     Args:
-        bytes_max: The longest message that is accepted.
-        buffer_bytes: Messages that do not fit in get a buffer of their own.
+        bytes_max: The maximum size of a message.
+        buffer_bytes: The size of the shared buffer. Larger messages get their own.
     """
 
     def __init__(self, bytes_max: int, buffer_bytes: int = 64 * 1024) -> None:
@@ -82,16 +81,16 @@ class MessageReader:
         self._spare = bytearray()
 
     def room(self) -> memoryview:
-        """Return where the next bytes go; never empty, even after `MalformedStream`."""
+        """Return the buffer to receive into. It is never empty, even after `MalformedStream`."""
         if self._large is not None:
             return memoryview(self._large)[self._large_filled :]
         return self._view[self._filled : self._filled + self._lent]
 
     def take(self, count: int) -> list[Message]:
-        """Return the messages that `count` more bytes in the room have completed.
+        """Consume `count` bytes received into `room`, and return the completed messages.
 
         Raises:
-            MalformedStream: A length is above the bound. Nothing after it can be understood.
+            MalformedStream: A length exceeds the limit. The rest of the stream is unusable.
         """
         if self._large is not None:
             self._large_filled += count
@@ -109,17 +108,17 @@ class MessageReader:
         return messages
 
     def give_back(self, data: Received) -> None:
-        """Take the buffer of a message back that nobody uses any more, not even a part of it."""
+        """Accept a message's buffer for reuse. No view of it may still be in use."""
         if isinstance(data, bytearray):
             self._spare = data
 
     @property
     def missing(self) -> str:
-        """Say what is missing of a message that was begun; empty between two messages."""
+        """A description of the partly received message, or an empty string between messages."""
         if self._large is not None:
-            return f"{self._large_filled} of {len(self._large)} bytes of a message have come"
+            return f"{self._large_filled} of {len(self._large)} bytes of a message were received"
         if self._filled:
-            return f"{self._filled} bytes of a message have come"
+            return f"{self._filled} bytes of a message were received"
         return ""
 
     def _cut(self) -> list[Message]:
@@ -132,7 +131,7 @@ class MessageReader:
             if size > (LAST_WORDS_BYTES_MAX if last else self.bytes_max):
                 self._filled = 0
                 raise MalformedStream(
-                    f"a message of {size} bytes is announced; at most {self.bytes_max} are possible"
+                    f"a message of {size} bytes is announced; the maximum is {self.bytes_max}"
                 )
             start = at + 4
             if start + size > end:
@@ -155,10 +154,10 @@ class MessageReader:
 
 
 def _resized(spare: bytearray, size: int) -> bytearray:
-    """Return the buffer with another length, or a new one if that costs no more."""
+    """Resize the spare buffer, or allocate a new one if that is no more expensive."""
     if size // 2 <= len(spare) <= 2 * size:
         try:
-            spare.append(0)  # also of the same length it is refused while somebody looks at it
+            spare.append(0)  # This fails while a view exists, even if the size stays the same.
             del spare[size:]
             spare.extend(bytes(size - len(spare)))
         except BufferError:

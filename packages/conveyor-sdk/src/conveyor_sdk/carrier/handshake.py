@@ -1,10 +1,9 @@
-"""How two processes come to a stream: an offer, a listener, a connection.
+"""Establishes a stream between two processes: the offer, the listener and `connect`.
 
-Whoever listens makes an `Offer` and has it carried to the other side by gRPC; whoever wants to
-connects to it. An offer names a port or a socket, never a host: the peer is reached under the
-address at which its gRPC server answers. Its ticket is a random number that the connection has to
-show, so that a port which belongs to another process by now is noticed, and one that a stranger
-found is of no use to him.
+The listener creates an `Offer`, which reaches the peer over gRPC. An offer names a port or a socket
+but never a host, because the peer uses the host of the gRPC server. Its ticket is a random number
+that a connection must present. That detects a port that now belongs to another process, and makes
+the port useless to a stranger who finds it.
 """
 
 from __future__ import annotations
@@ -22,17 +21,17 @@ from conveyor_sdk.carrier.wildcard import wildcard_socket
 from conveyor_sdk.wire.carrier_pb2 import Introduction
 
 STREAM = "stream"
-"""The name of this carrier wherever carriers are named."""
+"""The name of the stream transport in offers and settings."""
 _LOOPBACK = ("127.0.0.1", "::1", "localhost")
 
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """Where a process takes streams.
+    """The address and ticket with which a process accepts streams.
 
     Attributes:
-        place: `tcp:PORT`, or `unix:PATH`; a path that begins with `@` is an abstract one.
-        ticket: What the introduction has to show.
+        place: `tcp:PORT` or `unix:PATH`. A path that starts with `@` is an abstract socket.
+        ticket: The secret that the peer's introduction must present.
     """
 
     place: str
@@ -42,12 +41,12 @@ class Offer:
         return f"{STREAM} {self.place} {self.ticket}"
 
     def admits(self, ticket: str) -> bool:
-        """Whether somebody has this offer's ticket; how long it takes says nothing about it."""
+        """Return whether `ticket` matches this offer's, in constant time."""
         return compare_digest(ticket.encode(), self.ticket.encode())
 
     @staticmethod
     def parse(text: str) -> Offer | None:
-        """Return the offer in a text, or None if it is one of another carrier."""
+        """Parse an offer, or return None if it is for another transport."""
         match text.split(" "):
             case [name, place, ticket] if name == STREAM and place.startswith(("tcp:", "unix:")):
                 return Offer(place, ticket)
@@ -56,7 +55,7 @@ class Offer:
 
 
 def new_ticket() -> str:
-    """Return a ticket that nobody can guess."""
+    """Return a new, unguessable ticket."""
     return token_hex(16)
 
 
@@ -64,13 +63,14 @@ class StreamListener:
     """Accepts streams for one purpose.
 
     Args:
-        purpose: What connections have to be for.
-        meet: Looks at who connects; see `stream.Meet`.
-        cluster: Identity of the cluster, if there is one.
-        limits: Bounds of each connection.
-        connections_max: How many may be open at a time; the next one is refused.
-        tls: With it, only TLS is spoken.
-        session: Name under which this side goes on after a connection has broken, if it does.
+        purpose: The purpose that connections must declare.
+        meet: Inspects each peer's introduction; see `stream.Meet`.
+        cluster: The cluster's identity, if there is one.
+        limits: The limits of each connection.
+        connections_max: The maximum number of open connections. Further ones are rejected.
+        tls: If given, connections must use TLS.
+        session: The session name under which this side resumes after a broken connection, if it
+            does.
     """
 
     def __init__(
@@ -93,23 +93,23 @@ class StreamListener:
         self._server: asyncio.Server | None = None
 
     async def listen_beside(self, host: str) -> str:
-        """Listen for those who reach a gRPC server on `host`; return the place for offers.
+        """Listen for the clients of a gRPC server on `host`. Return the address for offers.
 
-        On the loopback interface it is an abstract unix socket, where there are any: the same can
-        reach it, and its messages come in fewer pieces.
+        On loopback this uses an abstract Unix socket if the platform has them. The same clients can
+        reach it, and messages arrive in fewer pieces.
 
         Raises:
-            OSError: The address is not ours.
+            OSError: The address is not local.
         """
         if host in _LOOPBACK and abstract_sockets():
             return await self.listen_unix()
         return await self.listen_tcp(host)
 
     async def listen_tcp(self, host: str, port: int = 0) -> str:
-        """Listen on a port, by default any free one; return the place for offers.
+        """Listen on a port, by default any free one. Return the address for offers.
 
         Raises:
-            OSError: The address is taken or not ours.
+            OSError: The address is in use or is not local.
         """
         loop = asyncio.get_running_loop()
         if (bound := wildcard_socket(host, port)) is not None:
@@ -119,10 +119,10 @@ class StreamListener:
         return f"tcp:{self._server.sockets[0].getsockname()[1]}"
 
     async def listen_unix(self, path: str = "") -> str:
-        """Listen on a unix socket; return the place for offers.
+        """Listen on a Unix socket. Return the address for offers.
 
-        Without a path it is an abstract one with a random name: it leaves no file, and it is shared
-        by the containers of a pod, which have their network in common and not their disks.
+        Without a path, it is an abstract socket with a random name. That leaves no file, and is
+        reachable from all containers of a pod, which share a network but no file system.
 
         Raises:
             OSError: The path cannot be used.
@@ -132,8 +132,10 @@ class StreamListener:
         self._server = await loop.create_unix_server(self._accept, _bindable(path), ssl=self._tls)
         return f"unix:{path}"
 
-    async def close(self, reason: str = "the process ends", within_s: float = 1.0) -> None:
-        """Accept nothing more and end what is open; the other sides have `within_s` to hear it."""
+    async def close(
+        self, reason: str = "the process is shutting down", within_s: float = 1.0
+    ) -> None:
+        """Stop accepting and close all connections, giving peers `within_s` to read the reason."""
         if self._server is not None:
             await stop_accepting(self._server)
         streams = list(self._streams)
@@ -147,7 +149,7 @@ class StreamListener:
 
     @property
     def connections(self) -> int:
-        """Connections that are open."""
+        """The number of open connections."""
         return len(self._streams)
 
     def _accept(self) -> MessageStream:
@@ -162,7 +164,7 @@ class StreamListener:
 
 
 class _Accepted(MessageStream):
-    """A connection that its listener knows for as long as it is open."""
+    """A connection that is registered with its listener while it is open."""
 
     def __init__(
         self, mine: Introduction, meet: Meet, limits: StreamLimits, listed: set[MessageStream]
@@ -180,7 +182,7 @@ class _Accepted(MessageStream):
 
 
 def abstract_sockets() -> bool:
-    """Whether this host has unix sockets without a file."""
+    """Return whether this platform has abstract Unix sockets."""
     return sys.platform == "linux"
 
 
@@ -197,23 +199,24 @@ async def connect(
     server_name: str | None = None,
     token: str = "",
 ) -> MessageStream:
-    """Take an offer: return the connection once the other side has accepted it.
+    """Connect to an offer, and return the stream once the peer has accepted it.
 
     Args:
-        offer: From the other side.
-        host: Where its gRPC server answers.
-        purpose: What the connection is for.
-        receive: Takes what comes.
-        cluster: Identity of the cluster, if there is one.
-        session: Name under which this side goes on after a connection has broken, if it does.
-        limits: Bounds.
-        tls: With it, only TLS is spoken.
-        server_name: The name that the other side's certificate must have; by default `host`.
-        token: Shown to the other side, if that wants one.
+        offer: The peer's offer.
+        host: The host of the peer's gRPC server.
+        purpose: The purpose of the connection.
+        receive: Called with each received message.
+        cluster: The cluster's identity, if there is one.
+        session: The session name under which this side resumes after a broken connection, if it
+            does.
+        limits: The limits of the connection.
+        tls: If given, the connection uses TLS.
+        server_name: The name that the peer's certificate must have. Defaults to `host`.
+        token: The token to present, if the peer requires one.
 
     Raises:
-        OSError: Nobody is there, or (`ssl.SSLError`) no trust.
-        StreamRefused: The other side does not want it, or does not speak this carrier.
+        OSError: The peer is unreachable, or the TLS handshake failed (`ssl.SSLError`).
+        StreamRefused: The peer rejected the connection, or does not support this transport.
     """
     limits = limits or StreamLimits()
     loop = asyncio.get_running_loop()
@@ -238,7 +241,7 @@ async def connect(
     try:
         await stream.met()
     except asyncio.CancelledError:
-        stream.abort("given up")
+        stream.abort("the connection attempt was cancelled")
         raise
     return stream
 

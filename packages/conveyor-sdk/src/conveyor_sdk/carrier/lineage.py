@@ -1,26 +1,22 @@
-"""Where a record comes from, in a form that two processes compute alike.
+"""Record IDs, which every process computes identically. The code calls an ID `lineage`.
 
-A record that leaves a source has an *origin*: pipeline, source stage, partition, replay id,
-assignment term and an offset. Where the source promises stable offsets the term is 0, so that
-identity survives a take-over, or the one since which an operator has the partition read again. All
-but the offset change rarely, so a frame names them once (`Origin`) and keeps one offset per record.
-What transforms make of the record is told apart by its *path*: 0 at the source, and for the output
-number `ordinal` that `stage` makes of a parent `mix(parent's path, stage, ordinal)`. Origin, offset
-and path together are the identity by which repeated deliveries are recognised; the *lineage* that
-services see stands for it in 128 bits. Equal inputs and a transform that repeats its outputs in the
-same order give equal lineage, on every host, in every process, after every restart.
+A record from a source has an offset and an *origin*: pipeline, source stage, partition, replay ID
+and assignment term. With stable offsets the term is 0, so that the identity survives a
+reassignment, unless an operator has had the partition read again. Origins change rarely, so a frame
+lists each once (`Origin`) and stores one offset per record.
 
-Paths are 64-bit digests. Two outputs of one and the same source record would have to collide to be
-confused; with a million outputs of one record the chance is 3e-8.
+The records derived from it are distinguished by their *path*. The path is 0 at the source, and
+`mix(parent's path, stage, ordinal)` for a transform's output. Origin, offset and path together
+identify a record across redeliveries. If transforms repeat their outputs in the same order, equal
+inputs give equal IDs in every process and after every restart.
 
-A lineage is a BLAKE2b digest of origin and path, without its last bit, plus the offset, as a
-big-endian number. So it costs a digest for each origin and path instead of one for each record, and
-a sink that uses it as its key writes neighbours side by side. For two records of different origins
-or paths to be confused, their digests would have to be exactly as far apart as their offsets.
+Paths are 64-bit digests, and only the outputs of one source record can collide. With a million such
+outputs the probability is 3e-8.
 
-Measured for a frame of 500 records: lineages 40 µs (with a digest for each record: 280 µs); a stage
-that gives one output per input computes one path for all of them and takes it from a cache
-afterwards.
+The 128-bit ID is a BLAKE2b digest of origin and path, without its last bit, plus the offset, as a
+big-endian number. That needs one digest per origin and path instead of one per record, and gives
+neighboring records adjacent keys in a sink. Records of different origins or paths collide only if
+their digests differ by exactly as much as their offsets.
 """
 
 from __future__ import annotations
@@ -41,9 +37,9 @@ from conveyor_sdk.carrier.errors import MalformedFrame
 from conveyor_sdk.wire import frame_pb2
 
 LINEAGE_BYTES = 16
-"""Length of one lineage."""
+"""The length of a record ID."""
 OFFSET_MAX = 2**63 - 2
-"""The highest stable offset: the one after it is the highest number that the routers record."""
+"""The highest stable offset. The position after it is the highest that the routers can store."""
 
 _LINEAGE = b"conveyor-lineage"
 _PATH = b"conveyor-path"
@@ -53,15 +49,15 @@ _OUTPUT = struct.Struct("<QI")
 
 
 class Origin(NamedTuple):
-    """All of a record's origin but its offset.
+    """Where a record comes from, apart from its offset.
 
     Attributes:
-        pipeline: Name of the pipeline.
-        stage: Id of the source stage.
+        pipeline: The name of the pipeline.
+        stage: The ID of the source stage.
         partition: The source's name for the partition.
-        replay_id: 0 for live records; each replay, redrive or backfill has its own.
-        term: Assignment term of the partition; with stable offsets the one since which it is read
-            again, 0 as a rule.
+        replay_id: 0 for live records. Each replay, redrive or backfill has its own.
+        term: The partition's assignment term. With stable offsets it is normally 0, or else the
+            term in which the partition was rewound to be read again.
     """
 
     pipeline: str
@@ -71,12 +67,12 @@ class Origin(NamedTuple):
     term: int = 0
 
     def encode(self) -> bytes:
-        """Return the bytes that stand for this origin in frames; equal origins have equal bytes."""
+        """Serialize the origin. Equal origins have equal bytes."""
         return _encode_origin(self)
 
     @staticmethod
     def decode(data: bytes) -> Origin:
-        """Return the origin that `data` stands for.
+        """Parse a serialized origin.
 
         Raises:
             MalformedFrame: `data` is not an origin.
@@ -109,7 +105,7 @@ def _decode_origin(data: bytes) -> Origin:
 
 @lru_cache(maxsize=65536)
 def mix(path: int, stage: str, ordinal: int) -> int:
-    """Return the path of output `ordinal` that `stage` makes of a parent with `path`; never 0."""
+    """Return the path of `stage`'s output number `ordinal` for a parent with `path`. Never 0."""
     digest = blake2b(
         _OUTPUT.pack(path, ordinal) + stage.encode(), digest_size=8, person=_PATH
     ).digest()
@@ -123,28 +119,28 @@ def key_hash(key: bytes) -> int:
 
 @lru_cache(maxsize=65536)
 def first_id(origin: Origin, path: int) -> int:
-    """Return the lineage that `origin` and `path` give to offset 0, as a number of 127 bits."""
+    """Return the record ID of offset 0 for `origin` and `path`, as a 127-bit number."""
     data = _PATH_NUMBER.pack(path) + origin.encode()
     digest = blake2b(data, digest_size=LINEAGE_BYTES, person=_LINEAGE).digest()
     return int.from_bytes(digest, "big") >> 1
 
 
 def cursor_id(origin: Origin) -> int:
-    """Return where a transactional service stores how far an origin is committed.
+    """Return the ID under which a transactional service stores an origin's commit cursor.
 
-    Like `terms_id`, it is as far from all record IDs as they are from each other: the replay ID of
-    a record is 0 or odd.
+    Like `terms_id`, it is as far from all record IDs as they are from each other, because a
+    record's replay ID is 0 or odd.
     """
     return first_id(origin._replace(replay_id=2), 0)
 
 
 def terms_id(origin: Origin) -> int:
-    """Return where a transactional service stores which terms of a partition it has seen."""
+    """Return the ID under which a transactional service stores a partition's known terms."""
     return first_id(origin._replace(replay_id=4, term=0), 0)
 
 
 def lineage(origin: Origin, offset: int, path: int) -> bytes:
-    """Return the 16 bytes that identify one record; see `lineages` for a frame's worth."""
+    """Return the 16-byte ID of one record. See `lineages` for many records."""
     return (first_id(origin, path) + offset).to_bytes(LINEAGE_BYTES, "big")
 
 
@@ -154,19 +150,19 @@ def lineages(
     offsets: Sequence[int],
     paths: Sequence[int],
 ) -> bytes:
-    """Return the lineage of each record, joined.
+    """Return the concatenated IDs of many records.
 
     Args:
-        origins: The origins that occur.
-        origin_indexes: For each record its index in `origins`; None if all are of `origins[0]`.
-        offsets: For each record its offset.
-        paths: For each record its path.
+        origins: The distinct origins.
+        origin_indexes: Each record's index in `origins`, or None if all have `origins[0]`.
+        offsets: Each record's offset.
+        paths: Each record's path.
     """
     if origin_indexes is not None or len(set(paths)) != 1:
         indexes = bytes(len(offsets)) if origin_indexes is None else origin_indexes
         places = zip(indexes, offsets, paths, strict=True)
         return b"".join([lineage(origins[index], offset, path) for index, offset, path in places])
-    # One addition for all: every offset in 128 bits of a long number, where no sum overflows.
+    # Add all at once: each offset takes 128 bits of one long integer, so no sum overflows.
     column = array("Q", bytes(LINEAGE_BYTES * len(offsets)))
     column[1::2] = array("Q", offsets)
     if sys.byteorder == "little":
@@ -179,13 +175,13 @@ def lineages(
 def column_lineages(
     origins: Sequence[Origin], origin_indexes: bytes, offsets: bytes, paths: bytes
 ) -> bytes:
-    """Return the lineage of each record, joined, from the columns of a frame.
+    """Return the concatenated IDs of records, given the columns of their frame.
 
     Args:
-        origins: The origins that occur.
-        origin_indexes: u32 column; empty means all 0.
-        offsets: u64 column.
-        paths: u64 column; empty means all 0.
+        origins: The distinct origins.
+        origin_indexes: A u32 column. Empty means all 0.
+        offsets: A u64 column.
+        paths: A u64 column. Empty means all 0.
     """
     if native.COMPILED:
 
@@ -201,9 +197,9 @@ def output_paths(parents: Sequence[int], parent_paths: Sequence[int], stage: str
     """Return the path of each output of `stage`.
 
     Args:
-        parents: For each output the index of the input that it comes from.
+        parents: The index of each output's input.
         parent_paths: The paths of the inputs.
-        stage: Id of the stage.
+        stage: The ID of the stage.
     """
     if len(set(parents)) == len(parents):
         first = {path: mix(path, stage, 0) for path in set(parent_paths)}

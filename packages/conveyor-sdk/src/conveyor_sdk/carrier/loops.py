@@ -1,20 +1,19 @@
-"""Loops over the bytes of records and their columns: what is worth compiling, and nothing else.
+"""The loops over record bytes and columns that are worth compiling.
 
-Cython compiles this very file as `_loops`, with the C types that stand in `_loops.pxd`. Run by
-Python it does the same, slowly: that is for tests, where reading beyond a buffer raises IndexError.
-`native.py` says whether the compiled loops are there; who calls one has a quick way in plain Python
-beside it.
+Cython compiles this file as `_loops`, with the C types in `_loops.pxd`. Interpreted, it gives the
+same results slowly, and an out-of-bounds read raises IndexError, which tests rely on. Callers check
+`native.COMPILED` and otherwise use their own fast Python code.
 
-Functions that begin with `_` take places that were checked. All others check what they are given:
-lengths inside of messages come from the wire.
+Functions whose names start with `_` take positions that are already validated. All others validate
+their arguments, because lengths inside messages come from the network.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-# Tags (number << 3 | wire type): of the fields of `Record`, of those in its headers and its event
-# time, and of the field that it is in.
+# Protobuf tags (number << 3 | wire type) for the fields of `Record`, of its headers and event time,
+# and for the field that contains it.
 _PAYLOAD, _KEY, _TYPE, _HEADER, _EVENT_TIME = 0x0A, 0x12, 0x1A, 0x22, 0x2A
 _HEADER_NAME, _HEADER_TEXT = 0x0A, 0x12
 _SECONDS, _NANOS = 0x08, 0x10
@@ -24,16 +23,16 @@ _U64 = 0xFFFFFFFFFFFFFFFF
 
 
 def record_lengths(data: bytes, at: int, opened: bool) -> bytes | None:
-    """Return how many bytes each field `records` takes that stands in a row from `at` on.
+    """Return the size of each consecutive `records` field from `at` on.
 
     Args:
         data: A protobuf message.
-        at: Where the first one begins.
-        opened: Look into each record, too, whether it is one.
+        at: The position of the first field.
+        opened: Whether to validate each record as well.
 
     Returns:
-        A u32 column; or None if only protobuf can say what there is, for instance because a record
-        has fields that are not known here, or is none at all.
+        A u32 column, or None if protobuf must parse the message, for example because a record has
+            unknown fields or is invalid.
     """
     if at < 0 or at > len(data):
         raise IndexError("the records begin outside of the message")
@@ -44,15 +43,15 @@ def record_lengths(data: bytes, at: int, opened: bool) -> bytes | None:
 
 
 def field(data: bytes, at: int, tag: int) -> tuple[int, int]:
-    """Return where the content of a field begins and ends whose tag stands at `at`.
+    """Return the start and end of the content of the field whose tag is at `at`.
 
     Args:
         data: A protobuf message.
-        at: Any place in it, or its end.
-        tag: That of a field with a length, in one byte.
+        at: Any position in it, or its end.
+        tag: The one-byte tag of a length-delimited field.
 
     Returns:
-        (0, 0) if no such field stands there, or not all of it.
+        The bounds, or (0, 0) if no complete field with that tag is there.
     """
     if at < 0 or at >= len(data) or data[at] != tag:
         return 0, 0
@@ -63,15 +62,16 @@ def field(data: bytes, at: int, tag: int) -> tuple[int, int]:
 
 
 def place_of(data: bytes, at: int, tag: int) -> int:
-    """Return where the first field with this tag stands, behind any others.
+    """Return the position of the first field with this tag, skipping other fields.
 
     Args:
         data: A protobuf message.
-        at: Where one of its fields begins.
-        tag: In one byte.
+        at: The start of one of its fields.
+        tag: A one-byte tag.
 
     Returns:
-        The end of the message if there is none; -1 if only protobuf can say what there is.
+        The position, the message's length if there is no such field, or -1 if protobuf must parse
+            the message.
     """
     if at < 0 or at > len(data):
         raise IndexError("the field begins outside of the message")
@@ -79,15 +79,15 @@ def place_of(data: bytes, at: int, tag: int) -> int:
 
 
 def packed_numbers(data: bytes, at: int, end: int) -> bytes | None:
-    """Return the numbers of a packed field as a u64 column.
+    """Decode a packed field to a u64 column.
 
     Args:
         data: A protobuf message.
-        at: Where the content of the field begins.
-        end: Where it ends.
+        at: The start of the field's content.
+        end: The end of its content.
 
     Returns:
-        None if they are not what protobuf writes.
+        The column, or None if the encoding is not one that protobuf writes.
     """
     if at < 0 or at > end or end > len(data):
         raise IndexError("the field is not inside of the message")
@@ -103,7 +103,7 @@ def sum_u32(column: bytes) -> int:
 
 
 def highest_u32(column: bytes) -> int:
-    """Return the highest number of a u32 column; 0 if it is empty."""
+    """Return the maximum of a u32 column, or 0 if it is empty."""
     return _highest_u32(column, len(column) // 4)
 
 
@@ -119,14 +119,14 @@ def counted_u64(first: int, count: int) -> bytes:
 
 
 def first_not_above(column: bytes, least: int) -> int:
-    """Return the place of the first number that is below `least` or not above the one before it.
+    """Return the index of the first number that is below `least` or not above its predecessor.
 
     Args:
         column: A u64 column.
-        least: Of 64 bits, too.
+        least: A 64-bit lower bound.
 
     Returns:
-        How many numbers there are if all of them ascend from `least` on.
+        The index, or the column's length if all numbers ascend from `least`.
     """
     if least < 0 or least > _U64:
         raise OverflowError("the number does not fit into 64 bits")
@@ -134,13 +134,13 @@ def first_not_above(column: bytes, least: int) -> int:
 
 
 def neighbour_runs(column: bytes) -> tuple[list[int], list[int]]:
-    """Return where runs of neighbours (n, n + 1, ...) start, and where they end: after their last.
+    """Return the starts and the exclusive ends of the runs of consecutive numbers.
 
     Args:
         column: A u64 column.
 
     Returns:
-        Nothing if its numbers do not ascend.
+        Two lists, which are empty if the numbers do not ascend.
     """
     count = len(column) // 8
     starts: list[int] = []
@@ -159,16 +159,16 @@ def neighbour_runs(column: bytes) -> tuple[list[int], list[int]]:
 def lineages(
     origin_indexes: bytes, offsets: bytes, paths: bytes, base: Callable[[int, int], bytes]
 ) -> bytes:
-    """Return the lineage of each record, joined: that of offset 0 plus the record's own offset.
+    """Return the concatenated record IDs, each the ID of offset 0 plus the record's offset.
 
     Args:
-        origin_indexes: u32 column; empty means all 0.
-        offsets: u64 column.
-        paths: u64 column; empty means all 0.
-        base: Gives the lineage of offset 0, of 16 bytes, for an origin's index and a path.
+        origin_indexes: A u32 column. Empty means all 0.
+        offsets: A u64 column.
+        paths: A u64 column. Empty means all 0.
+        base: Returns the 16-byte ID of offset 0 for an origin index and a path.
 
     Raises:
-        ValueError: The columns are not those of equally many records.
+        ValueError: The columns have different numbers of records.
     """
     count = len(offsets) // 8
     if len(offsets) % 8 or len(origin_indexes) not in (0, 4 * count):
@@ -183,14 +183,14 @@ def lineages(
         end = _same_origin_end(origin_indexes, paths, place, count)
         first = base(_read_u32(origin_indexes, 4 * place), _read_u64(paths, 8 * place))
         if len(first) != 16:
-            raise ValueError("a lineage has 16 bytes")
+            raise ValueError("a record ID must have 16 bytes")
         _add_offsets(first, offsets, place, end, found)
         place = end
     return bytes(found)
 
 
 def _end(data: bytes, at: int, end: int) -> int:
-    """Return where the content ends whose length stands at `at`; 0 if that is beyond `end`."""
+    """Return the end of the content whose length is at `at`, or 0 if it is beyond `end`."""
     size = 0
     shift = 0
     while at < end and shift < 35:
@@ -204,14 +204,14 @@ def _end(data: bytes, at: int, end: int) -> int:
 
 
 def _start(data: bytes, at: int) -> int:
-    """Return where the content begins whose length stands at `at`; the length was checked."""
+    """Return the start of the content whose validated length is at `at`."""
     while data[at] >= 0x80:
         at += 1
     return at + 1
 
 
 def _number_end(data: bytes, at: int, end: int) -> int:
-    """Return where the varint at `at` ends; 0 if it does not end in time."""
+    """Return the end of the varint at `at`, or 0 if it is too long or truncated."""
     last = at + 10
     while at < end and at < last:
         if data[at] < 0x80:
@@ -247,7 +247,7 @@ def _count_numbers(data: bytes, at: int, end: int) -> int:
 
 
 def _fill_numbers(data: bytes, at: int, end: int, column: bytearray) -> bool:
-    """Write each number that was counted; tell whether all of them are of 64 bits."""
+    """Write the counted numbers to `column`. Return whether all of them fit in 64 bits."""
     place = 0
     while at < end:
         value = 0
@@ -269,7 +269,7 @@ def _fill_numbers(data: bytes, at: int, end: int, column: bytearray) -> bool:
 
 
 def _is_text(data: bytes, at: int, end: int) -> bool:
-    """Tell whether these bytes are UTF-8."""
+    """Return whether these bytes are UTF-8."""
     while at < end:
         byte = data[at]
         at += 1
@@ -294,7 +294,7 @@ def _is_text(data: bytes, at: int, end: int) -> bool:
 
 
 def _is_header(data: bytes, at: int, end: int) -> bool:
-    """Tell whether these bytes are an entry of `headers`."""
+    """Return whether these bytes are an entry of `headers`."""
     while at < end:
         tag = data[at]
         stop = _end(data, at + 1, end)
@@ -307,7 +307,7 @@ def _is_header(data: bytes, at: int, end: int) -> bool:
 
 
 def _is_time(data: bytes, at: int, end: int) -> bool:
-    """Tell whether these bytes are a `Timestamp`."""
+    """Return whether these bytes are a `Timestamp`."""
     while at < end:
         if data[at] != _SECONDS and data[at] != _NANOS:
             return False
@@ -318,7 +318,7 @@ def _is_time(data: bytes, at: int, end: int) -> bool:
 
 
 def _is_record(data: bytes, at: int, end: int) -> bool:
-    """Tell whether these bytes are a `Record` of the known fields."""
+    """Return whether these bytes are a `Record` with only known fields."""
     while at < end:
         tag = data[at]
         stop = _end(data, at + 1, end)
@@ -350,7 +350,7 @@ def _count_records(data: bytes, at: int, end: int) -> int:
 
 
 def _fill_lengths(data: bytes, at: int, end: int, opened: bool, lengths: bytearray) -> bool:
-    """Write the length of each field that was counted; tell whether protobuf finds the same."""
+    """Write the size of each counted field. Return whether protobuf would agree."""
     place = 0
     while at < end and data[at] == _RECORDS:
         stop = _end(data, at + 1, end)
@@ -358,7 +358,7 @@ def _fill_lengths(data: bytes, at: int, end: int, opened: bool, lengths: bytearr
             return False
         start = _start(data, at + 1)
         if start - at > 2 and data[start - 1] == 0:
-            return False  # protobuf writes the length in fewer bytes
+            return False  # Protobuf would encode this length in fewer bytes.
         if opened and not _is_record(data, start, stop):
             return False
         _write_u32(lengths, place, stop - at)
@@ -367,7 +367,7 @@ def _fill_lengths(data: bytes, at: int, end: int, opened: bool, lengths: bytearr
     return True
 
 
-# Numbers are put together in one expression: of that a C compiler makes one read or one write.
+# Each number is assembled in one expression, which a C compiler turns into a single load or store.
 
 
 def _read_u32(data: bytes, at: int) -> int:
@@ -400,7 +400,7 @@ def _write_u64(out: bytearray, at: int, value: int) -> None:
 
 
 def _write_u64_big(out: bytearray, at: int, value: int) -> None:
-    """Write it with its highest byte first."""
+    """Write a 64-bit number in big-endian order."""
     out[at] = value >> 56 & 0xFF
     out[at + 1] = value >> 48 & 0xFF
     out[at + 2] = value >> 40 & 0xFF
@@ -442,7 +442,7 @@ def _first_not_above(column: bytes, count: int, least: int) -> int:
 
 
 def _run_end(column: bytes, place: int, count: int) -> int:
-    """Return where the run of neighbours ends that begins at `place`."""
+    """Return the end of the run of consecutive numbers that starts at `place`."""
     value = _read_u64(column, 8 * place)
     place += 1
     while place < count and value != _U64 and _read_u64(column, 8 * place) == value + 1:
@@ -452,7 +452,7 @@ def _run_end(column: bytes, place: int, count: int) -> int:
 
 
 def _same_origin_end(origin_indexes: bytes, paths: bytes, place: int, count: int) -> int:
-    """Return the first place after `place` whose record is of another origin or path."""
+    """Return the first index after `place` whose record has another origin or path."""
     index = _read_u32(origin_indexes, 4 * place)
     path = _read_u64(paths, 8 * place)
     place += 1
@@ -464,7 +464,7 @@ def _same_origin_end(origin_indexes: bytes, paths: bytes, place: int, count: int
 
 
 def _add_offsets(first: bytes, offsets: bytes, place: int, end: int, found: bytearray) -> None:
-    """Write `first`, a number of 128 bits, plus each offset; big-endian."""
+    """Write the 128-bit number `first` plus each offset, in big-endian order."""
     high = 0
     low = 0
     for byte in range(8):

@@ -1,8 +1,8 @@
-"""Whether the loops over records run compiled.
+"""Selects the compiled or the pure-Python loops.
 
-They do where the installed wheel has them (`loops.py` says what they are), unless the variable
-`CONVEYOR_NATIVE` is `false`. Without them everything works the same, in plain Python: whoever has a
-loop to run asks `COMPILED` first. `record_run` is used either way.
+The compiled loops (`loops.py`) are used if the installed wheel has them, unless `CONVEYOR_NATIVE`
+is `false`. Everything also works without them, because callers check `COMPILED` first. `record_run`
+is used in both cases.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ __all__ = ["COMPILED", "VARIABLE", "description", "loops", "payloads", "record_r
 VARIABLE = "CONVEYOR_NATIVE"
 
 COMPILED = False
-"""Whether `loops` are the compiled ones, to be used."""
+"""Whether `loops` is the compiled module and should be used."""
 
 if not TYPE_CHECKING and os.environ.get(VARIABLE, "").lower() not in {"false", "0", "no", "off"}:
     with contextlib.suppress(ImportError):
@@ -31,5 +31,5 @@ if not TYPE_CHECKING and os.environ.get(VARIABLE, "").lower() not in {"false", "
 
 
 def description() -> str:
-    """Return which loops run, in words for people."""
+    """Return which implementation is in use, for display."""
     return "native" if COMPILED else "pure Python"

@@ -1,7 +1,7 @@
-"""What a transform makes of a frame: its outputs, with the identity that they inherit.
+"""Builds the frame of a transform's outputs, which inherit their identity from the inputs.
 
-Almost always each input has one output. Then `parents` is a `range`, the columns of origins and
-offsets are the inputs' own, and all paths are one: nothing is worked out per record.
+Usually each input has one output. Then `parents` is a `range`, the origin and offset columns are
+reused and all paths are equal, so nothing is computed per record.
 """
 
 from __future__ import annotations
@@ -15,18 +15,17 @@ from conveyor_sdk.carrier.lineage import mix, output_paths
 
 
 def derive(inputs: Frame, body: bytes, lengths: bytes, parents: Sequence[int], stage: str) -> Frame:
-    """Return the frame of what a transform made of `inputs`; its attempt is 1 and it is on no lane.
+    """Build the frame of a transform's outputs. It has attempt 1 and is not on a lane.
 
     Args:
-        inputs: The records that were handed to the transform.
-        body: The outputs, a run of `records` fields.
-        lengths: The u32 column that comes with it.
-        parents: For each output the index of the input that it comes from; a `range` over all
-            inputs is the quickest.
-        stage: Id of the transform's stage.
+        inputs: The records that the transform received.
+        body: The outputs, as a run of `records` fields.
+        lengths: The u32 column of their sizes.
+        parents: The index of each output's input. A `range` over all inputs is fastest.
+        stage: The ID of the transform's stage.
 
     Raises:
-        MalformedFrame: The parts do not fit together.
+        MalformedFrame: The arguments are inconsistent.
     """
     frame = Frame(
         count=len(parents),
@@ -44,13 +43,13 @@ def derive(inputs: Frame, body: bytes, lengths: bytes, parents: Sequence[int], s
 
 
 def derive_one(parent: Frame, body: bytes, stage: str, traceparent: str) -> Frame:
-    """Return the frame that `derive` makes of one output of one record.
+    """Like `derive`, for a single output of a single record.
 
     Args:
-        parent: The record.
+        parent: The input record.
         body: The output.
-        stage: Id of the transform's stage.
-        traceparent: Of the output.
+        stage: The ID of the transform's stage.
+        traceparent: The output's trace context.
     """
     path = mix(int.from_bytes(parent.paths_column, "little"), stage, 0)
     return Frame(
@@ -76,7 +75,7 @@ def _output_paths(inputs: Frame, parents: Sequence[int], stage: str) -> bytes:
 
 
 def parents_of(parents: Sequence[int]) -> Sequence[int]:
-    """Return parents as a `range` if each output comes from the input at its own place."""
+    """Return `parents` as a `range` if each output has the same index as its input."""
     every = range(len(parents))
     return every if parents == _listed(len(parents)) else parents
 

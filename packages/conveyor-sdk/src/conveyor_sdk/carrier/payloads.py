@@ -1,7 +1,7 @@
-"""Payloads out of the records of a request; what else is in a record stays closed.
+"""Extracts the payloads from a request's records, leaving their other fields serialized.
 
-Cython compiles this very file as `_payloads`, with the C types that stand in `_payloads.pxd`. Run
-by Python it does the same, slowly, so there is a quick way in plain Python beside it.
+Cython compiles this file as `_payloads`, with the C types in `_payloads.pxd`. Interpreted, it gives
+the same results slowly, so callers have their own fast Python code.
 """
 
 from __future__ import annotations
@@ -10,19 +10,19 @@ _PAYLOAD = 0x0A
 
 
 def cut_payloads(data: bytes, at: int, lengths: bytes) -> tuple[list[bytes], list[bytes]]:
-    """Take the payload out of each record of a run.
+    """Extract the payload of each record in a run.
 
     Args:
-        data: A protobuf message with a run of fields `records`, all of them records.
-        at: Where the run begins.
-        lengths: The bytes of each field, as a u32 column.
+        data: A protobuf message with a run of valid `records` fields.
+        at: The start of the run.
+        lengths: The size of each field, as a u32 column.
 
     Returns:
-        The payloads; and for each record its other fields, serialized: an empty list if no record
-        has any.
+        The payloads, and the other fields of each record, serialized. The second list is empty if
+            no record has other fields.
 
     Raises:
-        ValueError: There are no such records.
+        ValueError: The records do not match `at` and `lengths`.
     """
     payloads: list[bytes] = []
     others: list[bytes] = []
@@ -49,7 +49,7 @@ def cut_payloads(data: bytes, at: int, lengths: bytes) -> tuple[list[bytes], lis
 
 
 def has_digits(payload: bytes, count: int) -> bool:
-    """Return whether so many digits, one or more, stand in a row; few bytes are looked at."""
+    """Return whether `payload` has `count` consecutive digits, inspecting few of its bytes."""
     size = len(payload)
     at = count - 1
     while 0 <= at < size:
@@ -74,7 +74,7 @@ def _split(data: bytes, at: int, end: int) -> tuple[bytes, bytes]:
     while at < end:
         start = _content(data, at + 1, end, False) if at else 0
         if not start:
-            raise ValueError("a record has fields that are not known here")
+            raise ValueError("a record has unknown fields")
         stop = start + _number(data, at + 1)
         if data[at] == _PAYLOAD:
             payload = _part(data, start, stop)
@@ -87,10 +87,10 @@ def _split(data: bytes, at: int, end: int) -> tuple[bytes, bytes]:
 
 
 def _content(data: bytes, at: int, end: int, whole: bool) -> int:
-    """Return where the content begins whose length stands at `at`.
+    """Return the start of the content whose length is at `at`.
 
     Returns:
-        0 if it goes beyond `end`; with `whole` also if it ends before.
+        The start, or 0 if the content extends beyond `end` or, with `whole`, ends before it.
     """
     size = 0
     shift = 0
@@ -106,7 +106,7 @@ def _content(data: bytes, at: int, end: int, whole: bool) -> int:
 
 
 def _number(data: bytes, at: int) -> int:
-    """Return the varint at `at`, which was read before."""
+    """Return the varint at `at`, which has already been validated."""
     value = 0
     shift = 0
     while data[at] >= 0x80:

@@ -1,9 +1,9 @@
-"""Pieces of messages, sent from where they are.
+"""Sends the pieces of messages without copying them.
 
-What is written to a transport of asyncio is joined and copied, which takes as long as the kernel
-needs for a large message. So where the socket takes bytes as they are, it gets them directly. Of
-what it does not take at once the transport has the first bytes, and says when they have gone; the
-others follow then.
+An asyncio transport joins and copies what it is given, which for a large message takes as long as
+the kernel's own work. Without TLS, pieces are therefore written directly to the socket. When the
+socket is full, the transport gets the next few bytes and signals when it has sent them, and the
+rest then follows.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from collections.abc import Sequence
 from typing import Any
 
 _PIECES_MAX = 512
-"""Of one system call; Linux takes 1,024."""
+"""The maximum number of pieces per system call. Linux allows 1,024."""
 _SHORT_BYTES = 4 * 1024
-"""To copy so much costs less than to keep pieces."""
+"""Up to this size, copying is cheaper than tracking pieces."""
 _HANDED_BYTES = 4 * 1024
-"""So much the transport gets to wait with."""
+"""How many bytes the transport gets, so that it waits for the socket."""
 _UNIX_BUFFER_BYTES = 512 * 1024
-"""A unix socket takes so much at once, as far as the kernel allows; one of TCP finds out itself."""
+"""The send buffer to request for a Unix socket. TCP sockets tune theirs automatically."""
 
 
 class PieceWriter:
-    """Writes to a transport, in order; nothing else may.
+    """Writes to a transport in order. Nothing else may write to that transport.
 
     Args:
-        transport: Of a connection that stands. Its protocol has to call `resume`.
+        transport: The transport of an established connection. Its protocol must call `resume`.
     """
 
     def __init__(self, transport: asyncio.Transport) -> None:
@@ -41,40 +41,43 @@ class PieceWriter:
         encrypted = transport.get_extra_info("sslcontext") is not None
         if connected is not None and not encrypted and hasattr(os, "writev"):
             self._socket = connected
-            transport.set_write_buffer_limits(high=0)  # it tells when everything has gone
+            # The transport then signals when its buffer is empty.
+            transport.set_write_buffer_limits(high=0)
             if connected.family == getattr(socket, "AF_UNIX", None):
                 connected.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _UNIX_BUFFER_BYTES)
 
     @property
     def unsent(self) -> int:
-        """Bytes that the socket has not taken yet."""
+        """The number of bytes that the socket has not accepted yet."""
         return self._bytes + self._transport.get_write_buffer_size()
 
     def write(self, *pieces: bytes) -> bool:
-        """Send these pieces, or have them wait behind all others.
+        """Send the pieces, or queue them after earlier ones.
 
         Returns:
-            True if it is known that nothing is `unsent`.
+            True if nothing is known to be `unsent`, without a further check.
         """
         if self._socket is None:
             self._transport.writelines(pieces)
             return False
         if not (self._pieces or self._transport.get_write_buffer_size()):
             size = sum(map(len, pieces))
-            if size <= _SHORT_BYTES:  # such a one comes alone, and has nobody to wait for
+            # A short message with nothing queued before it is sent directly.
+            if size <= _SHORT_BYTES:
                 sent = self._write_now(pieces)
                 if sent == size:
                     return True
                 pieces = (b"".join(pieces)[sent:],)
         for piece in pieces:
             if piece:
-                self._pieces.append(memoryview(bytes(piece)))  # which copies only what may change
+                # `bytes` copies only mutable buffers.
+                self._pieces.append(memoryview(bytes(piece)))
                 self._bytes += len(piece)
         self._send()
         return False
 
     def resume(self) -> None:
-        """The transport has sent what it was given."""
+        """Continue sending after the transport has drained its buffer."""
         if self._pieces:
             self._send()
 
@@ -83,20 +86,20 @@ class PieceWriter:
         while pieces and not (transport.is_closing() or transport.get_write_buffer_size()):
             some = pieces if len(pieces) <= _PIECES_MAX else [pieces[i] for i in range(_PIECES_MAX)]
             if not self._take(self._write_now(some)):
-                # The socket is full, or broken: the transport waits for it, or finds out.
+                # The socket is full or broken. The transport waits for it or detects the error.
                 first = pieces[0][:_HANDED_BYTES]
                 self._take(len(first))
                 transport.write(first)
 
     def _write_now(self, pieces: Sequence[bytes | memoryview]) -> int:
-        """Return how many bytes the socket has taken."""
+        """Write to the socket, and return the number of bytes that it accepted."""
         try:
             return os.writev(self._socket.fileno(), pieces)
         except OSError:
             return 0
 
     def _take(self, count: int) -> int:
-        """Forget the first `count` bytes, which have gone; return how many they are."""
+        """Drop the first `count` bytes, which were sent, and return `count`."""
         pieces = self._pieces
         self._bytes -= count
         left = count

@@ -18,10 +18,10 @@ class CommitMark(NamedTuple):
         complete: Recent offset ranges below `committed`, as ascending (start, exclusive end), whose
             final delivery produced no dead letter. Nothing is known about the other offsets.
         replays_from: Only for a source without stable offsets. It replays, under new IDs, the
-            records that earlier terms numbered from here on, and those that this term numbered
-            from here to `first_offset`.
+            records that earlier terms numbered from here on, and those that this term numbered from
+            here to `first_offset`.
         first_offset: The number of the first replayed record.
-        is_last: The partition's reader commits nothing further.
+        is_last: Whether this is the last mark from the partition's reader.
     """
 
     origin: Origin
@@ -32,7 +32,7 @@ class CommitMark(NamedTuple):
     is_last: bool = False
 
     def to_wire(self) -> progress_pb2.CommitMark:
-        """Return it as a protobuf message."""
+        """Convert the mark to a protobuf message."""
         return progress_pb2.CommitMark(
             origin=self.origin.encode(),
             committed=self.committed,
@@ -63,7 +63,7 @@ class CommitMark(NamedTuple):
 
 
 class CallProgress(NamedTuple):
-    """What a call says about source partitions.
+    """The information about source partitions in one call.
 
     Attributes:
         marks: At most one for each origin, which need not have a record in the call.
@@ -76,7 +76,7 @@ class CallProgress(NamedTuple):
     redriven: Set[int] = frozenset()
 
     def to_wire(self) -> progress_pb2.CallProgress:
-        """Return it as a protobuf message."""
+        """Convert this to a protobuf message."""
         return progress_pb2.CallProgress(
             marks=map(CommitMark.to_wire, self.marks),
             origins=[
@@ -88,7 +88,7 @@ class CallProgress(NamedTuple):
 
     @classmethod
     def from_wire(cls, progress: progress_pb2.CallProgress) -> CallProgress:
-        """Return what a protobuf message holds.
+        """Convert a protobuf message.
 
         Raises:
             ValueError: A mark or an origin is malformed.
@@ -105,4 +105,4 @@ class CallProgress(NamedTuple):
 
 
 NO_PROGRESS = CallProgress((), {})
-"""Of a call from a sidecar that sends no commit marks."""
+"""The progress of a call from a sidecar that sends no commit marks."""

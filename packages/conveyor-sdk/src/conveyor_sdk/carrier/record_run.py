@@ -1,11 +1,11 @@
-"""Records that a service has made, on their way into a message: as a run of its fields `records`.
+"""Collects a service's output records as a run of `records` fields.
 
-Nothing is copied before the message is joined. Each record is two parts: its payload, as the user
-gave it, and what protobuf writes before that. `bytes` are taken in bulk; what else a value may be
-is for the caller to turn into a payload.
+Nothing is copied until the message is joined. Each record has two parts: its protobuf prefix, and
+its payload as the user supplied it. `bytes` values are added in bulk, and the caller encodes all
+other values.
 
-Cython compiles this very file as `_record_run`, with the C types that stand in `_record_run.pxd`.
-Run by Python it does the same, in three times the time (`native.py` says which one is used).
+Cython compiles this file as `_record_run`, with the C types in `_record_run.pxd`. Interpreted, it
+takes three times as long. `native.py` selects the version.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from time import monotonic
 from typing import Any
 
 NOT_TAKEN, TAKEN, LOOK = 0, 1, 2
-"""What `SourceRun.take` answers: left to the caller; added; added, and there is more to do."""
+"""The results of `SourceRun.take`: not added; added; added, and the caller has more to do."""
 
 _OFFSET_MAX = 2**63 - 2
 _KEPT = 4096
 _heads: list[bytes] = [b""] * _KEPT
-"""What stands before a payload of so many bytes, as far as there was one."""
+"""The cached prefix for each payload length that has occurred."""
 
 
 class RecordRun:
     """A growing run of records.
 
     Args:
-        payload_bytes_max: Longer payloads are left to the caller, who has words for them.
+        payload_bytes_max: Longer payloads are left to the caller, which reports them.
 
     Attributes:
-        parts: Two for each record; joined, they are the run.
-        count: How many records there are.
-        size: Their bytes; the tag and the length that `records` adds to each do not count.
+        parts: Two parts for each record, which form the run when joined.
+        count: The number of records.
+        size: Their total size, without the tag and length of each `records` field.
     """
 
     def __init__(self, payload_bytes_max: int) -> None:
@@ -44,7 +44,7 @@ class RecordRun:
         """Add a record and return its size.
 
         Args:
-            payload: What it holds.
+            payload: The record's payload.
             others: Its other fields, serialized.
         """
         if others:
@@ -61,20 +61,20 @@ class RecordRun:
         return size
 
     def add_all(self, payloads: list[object], others: list[bytes], place: int, room: int) -> int:
-        """Add records for as long as their payloads are bytes, and nothing else is in them.
+        """Add records until one has a non-bytes payload, has other fields or does not fit.
 
         Args:
-            payloads: What they hold.
-            others: Their other fields, serialized; empty if none has any.
-            place: Of the first one to be added.
-            room: As far as `size` may grow.
+            payloads: The payloads.
+            others: Their other fields, serialized. Empty if no record has any.
+            place: The index of the first record to add.
+            room: The limit for `size`.
 
         Returns:
-            The place of the first one that was not added.
+            The index of the first record that was not added.
         """
         end = len(payloads)
         if place < 0 or (others and len(others) != end):
-            raise IndexError("payloads and other fields are not those of the same records")
+            raise IndexError("payloads and other fields have different lengths")
         while place < end:
             payload = payloads[place]
             if type(payload) is not bytes or (others and others[place]):
@@ -91,27 +91,27 @@ class RecordRun:
         return place
 
     def cut_back(self, count: int, size: int) -> None:
-        """Forget all but the first records, `count` of them with `size` bytes."""
+        """Truncate the run to its first `count` records, whose total size is `size`."""
         del self.parts[2 * count :]
         self.count = count
         self.size = size
 
 
 class SourceRun(RecordRun):
-    """What a source has yielded and what has not left yet.
+    """The records that a source has yielded and that are not sent yet.
 
-    In the place of a record there may be something else that names it (`add_unsent`).
+    A record that cannot be sent is represented by a placeholder (`add_unsent`).
 
     Args:
         payload_bytes_max: See `RecordRun`.
 
     Attributes:
-        marks: For each record its offset, or where to resume after it.
-        last: The latest offset; -1 before the first one.
-        unsent: How many only are named.
-        count_full: With so many records there are enough for a message.
-        size_full: Also with so many bytes.
-        look_at: `take` says `LOOK` from this moment on, by the monotonic clock.
+        marks: Each record's offset, or the position to resume after it.
+        last: The latest offset, or -1 before the first.
+        unsent: The number of placeholders.
+        count_full: The number of records that makes a full batch.
+        size_full: The number of bytes that makes a full batch.
+        look_at: The monotonic time from which `take` returns `LOOK`.
     """
 
     def __init__(self, payload_bytes_max: int) -> None:
@@ -125,15 +125,15 @@ class SourceRun(RecordRun):
 
     @property
     def full(self) -> bool:
-        """Whether there is enough for a message."""
+        """Whether the run holds a full batch."""
         return self.count >= self.count_full or self.size >= self.size_full
 
     def take(self, item: object) -> int:
-        """Add what the generator of a source with stable offsets has yielded.
+        """Add an item that a source with stable offsets has yielded.
 
         Returns:
-            `NOT_TAKEN` if it is anything else than bytes and the next offset; `LOOK` if the run was
-            empty or is full, or it is time to look.
+            `NOT_TAKEN` unless the item is bytes with a higher offset. `LOOK` if the run was empty
+                or is now full, or `look_at` has passed. Otherwise `TAKEN`.
         """
         if type(item) is not tuple or len(item) != 2:
             return NOT_TAKEN
@@ -154,14 +154,14 @@ class SourceRun(RecordRun):
         return LOOK if monotonic() >= self.look_at else TAKEN
 
     def add_unsent(self, named: object) -> None:
-        """Add what only names a record that cannot be sent."""
+        """Add a placeholder for a record that cannot be sent."""
         self.parts.append(b"")
         self.parts.append(named)
         self.count += 1
         self.unsent += 1
 
     def cut(self, count_max: int, size_max: int) -> tuple[list[Any], list[Any], int]:
-        """Take the first records out, never none, but no more than so many with so many bytes.
+        """Remove the first records, within both limits but always at least one.
 
         Returns:
             Their parts, their marks and their size.
@@ -199,7 +199,7 @@ def _payload_field(payload: bytes) -> bytes:
 
 
 def _head(length: int) -> bytes:
-    """Return what stands before a payload of so many bytes, if its record has no other field."""
+    """Return the prefix of a record that has only a payload of `length` bytes."""
     if length < _KEPT and _heads[length]:
         return _heads[length]
     head = b"\x12" + _varint(_size(length))
@@ -211,7 +211,7 @@ def _head(length: int) -> bytes:
 
 
 def _size(length: int) -> int:
-    """Return the size of a record that has nothing but a payload of so many bytes."""
+    """Return the size of a record that has only a payload of `length` bytes."""
     return 1 + _varint_bytes(length) + length if length else 0
 
 

@@ -1,15 +1,16 @@
-"""Between frames and the messages that services speak, without opening a record.
+"""Converts between frames and service messages without parsing the records.
 
-The records of a service's answer almost always stand in it as one run of tag 2, and that run is the
-body of a frame: it is cut out wherever it stands, and protobuf parses what is left. Compiled loops
-(`native.py`) find it. Without them, or whenever the answer looks otherwise, it is parsed with a
-*closed* schema (`wire/closed.proto`): the same fields, but `records` are `bytes`, so that parsing
-learns where each record begins and nothing else. Serialized again, such a message begins with its
-records as one run, whatever order and encoding the service chose. The other way round, a request is
-the serialized `Call`, the body of a frame and a short tail, joined.
+The records of a response almost always form one contiguous run of field 2, which is exactly the
+body of a frame. The compiled loops (`native.py`) locate and cut out that run, and protobuf parses
+the rest.
 
-Since an unopened record could be garbage that only the next service would notice, `opened=True`
-(the default for answers) looks into each record once.
+Without those loops, or if the response has another layout, it is parsed with a *closed* schema
+(`wire/closed.proto`) in which `records` are `bytes`. Serializing that message again puts its
+records first, as one run, whatever order and encoding the service chose. In the other direction, a
+request is the serialized `Call`, a frame's body and a short tail, joined.
+
+A malformed record would otherwise be noticed only by the next service, so `opened=True`, the
+default for responses, validates each record once.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
     from conveyor_sdk.wire import record_pb2, source_pb2
 
 OVERTIME = 2
-"""A call with several records has so many times the time-out of its stage."""
+"""A call with several records may take this multiple of its stage's timeout."""
 
 _RECORD_TAG = b"\x12"
 _LINEAGE_TAG = b"\x1a"
@@ -56,18 +57,17 @@ _ANSWERED = bytes([_ANSWERED_TAG])
 
 @dataclass(slots=True)
 class TransformAnswer:
-    """A `TransformResponse`, its records closed.
+    """A `TransformResponse` whose records are still serialized.
 
     Attributes:
-        body: The records, a run of `records` fields.
-        lengths: u32 column: bytes of each in `body`.
-        parents: For each record the index of its input.
-        routes: Empty, or for each record the stage that it is meant for ("" for every edge that
-            takes it).
-        failures: Inputs that failed.
-        batch_id: The request's.
-        given_out_us: All windows that end until then are given out, in microseconds of Unix time;
-            None: it does not say.
+        body: The records, as a run of `records` fields.
+        lengths: A u32 column with the size of each record in `body`.
+        parents: The index of each record's input.
+        routes: Empty, or each record's target stage. An empty string means every matching edge.
+        failures: The inputs that failed.
+        batch_id: The request's batch ID.
+        given_out_us: The time up to which all windows are emitted, in microseconds of Unix time, or
+            None if it was not reported.
     """
 
     body: bytes
@@ -81,7 +81,7 @@ class TransformAnswer:
 
 @dataclass(slots=True)
 class SourceAnswer:
-    """A `ReadResponse`: one of the five, or none in an empty answer."""
+    """A `ReadResponse`. At most one of its fields is set."""
 
     batch: SourceRecords | None = None
     revoked: source_pb2.Revoked | None = None
@@ -92,15 +92,15 @@ class SourceAnswer:
 
 @dataclass(slots=True)
 class SourceRecords:
-    """A `SourceBatch`, its records closed.
+    """A `SourceBatch` whose records are still serialized.
 
     Attributes:
-        partition: Where they come from.
-        body: The records, a run of `records` fields.
-        lengths: u32 column: bytes of each in `body`.
-        positions: For each record where to resume after it; empty with `offsets`.
-        offsets: For each record its stable offset; empty with `positions`.
-        oversize: Records above the limit, named instead of sent.
+        partition: The partition that the records come from.
+        body: The records, as a run of `records` fields.
+        lengths: A u32 column with the size of each record in `body`.
+        positions: The position to resume after each record. Empty if `offsets` is used.
+        offsets: Each record's stable offset. Empty if `positions` is used.
+        oversize: Descriptions of the records that were too large to send.
     """
 
     partition: str
@@ -112,10 +112,10 @@ class SourceRecords:
 
 
 def split_transform_response(data: bytes, *, opened: bool = True) -> TransformAnswer:
-    """Take a serialized `TransformResponse` apart.
+    """Split a serialized `TransformResponse`.
 
     Raises:
-        MalformedMessage: It is none, or (with `opened`) one of its records is not a record.
+        MalformedMessage: The message is invalid or, with `opened`, one of its records is.
     """
     cut = cut_records(data, _records_place(data, 0), opened)
     if cut is not None:
@@ -129,14 +129,14 @@ def split_transform_response(data: bytes, *, opened: bool = True) -> TransformAn
 
 
 def transform_answer(body: bytes, lengths: bytes, rest: bytes) -> TransformAnswer | None:
-    """Return the `TransformResponse` whose records were cut out; None if there are more in `rest`.
+    """Combine extracted records with the `rest` of their response. None if it has more records.
 
     Raises:
-        MalformedMessage: `rest` is not the rest of one.
+        MalformedMessage: `rest` is not a `TransformResponse`.
     """
     count = len(lengths) // 4
     every = every_input(count)
-    if rest.startswith(every):  # what almost every transform says is not worth parsing
+    if rest.startswith(every):  # This is the usual case, and needs no parsing.
         message = _transform_response(rest[len(every) :])
         if not (message.parents or message.records):
             return _transform_answer(body, lengths, message, range(count))
@@ -150,7 +150,7 @@ def _transform_response(data: bytes) -> closed_pb2.ClosedTransformResponse:
     try:
         return closed_pb2.ClosedTransformResponse.FromString(data)
     except DecodeError as error:
-        raise MalformedMessage("the answer cannot be parsed as a TransformResponse") from error
+        raise MalformedMessage("the response cannot be parsed as a TransformResponse") from error
 
 
 def _transform_answer(
@@ -172,15 +172,15 @@ def _transform_answer(
 
 @lru_cache(maxsize=64)
 def every_input(count: int) -> bytes:
-    """Return the field `parents` of an answer with one output for each of `count` inputs."""
+    """Serialize the `parents` field of a response with one output for each of `count` inputs."""
     return closed_pb2.ClosedTransformResponse(parents=range(count)).SerializeToString()
 
 
 def batch_id_of(answer: bytes) -> int:
-    """Return whose answer a serialized `TransformResponse` or `SinkResponse` is.
+    """Return the batch ID of a serialized `TransformResponse` or `SinkResponse`.
 
     Raises:
-        MalformedMessage: It is none.
+        MalformedMessage: The response is invalid.
     """
     place = native.loops.place_of(answer, 0, _ANSWERED_TAG) if native.COMPILED else 0
     if native.COMPILED and 0 <= place < len(answer):
@@ -190,19 +190,19 @@ def batch_id_of(answer: bytes) -> int:
     try:
         return closed_pb2.BatchAnswer.FromString(answer[max(0, place) :]).batch_id
     except DecodeError as error:
-        raise MalformedMessage("an answer on a stream cannot be parsed") from error
+        raise MalformedMessage("a response on a stream cannot be parsed") from error
 
 
 def plain_batch(data: bytes, *, bare: bool = False) -> tuple[str, bytes, bytes, bytes] | None:
-    """Take a `ReadResponse` apart that holds a batch of records with offsets, and nothing else.
+    """Split a `ReadResponse` that holds only a batch of records with offsets.
 
     Args:
         data: The message.
-        bare: It is the `SourceBatch` itself.
+        bare: Whether `data` is the `SourceBatch` itself.
 
     Returns:
-        The partition, the records, their lengths (u32 column) and offsets (u64 column, one for each
-        record); None if it has to be looked at more closely.
+        The partition, the records, their lengths (a u32 column) and their offsets (a u64 column).
+            None if the message needs the general parser.
     """
     if not native.COMPILED:
         return None
@@ -230,15 +230,15 @@ def plain_batch(data: bytes, *, bare: bool = False) -> tuple[str, bytes, bytes, 
 
 
 def plain_outputs(data: bytes, count: int, batch_id: int) -> tuple[bytes, bytes] | None:
-    """Take a `TransformResponse` apart that says no more than one output for each input.
+    """Split a `TransformResponse` that holds exactly one output per input and nothing else.
 
     Args:
-        data: The answer.
-        count: How many inputs there were.
-        batch_id: The request's.
+        data: The response.
+        count: The number of inputs.
+        batch_id: The request's batch ID.
 
     Returns:
-        The records and their lengths (u32 column); None if it has to be looked at more closely.
+        The records and their lengths (a u32 column). None if the message needs the general parser.
     """
     lengths = native.loops.record_lengths(data, 0, True) if native.COMPILED else None
     if lengths is None or len(lengths) != 4 * count:
@@ -249,24 +249,24 @@ def plain_outputs(data: bytes, count: int, batch_id: int) -> tuple[bytes, bytes]
 
 
 def _records_place(data: bytes, at: int) -> int:
-    """Return where the first of the `records` stands; -1 if the message has to be parsed."""
+    """Return the position of the first `records` field, or -1 if protobuf must find it."""
     return native.loops.place_of(data, at, _RECORDS_TAG) if native.COMPILED else -1
 
 
 def run_lengths(data: bytes, at: int, opened: bool) -> bytes | None:
-    """Return the bytes of each of the `records` that stand in a row from `at` on, as a u32 column.
+    """Return the size of each consecutive `records` field from `at` on.
 
     Returns:
-        None if the message has to be parsed instead, also because no loop for this is compiled.
+        A u32 column, or None if protobuf must parse the message or the loops are not compiled.
     """
     return native.loops.record_lengths(data, at, opened) if native.COMPILED and at >= 0 else None
 
 
 def cut_records(data: bytes, at: int, opened: bool) -> tuple[bytes, bytes, bytes] | None:
-    """Cut the run of `records` that begins at `at` out of a message; -1: nobody knows where.
+    """Cut the run of `records` at `at` out of a message. `at` is -1 if it is unknown.
 
     Returns:
-        The run, its lengths (see `run_lengths`) and the message without it; or None likewise.
+        The run, its lengths and the rest of the message, or None as for `run_lengths`.
     """
     lengths = run_lengths(data, at, opened)
     if lengths is None:
@@ -276,10 +276,10 @@ def cut_records(data: bytes, at: int, opened: bool) -> tuple[bytes, bytes, bytes
 
 
 def split_read_response(data: bytes, *, opened: bool = True) -> SourceAnswer:
-    """Take a serialized `ReadResponse` of a source apart.
+    """Split a source's serialized `ReadResponse`.
 
     Raises:
-        MalformedMessage: It is none, or (with `opened`) one of its records is not a record.
+        MalformedMessage: The message is invalid or, with `opened`, one of its records is.
     """
     records = _source_records(data, opened)
     if records is not None:
@@ -314,7 +314,7 @@ def source_records(
     batch: closed_pb2.ClosedSourceBatch,
     offsets: bytes = b"",
 ) -> SourceRecords:
-    """Return a batch whose records were taken out of it, and perhaps its offsets, a u64 column."""
+    """Combine a batch with its extracted records and, optionally, its offsets (a u64 column)."""
     return SourceRecords(
         partition=partition,
         body=body,
@@ -326,7 +326,7 @@ def source_records(
 
 
 def _source_records(data: bytes, opened: bool) -> SourceRecords | None:
-    """Return the batch of a `ReadResponse`; None if it has to be parsed as a whole."""
+    """Return the batch of a `ReadResponse`, or None if protobuf must parse all of it."""
     place = batch_place(data)
     if place is None:
         return None
@@ -346,10 +346,11 @@ def _source_records(data: bytes, opened: bool) -> SourceRecords | None:
 
 
 def _cut_offsets(data: bytes, at: int) -> tuple[bytes, bytes]:
-    """Return the `offsets` of the batch that begins at `at`, and the batch without them.
+    """Cut the `offsets` out of the batch that starts at `at`.
 
     Returns:
-        A u64 column; an empty one, and the whole batch, if it has to be parsed.
+        The offsets as a u64 column, and the rest of the batch. If protobuf must parse them, the
+            column is empty and the batch is whole.
     """
     place = native.loops.place_of(data, at, _OFFSETS_TAG)
     start, end = native.loops.field(data, place, _OFFSETS_TAG) if place >= 0 else (0, 0)
@@ -358,10 +359,10 @@ def _cut_offsets(data: bytes, at: int) -> tuple[bytes, bytes]:
 
 
 def batch_place(data: bytes) -> tuple[int, int] | None:
-    """Return where the batch of a `ReadResponse` begins, and the records in it.
+    """Return the start of a `ReadResponse`'s batch, and the start of its records.
 
     Returns:
-        None if it is something else, or no loop for this is compiled.
+        The two positions, or None if the message is not a batch or the loops are not compiled.
     """
     if not native.COMPILED:
         return None
@@ -376,8 +377,8 @@ def batch_place(data: bytes) -> tuple[int, int] | None:
 
 
 def push_records(message: closed_pb2.ClosedPushRequest) -> tuple[bytes, bytes]:
-    """Return the records of a request to push, as a body and its lengths; none is opened."""
-    message.ClearField("pipeline")  # the only field that stands before the records
+    """Return the records of a push request as a body and its lengths, without validating them."""
+    message.ClearField("pipeline")  # This is the only field that precedes the records.
     return _run(message, message.records, opened=False)
 
 
@@ -390,7 +391,7 @@ def _run(
     records: Sequence[bytes],
     opened: bool,
 ) -> tuple[bytes, bytes]:
-    """Return the records, which are the lowest field of `message`, as a body and its lengths."""
+    """Return the records, which are the first field of `message`, as a body and its lengths."""
     lengths = field_lengths(records)
     body = message.SerializeToString()[: sum(lengths)]
     if opened:
@@ -399,7 +400,7 @@ def _run(
 
 
 def field_lengths(records: Sequence[bytes]) -> list[int]:
-    """Return for each record how many bytes it takes in a body, its tag and length included."""
+    """Return the size of each record in a body, including its tag and length."""
     return [
         n + 2 if n < 0x80 else n + 3 if n < 0x4000 else n + 4 if n < 0x200000 else n + 5
         for n in map(len, records)
@@ -407,10 +408,10 @@ def field_lengths(records: Sequence[bytes]) -> list[int]:
 
 
 def check_body(body: bytes) -> None:
-    """Open every record of a body once.
+    """Validate every record of a body.
 
     Raises:
-        MalformedMessage: One is not a record, for instance because its type is not UTF-8.
+        MalformedMessage: A record is invalid, for example because its type is not UTF-8.
     """
     try:
         closed_pb2.RecordRun.FromString(body)
@@ -424,7 +425,7 @@ def record_field(record: bytes) -> bytes:
 
 
 def encode_call(call: record_pb2.Call) -> bytes:
-    """Return `call` as the first field of a request; it may serve many requests."""
+    """Serialize `call` as the first field of a request. The result can be reused."""
     data = call.SerializeToString()
     return b"".join((b"\x0a", varint(len(data)), data))
 
@@ -446,15 +447,15 @@ def request_parts(
     ended: bytes = b"",
     progress: bytes = b"",
 ) -> list[bytes]:
-    """Return a `TransformRequest` or `SinkRequest`, which are the same on the wire, in parts.
+    """Return the parts of a `TransformRequest` or `SinkRequest`, which share a wire format.
 
     Args:
-        call: From `encode_call`.
-        bodies: Bodies of frames.
-        lineage: 16 bytes per record, or empty.
-        batch_id: Any number; the answer carries it.
-        turns: Sinks: the frames' key hashes where their edge keeps an order.
-        ended: Transactional sinks: see `SinkRequest`.
+        call: The result of `encode_call`.
+        bodies: The bodies of frames.
+        lineage: The 16-byte ID of each record, or empty.
+        batch_id: Any number, which the response echoes.
+        turns: For a sink after an ordered edge, the frames' key hashes.
+        ended: For a transactional sink; see `SinkRequest`.
         progress: A serialized `CallProgress`, or empty.
     """
     parts = [call, *bodies]

@@ -1,29 +1,26 @@
-"""The stream carrier: whole messages over TCP, TCP with TLS, or a unix socket.
+"""The stream transport: whole messages over TCP, TLS or a Unix socket.
 
-What for. A gRPC message costs Python some 150 µs on each side, whatever its size; the same bytes
-behind a length cost a tenth of that. So two processes that both know this carrier use it, and gRPC,
-which is always there, is how they find out: one makes an `Offer` in a message of their protocol,
-the other connects to it. Nothing has to be configured, and whatever goes wrong here leaves gRPC to
-fall back on.
+A length-prefixed message costs Python about a tenth of the CPU time of a gRPC message. Two
+processes that both support this transport therefore use it. They negotiate it over gRPC, where one
+sends an `Offer` and the other connects to it. It needs no configuration, and gRPC remains as the
+fallback.
 
-What is said. The first message of each side is magic, version and an `Introduction`: what the
-connection is for, the ticket of the offer, the cluster. Whoever accepts looks at it before anything
-else is read, and answers with its own or with last words. Then come messages, in both directions,
-in their order (`framing.py`).
+Each side first sends a magic number, a version and an `Introduction` with the connection's purpose,
+the offer's ticket and the cluster. The accepting side checks that before it reads anything else,
+and responds with its own introduction or a reason for closing. Ordered messages then flow in both
+directions (`framing.py`).
 
-Rules kept here:
+Invariants:
 
-* A connection ends with one reason (`MessageStream.closed`), which the other side hears in last
-  words where it still can.
-* Nothing grows: messages are bounded, and so are the bytes that wait for a peer that does not read;
-  beyond that bound the connection is given up.
-* A side that has nothing to say says so every `alive_s`; `silence_s` without a word end the
-  connection.
-* There is no checksum: TCP has one, and with TLS every byte is authenticated.
+- A connection ends with one reason (`MessageStream.closed`), which is sent to the peer if possible.
+- Memory is bounded: messages have a size limit, and the connection is aborted if too many bytes
+  wait for a peer that does not read.
+- An idle side sends a keepalive every `alive_s`. The connection is aborted after `silence_s`
+  without any data.
+- There is no checksum, because TCP has one and TLS authenticates every byte.
 
-Measured, processor time of the receiving end per message (one core of a shared virtual machine,
-plain TCP): as a `BufferedProtocol` 11 µs for 200 bytes and 46 µs for 110 KB; as a `Protocol` that
-joins chunks 14 and 69 to 103 µs; with `StreamReader` 15 to 18 and 90 to 116 µs.
+This is a `BufferedProtocol` because that receives large messages faster than a `Protocol` that
+joins chunks or a `StreamReader`.
 """
 
 from __future__ import annotations
@@ -53,24 +50,24 @@ VERSION = 1
 _GREETING = MAGIC + bytes([VERSION])
 _INTRODUCTION_BYTES_MAX = 4 * 1024
 _MUCH_BYTES = 64 * 1024
-"""With more that is unsent a stream is not `writable`, until `_LITTLE_BYTES` are left."""
+"""Above this many unsent bytes a stream is not `writable`, until only `_LITTLE_BYTES` are left."""
 _LITTLE_BYTES = 16 * 1024
 
 LET_GO = "closed by the other side"
-"""Last words of a side that needs the connection no longer; nothing is wrong."""
+"""The reason that a side sends when it closes a connection normally."""
 
 
 @dataclass(frozen=True, slots=True)
 class StreamLimits:
-    """Bounds of a connection.
+    """The limits of a connection.
 
     Attributes:
-        message_bytes_max: Longest message that is accepted.
-        unsent_bytes_max: Bytes that may wait for the peer to read them.
-        alive_s: Seconds after which a side that was silent says that it is alive.
-        silence_s: Seconds without a word of the other side after which it is taken for dead.
-        patience_s: Seconds that the other side has to introduce itself, and to close a connection
-            that this side has ended.
+        message_bytes_max: The maximum size of a received message.
+        unsent_bytes_max: The maximum number of bytes waiting for the peer to read them.
+        alive_s: The keepalive interval of an idle side, in seconds.
+        silence_s: The seconds without data from the peer after which it is considered dead.
+        patience_s: The timeout in seconds for the peer to introduce itself, and to close a
+            connection that this side has ended.
     """
 
     message_bytes_max: int = 16 * 1024 * 1024
@@ -81,28 +78,31 @@ class StreamLimits:
 
 
 Receive = Callable[[Received], None]
-"""Takes the next message; the following one is not looked at before it returns. `MalformedStream`
-ends the connection, with its text as the reason."""
+"""Handles one message. The next is not read until it returns. Raising `MalformedStream` ends the
+connection, with its text as the reason.
+"""
 
 Meet = Callable[[Introduction, "MessageStream"], Receive]
-"""Looks at the other side's introduction and returns who takes its messages, or raises
-`StreamRefused`."""
+"""Checks the peer's introduction and returns the receiver of its messages, or raises
+`StreamRefused`.
+"""
 
 
 class MessageStream(asyncio.BufferedProtocol):
-    """One end of a connection; made by `connect` and by a `StreamListener`.
+    """One end of a connection, created by `connect` or by a `StreamListener`.
 
     Args:
         mine: This side's introduction.
-        meet: Looks at the other's.
-        limits: Bounds.
-        accepting: This side answers: it says nothing before it has met the other.
+        meet: Checks the peer's introduction.
+        limits: The limits of the connection.
+        accepting: Whether this is the accepting side, which sends nothing before the peer's
+            introduction.
 
     Attributes:
-        given_up: This side ended the connection, though the other one was there.
-        dismissed: The other side ended it, and said so.
-        session: The name under which the other side goes on after a break; empty: it does not.
-        takes_bytes_max: The longest message that the other side takes, once it has said so.
+        given_up: Whether this side aborted the connection while the peer was still connected.
+        dismissed: Whether the peer closed the connection and sent a reason.
+        session: The session name under which the peer resumes after a broken connection, or empty.
+        takes_bytes_max: The peer's maximum message size, once it has announced it.
     """
 
     def __init__(
@@ -134,15 +134,15 @@ class MessageStream(asyncio.BufferedProtocol):
         self._closed: asyncio.Future[str] = self._loop.create_future()
 
     def send(self, *parts: bytes) -> bool:
-        """Send one message, given in parts; False if the connection is over, or given up with this.
+        """Send one message, given in parts. Return False if the connection is or gets closed.
 
-        Never waits: what the peer has not read yet waits here, up to the bound.
+        This never blocks. Unsent data is buffered up to `unsent_bytes_max`.
         """
         transport, writer = self._transport, self._writer
         if transport is None or writer is None or self._finishing or transport.is_closing():
             return False
         if self._backlog and writer.unsent > self._limits.unsent_bytes_max:
-            self.abort("the peer no longer reads")
+            self.abort("the peer has stopped reading")
             return False
         gone = writer.write(message_head(sum(map(len, parts))), *parts)
         if self._backlog or not gone:
@@ -155,14 +155,14 @@ class MessageStream(asyncio.BufferedProtocol):
         self._reader.give_back(data)
 
     async def writable(self) -> None:
-        """Wait until the peer has read most of what was sent, or the connection is over."""
+        """Wait until the peer has read most of what was sent, or the connection is closed."""
         await self._writable.wait()
 
     async def met(self) -> None:
-        """Wait until the other side has introduced itself.
+        """Wait until the peer has introduced itself.
 
         Raises:
-            StreamRefused: It has ended the connection instead.
+            StreamRefused: The connection was closed first.
         """
         either: tuple[asyncio.Future[Any], ...] = (self._met, self._closed)
         await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
@@ -171,9 +171,9 @@ class MessageStream(asyncio.BufferedProtocol):
 
     @property
     def peer_chain(self) -> list[bytes]:
-        """The certificates that the other side has shown, as DER, its own first; none without TLS.
+        """The peer's certificate chain as DER, leaf first. Empty without TLS.
 
-        Its own is the one that it has proved to have.
+        The peer has proved possession only of the leaf's key.
         """
         secured = self._transport and self._transport.get_extra_info("ssl_object")
         if not secured:
@@ -181,26 +181,27 @@ class MessageStream(asyncio.BufferedProtocol):
         shown = getattr(secured, "get_unverified_chain", None)
         if shown is not None:
             return list(shown())
-        # Python says it in public since 3.13.
+        # This method is public only from Python 3.13 on.
         der = 2
         return [one.public_bytes(der) for one in secured._sslobj.get_unverified_chain() or ()]
 
     def when_closed(self, callback: Callable[[str], None]) -> None:
-        """Have `callback` told why the connection is over, after its last message."""
+        """Call `callback` with the reason when the connection closes, after its last message."""
         self._closed.add_done_callback(lambda closed: callback(closed.result()))
 
     async def closed(self) -> str:
-        """Wait until the connection is over; return why."""
+        """Wait until the connection is closed, and return the reason."""
         await asyncio.wait({self._closed})
         return self._closed.result()
 
     def finish(self, reason: str = LET_GO) -> None:
-        """Let what was sent arrive, then end the connection; what still comes is not heard.
+        """Close the connection gracefully. Further incoming messages are ignored.
 
-        It is the peer that closes: closing first could take back what it has not read yet.
+        The peer closes the socket, because closing it first could discard data that the peer has
+        not read.
 
         Args:
-            reason: For the peer.
+            reason: The reason to send to the peer.
         """
         if self._transport is None or self._writer is None:
             return
@@ -212,13 +213,13 @@ class MessageStream(asyncio.BufferedProtocol):
         self._after(self._limits.patience_s, self._transport.abort)
 
     def abort(self, reason: str) -> None:
-        """End the connection now, whatever is on its way."""
+        """Close the connection immediately, discarding unsent data."""
         self.given_up = self.given_up or not self._reason
         self._reason = self._reason or reason
         if self._transport is not None:
             self._transport.abort()
 
-    # What asyncio calls
+    # Callbacks from asyncio
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """See `asyncio.Protocol`."""
@@ -227,7 +228,7 @@ class MessageStream(asyncio.BufferedProtocol):
         self._writer = PieceWriter(self._transport)
         self._writable.set()
         self._after(
-            self._limits.patience_s, lambda: self.abort("the other side did not introduce itself")
+            self._limits.patience_s, lambda: self.abort("the peer did not introduce itself in time")
         )
         if not self._accepting:
             self._introduce()
@@ -291,7 +292,7 @@ class MessageStream(asyncio.BufferedProtocol):
         elif unsent <= _LITTLE_BYTES:
             self._writable.set()
 
-    # The opening, the end, and the time between
+    # Handshake, keepalives and closing
 
     def _introduce(self) -> None:
         mine = Introduction(message_bytes_max=self._limits.message_bytes_max)
@@ -300,24 +301,24 @@ class MessageStream(asyncio.BufferedProtocol):
 
     def _introduced(self, data: Received) -> None:
         if not data.startswith(MAGIC):
-            raise MalformedStream("the other side does not speak the stream carrier")
+            raise MalformedStream("the peer does not support the stream transport")
         if data[len(MAGIC)] != VERSION:
             raise MalformedStream(
-                f"the other side speaks version {data[len(MAGIC)]} of the stream carrier; "
-                f"this one speaks {VERSION}"
+                f"the peer uses version {data[len(MAGIC)]} of the stream transport; this process "
+                f"uses {VERSION}"
             )
         try:
             introduction = Introduction.FromString(bytes(data[len(_GREETING) :]))
         except DecodeError as error:
-            raise MalformedStream("the other side's introduction cannot be parsed") from error
+            raise MalformedStream("the peer's introduction cannot be parsed") from error
         if introduction.purpose != self._mine.purpose:
             raise StreamRefused(
                 f"the connection is for {introduction.purpose!r}, not for {self._mine.purpose!r}"
             )
         if introduction.cluster != self._mine.cluster:
             raise StreamRefused(
-                f"the other side belongs to cluster {introduction.cluster!r}, "
-                f"this one to {self._mine.cluster!r}"
+                f"the peer belongs to cluster {introduction.cluster!r}, this process to "
+                f"{self._mine.cluster!r}"
             )
         self.session = introduction.session
         self.takes_bytes_max = introduction.message_bytes_max or self.takes_bytes_max
@@ -334,7 +335,7 @@ class MessageStream(asyncio.BufferedProtocol):
         self.finish(str(error))
 
     def _hang_up(self, words: str) -> None:
-        """The other side has ended the connection, and waits for this one to close it."""
+        """Close the socket, as the peer expects after it has ended the connection."""
         self.dismissed = not self._reason
         self._reason = self._reason or words
         self._finishing = True
@@ -343,16 +344,16 @@ class MessageStream(asyncio.BufferedProtocol):
             self._after(self._limits.patience_s, self._transport.abort)
 
     def _after(self, seconds: float, action: Callable[[], None]) -> None:
-        """Do this next, in place of what was to be done."""
+        """Schedule `action`, replacing the pending timer."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._loop.call_later(seconds, action)
 
     def _check(self) -> None:
-        """Say that this side is alive, and see whether the other one is."""
+        """Send a keepalive if idle, and abort if the peer has been silent for too long."""
         self._silences = 0 if self._heard else self._silences + 1
         if self._silences * self._limits.alive_s >= self._limits.silence_s:
-            self.abort(f"nothing was heard of the peer for {self._limits.silence_s:g} s")
+            self.abort(f"nothing was received from the peer for {self._limits.silence_s:g} s")
             return
         if not self._spoke and self._writer is not None:
             self._writer.write(ALIVE)
@@ -361,11 +362,11 @@ class MessageStream(asyncio.BufferedProtocol):
 
 
 def _send_without_delay(transport: asyncio.BaseTransport) -> None:
-    """Switch Nagle's algorithm off, by which a message waits up to 40 ms behind another one.
+    """Disable Nagle's algorithm, which can delay a message by up to 40 ms.
 
-    asyncio does it only for sockets that were made as it makes them, not for `wildcard_socket`.
+    asyncio does this only for sockets that it creates itself, not for `wildcard_socket`.
     """
     connected = transport.get_extra_info("socket")
     if connected is not None and connected.family in (socket.AF_INET, socket.AF_INET6):
-        with suppress(OSError):  # The peer has gone already; the transport will hear of it.
+        with suppress(OSError):  # The peer has already gone, which the transport will detect.
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -1,21 +1,21 @@
-"""Listening on every address of a machine, IPv4 and IPv6, whichever of the two wildcards says so.
+"""Listens on all IPv4 and IPv6 addresses when either wildcard address is given.
 
-gRPC does that by itself; asyncio leaves one family out, and so a process could be reached by calls
-and not by streams or probes.
+gRPC does that automatically, but asyncio omits one family. A process could otherwise be reachable
+for calls but not for streams or probes.
 """
 
 from __future__ import annotations
 
 import socket
 
-WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - compared with, not bound
+WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
 
 
 def wildcard_socket(host: str, port: int) -> socket.socket | None:
-    """Return a listening socket if `host` is a wildcard and this machine has both families.
+    """Return a dual-stack listening socket if `host` is a wildcard and that is supported.
 
     Raises:
-        OSError: The port is taken.
+        OSError: The port is in use.
     """
     if host not in WILDCARDS or not socket.has_dualstack_ipv6():
         return None
