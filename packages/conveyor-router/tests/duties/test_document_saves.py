@@ -78,7 +78,7 @@ async def test_a_store_that_fails_is_told_once_and_misses_nothing(
         await saved(store, "one")
         store.writes_fail = True
         await create(router.plane, "two")
-        while "no pipelines and documents are saved" not in caplog.text:
+        while "cannot save pipelines and documents" not in caplog.text:
             await asyncio.sleep(0.02)
         await create(router.plane, "three")
         await asyncio.sleep(1.2)
