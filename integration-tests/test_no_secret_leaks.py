@@ -155,7 +155,7 @@ async def test_no_secret_is_where_it_need_not_be(tmp_path: Path, bucket: str) ->
                 said = await running.conveyor(
                     "login", "--data-dir", str(tmp_path / "router-1"), expect=None
                 )
-                return "you are operator" in said
+                return "logged in as operator" in said
 
             await wait_until(logged_in, "a login", needs=[router])
             token = await running.conveyor(
