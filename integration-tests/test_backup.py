@@ -113,10 +113,10 @@ async def test_what_was_applied_last_outlives_all_disks(tmp_path: Path) -> None:
             shutil.rmtree(old.cluster.directory / router.name)
 
     async with deployed(tmp_path / "new", routers=1, router_environment=saving) as new:
-        assert "saved up to their change of" in await new.conveyor("backup", "--list", str(kept))
+        assert "saved up to their change at" in await new.conveyor("backup", "--list", str(kept))
         said = await new.conveyor("restore", str(kept), "--yes")
-        assert "documents are as last changed" in said
-        assert "positions and all else are" in said
+        assert "documents were last changed" in said
+        assert "positions and all other state are" in said
         assert {one.name for one in await new.admin.list_pipelines()} == {"numbers", "late"}
         assert [one.name for one in (await new.admin.list("Sink")).resources] == ["append"]
 
@@ -138,6 +138,6 @@ async def test_a_backup_in_a_file_is_written_once(tmp_path: Path) -> None:
         assert "is restored: generation 2 began" in await running.conveyor(
             "restore", "--yes", str(file)
         )
-        assert "no folder and no URL" in await running.conveyor(
+        assert "needs a directory or a URL" in await running.conveyor(
             "backup", "--list", str(file), expect=2
         )

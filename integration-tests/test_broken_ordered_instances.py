@@ -50,7 +50,7 @@ async def test_keys_leave_a_broken_instance_in_order_and_return(tmp_path: Path) 
             assert await running.apply_documents(PIPELINE.format(name=name, order=order))
 
         for name in ("by-key", "by-partition"):
-            said = await running.tells("fails far more than the others", "why", name)
+            said = await running.tells("fails far more often than the others", "why", name)
             assert "two-sidecar" in said
             assert "API_KEY" in said
         broken.unlink()

@@ -214,7 +214,7 @@ async def test_a_cluster_is_started_after_a_long_weekend(cluster: Cluster) -> No
     cluster.switch_off(*ROUTERS, *SIDECARS)
     clock.shift(4 * DAY_S)
     cluster.start_routers()
-    assert "`conveyor login` gets a new one" in " ".join(cluster.type("six", "conveyor status"))
+    assert "get a new one with `conveyor login`" in " ".join(cluster.type("six", "conveyor status"))
     cluster.type("four", SIDECAR.replace(f"CONVEYOR_JOIN={TOKEN}…", "") + "; wait $SIDECAR")
     await cluster.logs("four", "Set CONVEYOR_JOIN")
     cluster.type("one", "conveyor token create --sidecar --uses 2")

@@ -148,7 +148,7 @@ async def test_a_pipeline_goes_back_to_a_checkpoint(tmp_path: Path) -> None:
             table.execute("DELETE FROM sums")
         told_so = await running.conveyor("checkpoint", "restore", told["name"], "--document")
         assert "stays paused" in told_so
-        assert re.search(r"count remembers what it did: \d entries had changed", told_so)
+        assert re.search(r"count: state restored; \d entries had changed", told_so)
         status = json.loads(await running.conveyor("status", "sums", "-o", "json"))
         stages = [one["stage"] for one in status["pipelines"][0]["stages"]]
         assert stages == ["endless", "count", "sums"]
@@ -188,7 +188,7 @@ async def test_no_checkpoint_counts_records_twice_after_a_crash(tmp_path: Path) 
         told = await running.tells(
             "2 positions", "checkpoint", "trigger", "sums", "--to", f"{tmp_path}/saved/"
         )
-        assert "has not caught up since a crash: waiting" in told
+        assert "to catch up after a crash" in told
         (tmp_path / "enough").touch()
         await running.wait_for_phase("sums", "Completed", timeout_seconds=90)
 
@@ -231,12 +231,12 @@ async def test_a_version_that_does_not_run_is_taken_back(tmp_path: Path) -> None
         await with_more_transforms(running, table)
         for last, reason in (
             ("absent", "is pending"),
-            ("picky", "have become dead letters"),
+            ("picky", "were dead-lettered"),
             ("stuck", "the warehouse is closed"),
         ):
             words = switch_to(tmp_path, f"count, tally, {last}")
             code, said = await running.said(*words)
-            assert (code, reason in said, "goes on in its old version" in said) == (
+            assert (code, reason in said, "is running on the old version" in said) == (
                 1,
                 True,
                 True,
@@ -282,16 +282,16 @@ async def test_a_switch_may_be_killed_and_its_savepoint_outlives_it(tmp_path: Pa
         await more_records(table)
         assert await stages_of(running) == ["count"]
 
-        way_back = await killed_at("going back", *switch_to(tmp_path, "count, absent"))
+        way_back = await killed_at("rolling back", *switch_to(tmp_path, "count, absent"))
         await running.conveyor(*shlex.split(way_back))
         await running.conveyor("resume", "sums")
         await more_records(table)
         assert await stages_of(running) == ["count"]
 
-        way_back = await killed_at("is watched", *switch_to(tmp_path, "tally, count", "1m"))
+        way_back = await killed_at("watching it for", *switch_to(tmp_path, "tally, count", "1m"))
         await more_records(table)
         assert await stages_of(running) == ["tally", "count"]
-        assert "has this version already" in await running.conveyor(
+        assert "already has this version" in await running.conveyor(
             *switch_to(tmp_path, "tally, count")
         )
 
@@ -334,8 +334,8 @@ async def test_a_store_that_is_missing_or_slow_stops_checkpoints_alone(
         command = command_line(running, "checkpoint", "trigger", "sums", *often)
         taking = running.cluster.add("checkpoints", command, keys)
         taking.start()
-        await running.tells("no checkpoint is stored in s3://kept/prod, and", "why", "sums")
-        await running.tells("no checkpoint is stored in s3://kept/prod, and", "status")
+        await running.tells("cannot store a checkpoint in s3://kept/prod (", "why", "sums")
+        await running.tells("cannot store a checkpoint in s3://kept/prod (", "status")
         await more_records(table)
         assert (await running.admin.pipeline_status("sums")).version == version, "it never rested"
 
@@ -344,7 +344,7 @@ async def test_a_store_that_is_missing_or_slow_stops_checkpoints_alone(
         said = await running.tells(
             "the last checkpoint was stored in s3://kept/prod", "why", "sums"
         )
-        assert "no checkpoint is stored" not in said
+        assert "cannot store a checkpoint" not in said
 
         server.send_signal(signal.SIGSTOP)
         await running.tells("s3://kept/prod is slow", "why", "sums")
@@ -481,7 +481,7 @@ async def test_a_renamed_service_needs_the_same_database(
         await with_next_version(running, table, tmp_path / state)
         renamed = with_stages(count={"transform": "recount"})
         ended, said = await switched_to(running, tmp_path, renamed)
-        assert (ended, "would forget" in said) == (code, bool(code)), said
+        assert (ended, "would lose its state" in said) == (code, bool(code)), said
         assert (tmp_path / "savepoints").exists() == (not code)
         assert_once(table, {}, await to_the_end(running, tmp_path))
 
@@ -524,7 +524,7 @@ async def test_going_back_says_that_a_moved_sink_waits(tmp_path: Path) -> None:
             '"elsewhere"', '"elsewhere", "retry": {"attempts": 1}'
         )
         code, said = await switched_to(running, tmp_path, moved)
-        assert (code, "back in its old version, and does not run" in said) == (1, True), said
+        assert (code, "the old version, but is not running" in said) == (1, True), said
         await running.apply(
             with_stages(sums={"abandonDatabase": await database_of(running, "sums")})
         )

@@ -72,7 +72,7 @@ async def test_a_clock_that_is_set_costs_no_record(tmp_path: Path) -> None:
                 clock.shift(ahead_s)
                 await flow.goes_on()
                 if clock is clocks["router"] and ahead_s > 0:
-                    await tells("the clock is 3600 s before that of this machine", "doctor")
+                    await tells("the clock is 3600 s ahead of that of this machine", "doctor")
         clocks["sink"].shift(-HOUR_S)
         sidecar.kill()
         sidecar.start()

@@ -84,7 +84,7 @@ def test_a_new_project_runs_changes_and_goes_on(tmp_path: Path) -> None:
         saved = project / ".services.py.tmp"  # as many editors do
         saved.write_text(text.replace('"total": round(total, 2)', '"total": round(total) * 100'))
         saved.replace(services)
-        wait_for(lambda: "started again" in (project / "dev.log").read_text())
+        wait_for(lambda: "restarted" in (project / "dev.log").read_text())
         orders.write_text(orders.read_text() + "6,milk,2,1.00\n")
         expected.append(("milk", 200))
         wait_for(lambda: rows(project) == sorted(expected))

@@ -104,13 +104,13 @@ async def test_what_is_wrong_is_named_until_it_is_mended(tmp_path: Path) -> None
         settings = {
             "max_message_size is 1048576 at sidecar ill": "the sidecars of namespace default"
         }
-        authority_ends = "the authority ends in 30.0 days"
+        authority_ends = "the certificate authority expires in 30.0 days"
         lasting = {
             authority_ends: "router 1, router 2, router 3, sidecar ill, sidecar well",
             "backup.keep is 7 at router 3; 50 at router 1, router 2": "the routers",
             **settings,
         }
-        mended = {"s ahead of that of router": "sidecar ill", "ends in 10 hours": "sidecar ill"}
+        mended = {"s ahead of that of router": "sidecar ill", "expires in 10 hours": "sidecar ill"}
         assert await told(login, lasting | mended | {"has 0.0 GiB left": "sidecar ill"}) == 1
         disk.fill()
         await told(login, {"its disk is full": "sidecar ill"})
@@ -123,10 +123,10 @@ async def test_what_is_wrong_is_named_until_it_is_mended(tmp_path: Path) -> None
             assert bool(status.settings) is is_told
         leader = routers[status.leader_id - 1]
         leader.kill()
-        await told(login, mended | settings | {"does not answer": f"router {status.leader_id}"})
+        await told(login, mended | settings | {"does not respond": f"router {status.leader_id}"})
 
         leader.start()
         disk.clear()
         clock.shift(0)
         certificate(tmp_path, authority, "ill", 0)
-        assert await told(login, lasting, (*mended, "disk is full", "does not answer")) == 0
+        assert await told(login, lasting, (*mended, "disk is full", "does not respond")) == 0

@@ -57,12 +57,12 @@ async def test_a_full_disk_is_named_and_nothing_is_lost(tmp_path: Path, disk: Sm
         await running.wait_for_services(2)
         await running.apply_documents(PIPELINE)
         await wait_until(output.exists, "records")
-        waiting = "records have ended and wait for their positions to be committed"
+        waiting = "records are acknowledged and wait for their positions to be committed"
         said = await stuck(waiting, "status")
         assert "router 1 cannot write (no space is left for the log in" in said
         assert "next: free space on the disk of router 1" in said
         said = await stuck("cannot write", "why", "endless", "-o", "json")
-        assert "positions wait to be committed" in json.loads(said)["sentence"]
+        assert "positions cannot be committed" in json.loads(said)["sentence"]
         before = len(output.read_text().splitlines())
         await wait_until(lambda: len(output.read_text().splitlines()) > before, "more records")
 

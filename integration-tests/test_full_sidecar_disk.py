@@ -53,7 +53,7 @@ async def test_a_full_disk_is_named_blocks_and_loses_nothing(tmp_path: Path) -> 
 
             disk.fill()
             await running.tells("cannot store its dead letters", "why", "steady")
-            await running.tells("cannot spill and drops nothing", "why", "steady")
+            await running.tells("is blocked because it cannot spill", "why", "steady")
             choosy.kill()
             choosy.start()
             await running.tells("cannot store its dead letters", "why", "steady")

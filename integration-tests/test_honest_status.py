@@ -83,7 +83,7 @@ async def test_status_does_not_reassure_falsely(tmp_path):
 
         await wait_until(is_named, "the sidecar to be silent")
         assert "sidecar app-sidecar " in (await running.said("status", "shop/clicks"))[1]
-        assert "nothing holds" not in (await running.said("why", "shop/slow"))[1]
+        assert "has no bottleneck" not in (await running.said("why", "shop/slow"))[1]
         assert "no findings" not in (await running.said("doctor"))[1]
         service.kill()
         sidecar.kill()

@@ -109,7 +109,7 @@ async def test_the_stage_whose_service_died_is_to_blame(tmp_path: Path) -> None:
         cluster.processes["label"].resume()
         cluster.processes["label"].kill()
         # At first the sidecar misses it; then the routers know that nobody offers it.
-        gone = ("waits for its service label", "is pending: stage 'label'")
+        gone = ("waits for service label", "is pending: stage 'label'")
         await wait_until(lambda: why(*gone), "a dead service")
         assert "label" in (await running.conveyor("why", "numbers")).splitlines()[0]
         for process in cluster.processes.values():

@@ -55,4 +55,4 @@ async def test_a_running_cluster_takes_other_settings(tmp_path: Path) -> None:
         twice = await running.conveyor("set", "router/1", "a=1", "a=2", expect=2)
         assert "'a' is given twice" in twice
         absent = await running.conveyor("set", "router/4", expect=3)
-        assert "there is no router '4', but 1" in absent
+        assert "router '4' does not exist; the routers are 1" in absent

@@ -88,7 +88,7 @@ async def test_each_token_goes_its_own_way_and_is_told_nowhere(tmp_path: Path) -
             )
             said += await running.tells("CERTIFICATE_VERIFY_FAILED", "why", "orders")
             (secrets / "ca.pem").write_bytes(authority.pem)
-            assert "50 records have ended" in await pushing
+            assert "50 records acknowledged" in await pushing
             said += await running.conveyor("get", "documents", "-o", "yaml")
             assert "token: ${env:PRICES_TOKEN}" in said
             said += await running.conveyor("set", "sidecar/append-sidecar")

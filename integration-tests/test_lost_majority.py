@@ -35,7 +35,7 @@ async def test_the_survivor_goes_on_alone_and_no_record_is_lost(tmp_path: Path) 
         for router in gone:
             router.kill()
             shutil.rmtree(tmp_path / router.name)
-        await running.tells("records go on moving, but positions wait", "why", "steady")
+        await running.tells("records keep flowing, but positions cannot", "why", "steady")
         await flow.goes_on()
 
         assert await asyncio.to_thread(survivor.stop) == 0

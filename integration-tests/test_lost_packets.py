@@ -82,7 +82,7 @@ async def test_packets_that_are_lost_one_way_cost_no_record(site: Site) -> None:
     await site.begin()
     for source, target in ((1, 2), (2, 1)):
         hosts[target].filter.drop({hosts[source].address: 100})
-        await site.tells("stage append does not take the lanes of edge", "why", "steady")
+        await site.tells("cannot connect to stage append on edge", "why", "steady")
         hosts[target].filter.drop({})
         await site.flow.goes_on()
     for source, target in ((2, 0), (0, 2)):

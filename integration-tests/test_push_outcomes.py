@@ -55,7 +55,7 @@ async def test_each_record_has_its_outcome_after_two_hops_and_a_fan_out(tmp_path
         command = ("push", "orders", str(file), "--sidecar", address)
         code, said = await running.said(*command)
         assert code == 0
-        assert "10 records have ended\n7 written or filtered, 3 dead-lettered\n" in said
+        assert "10 records acknowledged\n7 written or filtered, 3 dead-lettered\n" in said
         assert "line 4: dead-lettered" in said
         said = await running.conveyor(*command, "-o", "json", "--require-written", expect=1)
         assert json.JSONDecoder().raw_decode(said)[0] == {

@@ -37,7 +37,7 @@ async def test_a_slow_disk_of_the_leader_is_named_and_costs_no_record(tmp_path: 
         slow = await running.leader()
         disk = disks[int(slow.name[-1]) - 1]
         disk.delay(1.0)
-        await running.tells("its disk is slow: a write takes 1.", "doctor")
+        await running.tells("its disk is slow: a durable write takes 1.", "doctor")
         await flow.goes_on()
         disk.delay(0)
         await running.tells("no findings", "doctor")

@@ -150,7 +150,7 @@ async def test_a_lost_state_waits_for_its_checkpoint(tmp_path: Path) -> None:
         assert "conveyor checkpoint restore" in await sums.lose_the_disk()
         code, told = await running.said(*trigger)
         assert code
-        assert "no instance of transform count has the database" in told
+        assert "no instance of transform count uses the database" in told
         await running.conveyor("pause", "sums")
         await running.wait_for_phase("sums", "Stopped", timeout_seconds=120)
         sums.empty_the_table()

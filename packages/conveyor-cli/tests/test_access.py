@@ -57,13 +57,13 @@ async def test_revoke_succeeds_only_for_an_identity_that_access_lists(
     log_in(router, tmp_path / "login", ANN)
     wrong = await conveyor("revoke sidecar etl", 3)
     assert "has access as sidecar etl of namespace shop" in wrong.output
-    assert "no access any more" not in wrong.output
+    assert "no longer has access" not in wrong.output
     await conveyor("revoke sidecar shop/etl -n bank", 2)
     assert "no revoked identities" in (await conveyor("access --revoked")).output
 
     log_in(router, tmp_path / "login", Principal(Role.OPERATOR, "bob", "shop"))
     done = await conveyor("revoke sidecar etl --reason stolen")
-    assert done.output == "sidecar etl of namespace shop has no access any more\n"
+    assert done.output == "sidecar etl of namespace shop no longer has access\n"
 
     log_in(router, tmp_path / "login", ANN)
     assert "was already revoked" in (await conveyor("revoke sidecar shop/etl")).output
@@ -86,4 +86,4 @@ async def test_revoke_succeeds_only_for_an_identity_that_access_lists(
     monkeypatch.setattr(IdentityClient, "revoke", earlier_release)
     unconfirmed = await conveyor("revoke reader nobody", 5)
     assert "earlier release" in unconfirmed.output
-    assert "no access any more" not in unconfirmed.output
+    assert "no longer has access" not in unconfirmed.output

@@ -61,7 +61,7 @@ def test_an_imbalance_is_shown_wherever_one_looks(
     assert [span["missing"] for span in found["spans"]] == [0, 1, 0]
     assert "ledger: edge flights->enrich" in run("status", "flights").stdout
     assert data("why", "flights")["culprit"] == "flights->enrich"
-    assert "flights->enrich does not deliver" in run("why", "flights").stdout
+    assert "flights->enrich did not deliver" in run("why", "flights").stdout
 
 
 @pytest.mark.parametrize(

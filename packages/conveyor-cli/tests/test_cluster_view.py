@@ -59,9 +59,9 @@ def test_a_view_without_leader_says_so(capsys: object) -> None:
     print_lines(rendered(looked()))
     text = capsys.readouterr().out  # type: ignore[attr-defined]
     assert "no leader" in text
-    assert "no router leads" in text
+    assert "there is no leader" in text
     assert "\\x1bx" in text
-    assert structured(looked())["trouble"] == "no router leads"
+    assert structured(looked())["trouble"] == "there is no leader"
 
 
 def test_without_a_leader_the_age_of_tables_is_told(capsys: object) -> None:
@@ -84,7 +84,7 @@ def test_without_a_leader_the_age_of_tables_is_told(capsys: object) -> None:
     view = ClusterView(wire.ClusterStatusResponse(), members, [], [], "no router leads", 1_000)
     print_lines(rendered(view))
     text = capsys.readouterr().out  # type: ignore[attr-defined]
-    assert "positions wait to be committed" in text
+    assert "positions cannot be committed" in text
     assert "pod-a    r801   3m" in text
     assert structured(view)["tables"] == [{"sidecar": "pod-a", "revision": 801, "age_s": 180.0}]
 
@@ -118,7 +118,7 @@ def test_routers_that_cannot_write_are_named_with_what_to_do(capsys: object) -> 
     text = capsys.readouterr().out  # type: ignore[attr-defined]
     assert view.hindrance in text
     assert "free space on the disk of router 1 and of router 3" in text
-    assert "1,200 records have ended and wait for their positions to be committed" in text
+    assert "1,200 records are acknowledged and wait for their positions to be committed" in text
     data = structured(view)
     assert data["trouble"] == view.hindrance
     assert [m["disk_obstacle"] for m in data["cluster"]["members"]] == [
@@ -159,8 +159,8 @@ def of_suspects(*suspicions: str, leader: int = 0) -> ClusterView:
 def test_too_many_suspects_never_elect_a_leader(capsys: object) -> None:
     """That does not heal by itself, and what helps is named; a mere copy has another remedy."""
     view = of_suspects(COPIED, "", LOST)
-    assert view.hindrance.startswith("only 1 of 3 routers vote, which is no majority; the disk of")
-    assert "does not heal by itself: if so, do this; else stop all routers, and" in view.remedy
+    assert view.hindrance.startswith("only 1 of 3 routers vote, which is not a quorum; the disk of")
+    assert "needs manual recovery: if so, do this; otherwise stop all routers, and" in view.remedy
     assert "conveyor-raft recover" in view.remedy
     print_lines(rendered(view))
     text = capsys.readouterr().out  # type: ignore[attr-defined]
@@ -175,11 +175,11 @@ def test_a_suspect_beside_a_majority_heals() -> None:
     assert of_suspects("", LOST, "", leader=1).hindrance == ""
     assert of_suspects(LOST, LOST, "", leader=3).hindrance == ""
     view = of_suspects("", LOST, "")
-    assert view.hindrance == "no router leads"
+    assert view.hindrance == "there is no leader"
     assert "heal" not in view.remedy
     view = replace(view, members=[*view.members[:2], Member("r3:1", 3, trouble="is silent")])
     assert view.hindrance.startswith("only 1 of 3 routers vote")
-    assert view.remedy == "a majority of the routers must run and reach each other"
+    assert view.remedy == "a majority of the routers must be running and able to reach each other"
 
 
 def test_a_missing_majority_is_named_and_not_the_router_that_was_asked_last() -> None:
@@ -188,7 +188,7 @@ def test_a_missing_majority_is_named_and_not_the_router_that_was_asked_last() ->
     members = [Member("r1:1", 1, answer=answer), Member("r2:1", 2), Member("r3:1", 3)]
     trouble = "router r2:1 cannot be reached"
     view = ClusterView(answer, members, [], [], trouble, 1_000)
-    assert view.hindrance == "only 1 of 3 routers answer, which is no majority"
+    assert view.hindrance == "only 1 of 3 routers respond, which is not a quorum"
     members[1] = Member("r2:1", 2, answer=answer)
     assert view.hindrance == trouble
 
@@ -208,4 +208,4 @@ async def test_a_router_that_has_not_told_its_address_is_not_called() -> None:
 
     first, added = await ask_all(cast(Any, Client()), ["r1:1"])
     assert first.answer is not None
-    assert (added.role, added.trouble) == ("unreachable", "no client address is known of it yet")
+    assert (added.role, added.trouble) == ("unreachable", "its client address is not known yet")

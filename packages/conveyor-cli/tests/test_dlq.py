@@ -198,7 +198,7 @@ def test_a_redrive_goes_from_sidecar_to_sidecar(holders: dict[str, Letters], run
     assert "; 2 need --to: " in told
     assert not holders["sidecar-b"].redriven
     result = run("dlq", "redrive", "flights", "--rate", "50", "--to", "warehouse", code=5)
-    assert "3 of 3 sent letters have ended" in result.stdout
+    assert "3 of 3 redriven dead letters were acknowledged" in result.stdout
     requests = [request for one in holders.values() for request in one.redriven]
     assert len({request.replay for request in requests}) == 1
     assert {(request.rate, request.to_stage) for request in requests} == {(50, "warehouse")}

@@ -123,7 +123,7 @@ def test_what_get_prints_can_be_applied(run: Run, clean: Path) -> None:
     [
         ("kind: Pipelin", "did you mean 'Pipeline'"),
         ("a: [", ":2:1: "),
-        ("", "no document in"),
+        ("", "no documents found in"),
     ],
 )
 def test_a_broken_file_never_reaches_the_cluster(
@@ -163,7 +163,7 @@ def test_a_file_without_documents_is_said(run: Run, tmp_path: Path) -> None:
     empty = tmp_path / "empty.yaml"
     empty.write_text("# later\n")
     for command in ("validate", "apply"):
-        assert f"no document in {empty}" in run(command, "-f", str(empty), code=1).stderr
+        assert f"no documents found in {empty}" in run(command, "-f", str(empty), code=1).stderr
 
 
 def test_variables_are_filled_in(run: Run, clean: Path) -> None:

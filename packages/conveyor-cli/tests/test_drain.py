@@ -61,7 +61,7 @@ def test_what_nobody_else_can_run_is_named(run, deployed: Path) -> None:
     assert result.stdout == "sidecar sidecar-a is draining\n"
     left = "default/flights/flights[0], default/flights/enrich[0], default/flights/warehouse[0]"
     assert f"waiting for {left}" in result.stderr
-    assert f"after 0.5 s it still has {left}" in result.stderr
+    assert f"after 0.5 s the sidecar still runs {left}" in result.stderr
     assert "conveyor drain sidecar-a --cancel" in result.stderr
     run("drain", "sidecar-a", "--cancel")
 

@@ -209,7 +209,7 @@ def test_manifests_may_name_secrets_of_the_pod() -> None:
     ]
     assert pod_of(once)["volumes"][-1]["secret"] == {"secretName": "s3", "optional": True}
     assert json.loads(run(json.dumps(once), "--remove").stdout) == plain
-    assert "cannot be mounted" in run(json.dumps(plain), "--secret", "../pg").stderr
+    assert "cannot mount" in run(json.dumps(plain), "--secret", "../pg").stderr
 
 
 def test_secrets_from_elsewhere_stay_when_the_sidecar_is_renewed() -> None:
@@ -230,7 +230,7 @@ def test_secrets_from_elsewhere_stay_when_the_sidecar_is_renewed() -> None:
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("kind: Service\n", "nothing in - makes pods"),
+        ("kind: Service\n", "no workload found in -"),
         ("kind: Pod\nspec: {}\n", "Pod ? has no list spec.containers"),
         ("kind: Job\nspec:\n", "Job ? has no list spec.template.spec.containers"),
         ("a: 1\n---\nb: [\n", "<stdin>:"),
@@ -239,13 +239,13 @@ def test_secrets_from_elsewhere_stay_when_the_sidecar_is_renewed() -> None:
             json.dumps(
                 workload("Pod", containers=[{"name": "s", "image": "r.io/x/conveyor-sidecar:1"}])
             ),
-            "has a sidecar among its containers already: 's'",
+            "already has a sidecar container, 's'",
         ),
         (
             json.dumps(
                 workload("Pod", containers=[{"name": "s", "ports": [{"containerPort": 9101}]}])
             ),
-            "give the sidecar another one with --metrics-port",
+            "choose another port for the sidecar with --metrics-port",
         ),
     ],
 )
@@ -262,7 +262,7 @@ def test_what_cannot_be_done_is_said(text: str, said: str) -> None:
         ({"hostNetwork": True}, "skipped (hostNetwork"),
         (
             {"containers": [{"name": "s", "ports": [{"containerPort": 8080}]}]},
-            "injected (services are looked for on ports 50051 to 50060, and its containers declare"
+            "injected (the sidecar scans ports 50051 to 50060, but the containers declare"
             " 8080: see --env DISCOVERY_START_PORT)",
         ),
     ],

@@ -70,6 +70,6 @@ async def test_whoever_shuts_an_operator_out_hears_of_the_tokens_that_he_has_mad
             stderr=PIPE,
         )
         said, warned = [text.decode() for text in await revoking.communicate()]
-    assert said == "operator bob has no access any more\n", warned
-    assert f"`conveyor token delete {made['bob'].token_id}` ends it" in warned
+    assert said == "operator bob no longer has access\n", warned
+    assert f"`conveyor token delete {made['bob'].token_id}`" in warned
     assert made["ann"].token_id not in warned

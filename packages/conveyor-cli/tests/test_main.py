@@ -30,7 +30,7 @@ def test_the_groups_help_names_commands_and_exit_codes() -> None:
     """A newcomer sees where to begin, a script's author which codes there are."""
     code, output = invoke("--help")
     assert code == 0
-    for word in (*COMMANDS, "Begin with:", "Exit codes:", "CONVEYOR_ENDPOINT"):
+    for word in (*COMMANDS, "Get started:", "Exit codes:", "CONVEYOR_ENDPOINT"):
         assert word in output
 
 
@@ -149,7 +149,7 @@ def test_only_scan_needs_pyarrow_and_says_how_to_install_it() -> None:
 
     refused = run("scan", "positions")
     assert refused.returncode == 2
-    assert "next: pip install 'conveyor-cli[scan]'" in refused.stderr
+    assert "next: install conveyor-cli with its `scan` extra" in refused.stderr
     completed = run(COMP_WORDS="conveyor ", COMP_CWORD="1", _CONVEYOR_COMPLETE="bash_complete")
     assert not completed.stderr
     assert "plain,backup" in completed.stdout.split()  # every other command can be imported

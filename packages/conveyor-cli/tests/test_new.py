@@ -27,7 +27,11 @@ def test_nothing_is_overwritten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.chdir(tmp_path)
     Path("shop").mkdir()
     Path("notes").write_text("mine")
-    for name, said in (("shop", "there already"), ("notes", "there already"), ("My Shop", "a-z")):
+    for name, said in (
+        ("shop", "already exists"),
+        ("notes", "already exists"),
+        ("My Shop", "hyphens"),
+    ):
         refused = CliRunner().invoke(cli, ["new", name])
         assert refused.exit_code == 1
         assert said in refused.output

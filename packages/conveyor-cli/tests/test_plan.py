@@ -25,7 +25,7 @@ def test_each_change_is_told_with_what_follows(run: Run, deployed: Path, tmp_pat
     assert "no Transform named 'enrch' is registered; the nearest registered name is 'enrich'" in (
         found
     )
-    assert "records that are under way come again: its stages or edges change" in found
+    assert "in-flight records are redelivered: its stages or edges change" in found
     assert "  enrch      0  waits\n" in found
     assert run("plan", "-f", str(deployed)).stdout == "1 unchanged\n"
 

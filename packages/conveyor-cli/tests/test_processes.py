@@ -114,5 +114,7 @@ async def test_waiting_names_the_process_that_ended_and_shows_its_log(tmp_path: 
     with LocalCluster(tmp_path) as cluster:
         process = cluster.add("broken", [sys.executable, "-c", "raise SystemExit('no such disk')"])
         process.start()
-        with pytest.raises(ProcessFailedError, match=r"(?s)broken ended with code 1.*no such disk"):
+        with pytest.raises(
+            ProcessFailedError, match=r"(?s)broken exited with code 1.*no such disk"
+        ):
             await wait_until(lambda: False, "a miracle", needs=[process])

@@ -40,7 +40,12 @@ def test_a_field_is_the_key_and_another_the_event_time() -> None:
 
 @pytest.mark.parametrize(
     ("value", "why"),
-    [("tea", "not JSON"), ("[1]", "no 'id'"), ("{}", "no 'id'"), ('{"id": "noon"}', "no time")],
+    [
+        ("tea", "not JSON"),
+        ("[1]", "'id' is missing"),
+        ("{}", "'id' is missing"),
+        ('{"id": "noon"}', "not a valid time"),
+    ],
 )
 def test_what_has_no_such_field_is_no_record(value: str, why: str) -> None:
     """And the words say which."""

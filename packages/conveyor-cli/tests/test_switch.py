@@ -42,14 +42,14 @@ def status_of(
         (lambda s: status_of("Stopped", "checkpoint") if s < 23 else status_of(), 23, ""),
         (lambda s: status_of("Completed" if s > 2 else "Running"), 3, ""),
         (lambda s: status_of("Pending"), 20, "is pending"),
-        (lambda s: status_of(deserted=int(s > 18)), 23, "does not answer"),
+        (lambda s: status_of(deserted=int(s > 18)), 23, "does not respond"),
         (
             lambda s: status_of(records_out=min(s, 3), oldest_open_ms=s * 1_000),
             20,
-            "no record ends",
+            "no records are being acknowledged",
         ),
         (lambda s: status_of("Draining", "checkpoint", oldest_open_ms=s * 1_000), 20, "no record"),
-        (lambda s: status_of(dead_lettered=7 + s), 3, "3 records have become dead letters"),
+        (lambda s: status_of(dead_lettered=7 + s), 3, "3 records were dead-lettered"),
     ],
 )
 def test_the_verdict_on_a_new_version(at: Callable[[int], Any], second: int, words: str) -> None:
@@ -72,7 +72,7 @@ def test_what_cannot_be_switched_is_left_alone(
         return run("switch", "-f", "-", "--to", to, stdin=manifest, code=code).output
 
     assert "switched" in switch(text, code=3)
-    assert "one pipeline, and no other" in switch(f"{text}---\n{flights.read_text()}")
+    assert "exactly one pipeline document" in switch(f"{text}---\n{flights.read_text()}")
     assert "enabled: false" in switch(paused)
     run("apply", "-f", "-", stdin=paused)
     try:
@@ -89,10 +89,10 @@ def test_what_cannot_be_switched_is_left_alone(
         ("db-a", [""], {}, ""),
         ("", [], {}, ""),
         ("db-a", ["db-b"], {"abandonDatabase": "db-a"}, ""),
-        ("db-a", ["db-a", "db-b"], {}, "would forget"),
-        ("db-a@1", ["db-a@2"], {}, "would forget"),
-        ("db-a", ["?"], {}, "nobody knows"),
-        ("db-a", [], {}, "nobody knows"),
+        ("db-a", ["db-a", "db-b"], {}, "would lose its state"),
+        ("db-a@1", ["db-a@2"], {}, "would lose its state"),
+        ("db-a", ["?"], {}, "it is unknown"),
+        ("db-a", [], {}, "it is unknown"),
     ],
 )
 def test_a_stage_keeps_its_database_with_another_service(

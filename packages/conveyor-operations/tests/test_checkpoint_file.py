@@ -100,14 +100,14 @@ def _later(data: bytes) -> bytes:
 @pytest.mark.parametrize(
     ("harm", "said"),
     [
-        (_cut, "a part is missing"),
-        (_last_line_missing, "is not whole"),
-        (_changed, "is not whole"),
+        (_cut, "is truncated"),
+        (_last_line_missing, "is corrupt"),
+        (_changed, "is corrupt"),
         (_later, "written by a later release"),
-        (lambda _: b"hello", "is no checkpoint, or"),
-        (lambda _: gzip.compress(b"hello"), "is no checkpoint"),
-        (lambda _: gzip.compress(b"[]"), "is no checkpoint of a pipeline"),
-        (lambda _: gzip.compress(b""), "is no checkpoint"),
+        (lambda _: b"hello", "is not a checkpoint, or"),
+        (lambda _: gzip.compress(b"hello"), "is not a checkpoint"),
+        (lambda _: gzip.compress(b"[]"), "is not a pipeline checkpoint"),
+        (lambda _: gzip.compress(b""), "is not a checkpoint"),
         (lambda _: gzip.compress(b'{"conveyor_checkpoint":1}'), "pipeline: Field required"),
     ],
 )
@@ -131,7 +131,7 @@ def test_a_folder_names_files_by_their_paths(tmp_path: Path) -> None:
     ]
     with read(str(path)) as found:
         assert found.header == HEADER
-    with pytest.raises(OperationError, match="there is no folder"):
+    with pytest.raises(OperationError, match=r"directory .* does not exist"):
         listed(str(tmp_path / "none"))
 
 

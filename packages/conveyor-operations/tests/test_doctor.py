@@ -81,21 +81,25 @@ def test_a_healthy_cluster_has_no_findings() -> None:
 @pytest.mark.parametrize(
     ("member", "severity", "words"),
     [
-        (replace(router(3), answer=None, trouble="refused"), "error", "does not answer: refused"),
+        (replace(router(3), answer=None, trouble="refused"), "error", "does not respond: refused"),
         (router(3, disk_free_bytes=2 << 30), "warning", "has 2.0 GiB left, 2%"),
         (router(3, disk_obstacle="it is full"), "error", "cannot write: it is full"),
-        (router(3, flush_ms=1200), "warning", "its disk is slow: a write takes 1.2 s"),
-        (router(3, suspicion="it was copied; wait"), "error", "votes for nobody: it was copied"),
+        (router(3, flush_ms=1200), "warning", "its disk is slow: a durable write takes 1.2 s"),
+        (router(3, suspicion="it was copied; wait"), "error", "does not vote: it was copied"),
         (router(3, version="0.9"), "warning", "run different releases: 0.9, 1.0"),
-        (router(3, network_trusted=True), "warning", "whoever reaches it can read and change"),
-        (router(3, ahead_s=7), "warning", "the clock is 7 s before that of router 1"),
-        (router(3, ahead_s=-900), "error", "the clock is 900 s before that of router 3"),
+        (router(3, network_trusted=True), "warning", "anyone who can reach it has full access"),
+        (router(3, ahead_s=7), "warning", "the clock is 7 s ahead of that of router 1"),
+        (router(3, ahead_s=-900), "error", "the clock is 900 s ahead of that of router 3"),
         (
             router(3, certificate_expires=Timestamp(seconds=NOW + 3600)),
             "error",
-            "its certificate ends in 1 hours",
+            "its certificate expires in 1 hours",
         ),
-        (router(3, authority=valid(60 * DAY, 3650 * DAY)), "warning", "authority ends in 60.0 d"),
+        (
+            router(3, authority=valid(60 * DAY, 3650 * DAY)),
+            "warning",
+            "authority expires in 60.0 d",
+        ),
         (router(3, settings={LEASE: "30"}), "warning", "is 30 at router 3; 15 at router 1, rou"),
         (router(3, settings={"backup.url": ""}), "warning", "backup.url is not set at router 3"),
         (router(3, settings={"cluster.accept_copied_data": "true"}), "warning", "is still set"),
@@ -135,16 +139,16 @@ def test_what_is_wrong_with_a_sidecar_is_found() -> None:
     first, second = examined(view(sidecar=lost))
     assert (first.severity, first.subject) == (Severity.ERROR, "sidecar pod-a")
     assert "silent for 20 s" in first.problem
-    assert "which is on its own machine" in second.problem
+    assert "reachable only from its own machine" in second.problem
 
 
 def test_an_even_number_of_routers_is_no_gain() -> None:
     """And a single one on a network is a risk."""
     whole = view()
     two = replace(whole, members=whole.members[:2])
-    assert "2 routers survive no more losses than 1" in examined(two)[0].problem
+    assert "2 routers tolerate no more failures than 1" in examined(two)[0].problem
     one = replace(whole, members=whole.members[:1])
-    assert "there is one router" in examined(one)[0].problem
+    assert "there is only one router" in examined(one)[0].problem
 
 
 @pytest.mark.parametrize(
@@ -154,9 +158,13 @@ def test_an_even_number_of_routers_is_no_gain() -> None:
         ({"clock_ahead_s": -900.0}, "error", "the clock is 900 s behind that of router 1"),
         ({"vitals": vitals(disk_free_bytes=2 << 30)}, "warning", "has 2.0 GiB left, 2%"),
         ({"vitals": vitals(disk_free_bytes=0)}, "error", "its disk is full"),
-        ({"vitals": vitals(certificate=valid(30 * HOUR, 72 * HOUR))}, "error", "ends in 30 hours"),
-        ({"vitals": vitals(certificate=valid(5 * HOUR, DAY))}, "error", "ends in 5 hours"),
-        ({"vitals": vitals(settings={HEARTBEAT: "10"})}, "warning", "10 s is too seldom for a"),
+        (
+            {"vitals": vitals(certificate=valid(30 * HOUR, 72 * HOUR))},
+            "error",
+            "expires in 30 hours",
+        ),
+        ({"vitals": vitals(certificate=valid(5 * HOUR, DAY))}, "error", "expires in 5 hours"),
+        ({"vitals": vitals(settings={HEARTBEAT: "10"})}, "warning", "10 s is too infrequent for a"),
         ({"vitals": vitals(settings={HEARTBEAT: "20"})}, "error", "for a lease of 15 s"),
         ({"version": "1.10.0"}, "warning", "release 1.10.0 is newer than the routers' 1.0"),
         ({"version": "0.9.3"}, "warning", "release 0.9.3 is older than the routers' 1.0"),

@@ -58,14 +58,14 @@ BLOCKED = {"read->parse": (1, 1, 1), "parse->store": (1, 1, 1)}
         (
             status_of({"read": FULL, "parse": FULL, "store": {**FULL, "deserted": 1}}, BLOCKED),
             "store",
-            "waits for its service store-service, which does not answer",
+            "waits for service store-service, which does not respond",
         ),
         (
             status_of(
                 {"parse": FULL, "store": {**FULL, "put_off": 9, "last_error": "locked"}}, BLOCKED
             ),
             "store",
-            "fails or is busy; records are tried again: locked",
+            "is failing or busy; records are being retried: locked",
         ),
         (
             status_of(
@@ -73,7 +73,7 @@ BLOCKED = {"read->parse": (1, 1, 1), "parse->store": (1, 1, 1)}
                 BLOCKED,
             ),
             "store",
-            "stage store waits for ${file:pg/password}, which the sidecar beside store-service",
+            "stage store waits for ${file:pg/password}, which the sidecar of service store-service",
         ),
         (
             status_of({"read": {"unread": 2, "last_error": "waits for ${env:KEY}"}}),
@@ -88,7 +88,7 @@ BLOCKED = {"read->parse": (1, 1, 1), "parse->store": (1, 1, 1)}
         (
             status_of({"store": {**FULL, "calls_open": 1, "oldest_call_ms": 12_000}}, BLOCKED),
             "store",
-            "is slow: it has not answered a call for 12s",
+            "is slow: it has not responded to a call for 12s",
         ),
         (
             status_of(
@@ -96,15 +96,15 @@ BLOCKED = {"read->parse": (1, 1, 1), "parse->store": (1, 1, 1)}
                 {"read->parse": (1, 1, 1)},
             ),
             "parse",
-            "cannot store its dead letters, and drops nothing: no space left",
+            "is blocked because it cannot store its dead letters: no space left",
         ),
         (
             status_of({"read": FULL, "parse": FULL}, {"parse->store": (2, 0, 0)}),
             "parse->store",
-            "stage store does not take the lanes of edge parse->store",
+            "cannot connect to stage store on edge parse->store",
         ),
-        (status_of({"parse": FULL, "store": FULL}, BLOCKED), "store", "is the slowest"),
-        (status_of({"parse": FULL}), "parse", "holds records for long"),
+        (status_of({"parse": FULL, "store": FULL}, BLOCKED), "store", "is the bottleneck"),
+        (status_of({"parse": FULL}), "parse", "holds records for a long time"),
     ],
     ids=[
         "no-service",
@@ -166,7 +166,7 @@ def test_an_edge_that_loses_records_is_told() -> None:
     found = explain(status)
     assert (found.culprit, found.evidence) == (
         "read->parse",
-        ("2 records missing, 0 too many; sent again",),
+        ("2 records missing, 0 surplus; they are redelivered",),
     )
 
 
@@ -186,7 +186,9 @@ def test_an_instance_that_fails_alone_is_named() -> None:
     status.edges[1].set_aside.append("instance 1 on sidecar b: no database")
     found = explain(status)
     assert found.culprit == "store"
-    assert found.sentence.endswith("more than the others: instance 1 on sidecar b: no database")
+    assert found.sentence.endswith(
+        "more often than the others: instance 1 on sidecar b: no database"
+    )
 
 
 def test_a_pipeline_that_does_not_run_has_its_reason() -> None:
@@ -200,21 +202,21 @@ def test_nothing_is_wrong_where_records_flow() -> None:
     status = status_of({"parse": {"dead_lettered": 4}}, rate=120.0)
     status.dead_letters_kept = 3
     found = explain(status)
-    assert found.sentence.startswith("nothing holds default/p back: its sources set the pace")
+    assert found.sentence.startswith("default/p has no bottleneck: its sources set the pace")
     assert found.sentence.endswith("but 3 dead letters are kept")
     assert found.evidence == (
-        "120 records a second come from read",
-        "4 records became dead letters",
+        "120 records per second come from read",
+        "4 records were dead-lettered",
         "3 dead letters are kept; `conveyor dlq ls p` shows them",
     )
-    assert "no rate" in explain(status_of()).evidence[0]
+    assert "is not known yet" in explain(status_of()).evidence[0]
     idle = status_of()
     idle.stages[0].instances[0].partitions = 0
     assert explain(idle).evidence == ("read has no partition to read",)
     pushed = status_of(rate=7.0)
     pushed.stages[0].instances[0].partitions = 0
     pushed.stages[0].instances[0].instance.capabilities.push = True
-    assert explain(pushed).evidence == ("7 records a second come from read",)
+    assert explain(pushed).evidence == ("7 records per second come from read",)
 
 
 def test_routers_without_a_leader_are_the_answer() -> None:
@@ -224,10 +226,10 @@ def test_routers_without_a_leader_are_the_answer() -> None:
     members = [Member("r1:1", 1, answer=alone), Member("r2:1", 2), Member("r3:1", 3)]
     view = ClusterView(alone, members, [], [], "no router leads at the moment", 1_000)
     found = explain_outage(view)
-    assert found.sentence.startswith("only 1 of 3 routers answer, which is no majority: records go")
+    assert found.sentence.startswith("only 1 of 3 routers respond, which is not a quorum: records")
     assert found.evidence == (
-        "1 of 3 routers answer",
-        "1 sidecars go on, the oldest table is 3m old",
+        "1 of 3 routers respond",
+        "1 sidecars keep running; the oldest routing table is 3m old",
     )
 
 
@@ -251,9 +253,11 @@ def test_full_disks_are_the_answer_when_positions_wait_for_them(full: int, said:
     others = [other.sentence for other in found.others]
     if said:
         assert "router 1 cannot write (full); router 2 cannot write (full): " in found.sentence
-        assert "1,200 records have ended and wait for their positions" in found.evidence
+        assert (
+            "1,200 acknowledged records wait for their positions to be committed" in found.evidence
+        )
         assert any("free space on the disk" in line for line in found.evidence)
-        assert any("does not answer" in other for other in others)
+        assert any("does not respond" in other for other in others)
     else:
         assert "router 1 cannot write: full" in others
 
@@ -264,7 +268,7 @@ def test_of_a_pipeline_that_comes_to_rest_it_says_who_has_not() -> None:
     found = explain(status_of({"read": FULL, "parse": {**FULL, "put_off": 3}}, **pause))
     assert found.sentence == "default/p comes to rest for a checkpoint, and waits for stage parse"
     assert found.culprit == "parse"
-    assert "records are tried again" in found.others[0].sentence
+    assert "records are being retried" in found.others[0].sentence
     assert "positions" in explain(status_of({"read": {"uncommitted": 5}}, **pause)).sentence
     rests = explain(status_of(paused_for="checkpoint 1", phase="Stopped"))
     assert (rests.sentence, rests.culprit) == ("default/p rests for a checkpoint", "")
@@ -277,7 +281,7 @@ def test_of_a_pipeline_that_comes_to_rest_it_says_who_has_not() -> None:
         ({"stored_ago_ms": 90_000}, ""),
         ({"stored_ago_ms": 90_000, "every_ms": 10_000}, "overdue in s3://kept"),
         ({"slow": True}, "s3://kept is slow"),
-        ({"failure": "no such bucket", "slow": True}, "do not wait for it: no such bucket"),
+        ({"failure": "no such bucket", "slow": True}, "are not affected): no such bucket"),
     ],
 )
 def test_checkpoints_are_never_the_culprit(told: dict[str, Any], words: str) -> None:
@@ -349,7 +353,7 @@ def test_a_pipeline_that_does_not_run_still_reports_losses_and_what_it_waits_for
     completed = status_of({"parse": {"dead_lettered": 9, "dropped": 2}}, phase="Completed")
     assert explain(completed).evidence == (
         "2 records were dropped",
-        "9 records became dead letters",
+        "9 records were dead-lettered",
     )
     assert "is stuck" in explain(status_of({"store": STUCK}, phase="Draining")).others[0].sentence
 
@@ -373,4 +377,4 @@ def test_a_stage_is_not_blamed_for_records_that_are_outstanding_downstream() -> 
 
 
 def test_a_trickle_does_not_read_as_zero() -> None:
-    assert explain(status_of(rate=0.033)).evidence == ("0.03 records a second come from read",)
+    assert explain(status_of(rate=0.033)).evidence == ("0.03 records per second come from read",)
