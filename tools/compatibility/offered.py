@@ -106,7 +106,13 @@ def named(root: Path) -> Iterator[str]:
 
 def pages(root: Path) -> Iterable[Path]:
     """Return the pages for users."""
-    patterns = ("README.md", "packages/*/README.md", "docs/*.md", "examples/*/README.md")
+    patterns = (
+        "README.md",
+        "packages/*/README.md",
+        "docs/*.md",
+        "docs/reference/python.md",
+        "examples/*/README.md",
+    )
     return [page for pattern in patterns for page in sorted(root.glob(pattern))]
 
 
