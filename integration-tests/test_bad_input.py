@@ -76,7 +76,7 @@ CASES = [
         "never",
         [],
         dead=COUNT,
-        reason=("no answer to a record within 0.3 s",),
+        reason=("no response to a record within 0.3 s",),
         transform="silent",
         timeout="300ms",
     ),

@@ -83,7 +83,10 @@ async def test_a_sidecar_does_not_wait_for_a_stage_that_has_lost_its_service(
         began = time.monotonic()
         assert await asyncio.to_thread(sidecar.stop) == 0
         assert time.monotonic() - began < 10
-        assert "nobody is there to take what is left: stage jobs of default/slow" in sidecar.tail()
+        assert (
+            "no consumer is available for the remaining records: stage jobs of default/slow"
+            in sidecar.tail()
+        )
         running.cluster.start()
         await running.wait_for_phase("slow", "Completed")
         assert set(numbers(out)) == set(range(COUNT))

@@ -265,7 +265,7 @@ async def test_records_are_seen_as_they_pass(page: Any) -> None:
     await page.get_by_text("Waiting for records…").wait_for()
     await only.fill("key =")
     await only.press("Enter")
-    await page.get_by_role("alert").get_by_text("the filter is not valid").wait_for()
+    await page.get_by_role("alert").get_by_text("invalid filter").wait_for()
 
 
 async def test_dead_letters_are_looked_at_dropped_and_redriven(watched: Shop, page: Any) -> None:

@@ -80,7 +80,7 @@ async def test_letters_are_found_shown_and_redriven(tmp_path: Path) -> None:
 
             listed = json.loads(await running.conveyor("dlq", "ls", "parcels", "-o", "json"))
             groups = {group["reason"].partition(":")[0]: group for group in listed["groups"]}
-            killer = groups["the service died 2 times of this record"]
+            killer = groups["the service crashed 2 times on this record"]
             assert {group["cause"] for group in groups.values()} == {"reject", "poison"}
             assert (killer["stage"], killer["letters"]) == ("stamp", 1)
             shown = await running.conveyor("dlq", "show", "parcels", killer["group"])

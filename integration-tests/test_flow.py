@@ -120,7 +120,7 @@ async def test_every_stage_is_scaled_and_restarted_in_full_flow(tmp_path: Path) 
             sidecar.terminate()
             await wait_until(lambda it=sidecar: not it.running, f"the end of {sidecar.name}")
             assert sidecar.exit_code == 0
-            assert "drained: nothing is open" in sidecar.log.read_text()
+            assert "drained: no records are in flight" in sidecar.log.read_text()
             await flow.goes_on(100)
             sidecar.start()
         await flow.running.wait_for_services(6)

@@ -100,5 +100,5 @@ async def test_each_token_goes_its_own_way_and_is_told_nowhere(tmp_path: Path) -
     assert len(set(written.read_text().splitlines())) == 50
     assert shown == {REMOTE}
     logs = "".join(path.read_text() for path in (tmp_path / "logs").iterdir())
-    assert "wants a token" not in logs
+    assert "requires a token" not in logs
     assert "marked-" not in said + logs

@@ -46,7 +46,7 @@ async def test_the_survivor_goes_on_alone_and_no_record_is_lost(tmp_path: Path) 
         survivor.start()
         for sidecar in sidecars:  # as Kubernetes and systemd do
             await wait_until(lambda it=sidecar: not it.running, "it to end", timeout_seconds=60)
-            assert "these are not the routers of before" in sidecar.tail()
+            assert "the routers were rolled back or replaced" in sidecar.tail()
             sidecar.start()
         await flow.goes_on()
         await flow.ends_well(lambda: running.is_completed("steady"))

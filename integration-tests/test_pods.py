@@ -58,7 +58,7 @@ async def test_the_sample_runs_as_it_stands(pods: Pods, tmp_path: Path) -> None:
     pods.start(1, "append", app("append_sink"), PORT="50052", APPEND_OUTPUT=str(output))
     pods.start(2, "label", app("label_transform"), PORT="50051")
     early = pods.sidecar(1)
-    assert "or CONVEYOR_INSECURE=true at the routers" in await first_line(early)
+    assert "or start the routers with CONVEYOR_INSECURE=true" in await first_line(early)
     await ready(pods.router())
     sidecars = [early, pods.sidecar(2)]
     (tmp_path / "sample.yaml").write_text(PIPELINE)
@@ -90,7 +90,7 @@ async def test_a_sidecar_opens_itself_only_where_its_user_left_that_to_the_route
     refusing = pods.sidecar(1, CONVEYOR_INSECURE="false")
     untold = pods.sidecar(2, CLUSTER_ENDPOINT=f"{ROUTERS}:50052")
     assert "listens on 127.0.0.1, port 9091" in await first_line(refusing)
-    assert "do not say that the network is trusted" in await first_line(untold)
+    assert "do not trust the network" in await first_line(untold)
     await wait_until(lambda: "listens on 127.0.0.1, port" in untold.tail(), "it", needs=[untold])
     untold.kill()  # it would try to leave a cluster that it never found
 

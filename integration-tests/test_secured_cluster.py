@@ -248,7 +248,7 @@ def test_records_are_seen_on_the_network_only_where_it_is_open(
         until_completed(machines)
     assert len(set((tmp_path / "five" / "written").read_text().splitlines())) == 2 * COUNT
     log = (tmp_path / "four" / "sidecar.log").read_text()
-    assert ("10.77.0.5:9091 is reached over the stream carrier" in log) == (streams == "true")
+    assert ("to 10.77.0.5:9091 over the stream transport" in log) == (streams == "true")
     assert len(seen) > 10_000
     for plain in (MARKER, b"numbers", b"sample"):
         assert (plain in seen) == (not secured), plain
@@ -409,5 +409,5 @@ def test_an_authority_is_replaced_under_load(
     lines = set(output.read_text().splitlines())
     assert lines == {f"{part} {n}" for part in "ab" for n in range(count)}, len(lines)
     log = (tmp_path / "four" / "sidecar.log").read_text()
-    opened = log.count("10.77.0.5:9091 is reached over the stream carrier")
+    opened = log.count("to 10.77.0.5:9091 over the stream transport")
     assert opened >= 2 if streams == "true" else not opened  # reopened in the last step

@@ -62,7 +62,9 @@ async def test_throttled_services_stay_and_no_record_is_duplicated(
             for sidecar in sidecars:
                 log = sidecar.log.read_text()
                 assert log.count("found ") == 1, log
-                assert not any(word in log for word in ("withdrawn", "is down", "given up")), log
+                assert not any(
+                    word in log for word in ("withdraw", "is down", "a call timed out")
+                ), log
 
             async def withdrawn() -> bool:
                 return len(await running.registered()) == 2

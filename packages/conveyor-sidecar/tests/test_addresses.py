@@ -50,4 +50,4 @@ async def test_a_sidecar_beside_one_router_of_many_machines_says_that_it_is_hidd
     own.compare(["127.0.0.1:50051"])
     assert not caplog.records
     own.compare(["router-1:50051", "127.0.0.1:50051"])
-    assert "Set that to what others call the routers: router-1:50051" in caplog.text
+    assert "Set it to the routers' network addresses: router-1:50051" in caplog.text

@@ -119,8 +119,8 @@ def parents_missing(request: bytes) -> bytes:
     "case",
     [
         (lambda request: b"\xff\xff\xff", "cannot be parsed as a TransformResponse", "30s"),
-        (parents_missing, "records came with 0 parents", "30s"),
-        (lambda request: asyncio.sleep(60), "no answer to a record within 0.06 s", "60ms"),
+        (parents_missing, "records but 0 parents", "30s"),
+        (lambda request: asyncio.sleep(60), "no response to a record within 0.06 s", "60ms"),
     ],
     ids=["garbage", "broken-contract", "never-returns"],
 )

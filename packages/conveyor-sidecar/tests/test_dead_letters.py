@@ -111,7 +111,7 @@ async def test_a_full_store_refuses_and_keeps_what_it_has(tmp_path: Path) -> Non
     store = DeadLetterStore(tmp_path)
     limits = DeadLetterLimits(bytes_max=len(encode_entry(letter(1))) + 10)
     await store.append("flights", [letter(1)], limits=limits)
-    with pytest.raises(DeadLettersFullError, match=r"fill their .*`conveyor dlq drop`"):
+    with pytest.raises(DeadLettersFullError, match=r"reached their limit .*`conveyor dlq drop`"):
         await store.append("flights", [letter(2)], limits=limits)
     await store.append("other", [letter(3)], limits=limits)
     assert read(tmp_path) == [letter(1)]

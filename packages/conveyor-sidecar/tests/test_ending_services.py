@@ -109,7 +109,7 @@ async def test_a_service_that_never_ends_is_given_up(router, sidecar, serve, cap
         await asyncio.wait_for(service.entered.wait(), 10)
         stopping = asyncio.create_task(serve.servers[port].stop(60))
         await router.until(lambda: not router.sidecars["b"].services)
-        assert any("has not ended what it had begun" in line for line in caplog.messages)
+        assert any("its unfinished records will be redelivered" in line for line in caplog.messages)
         service.gate.set()
         await asyncio.wait_for(stopping, 10)
 
@@ -192,8 +192,8 @@ async def test_a_sidecar_does_not_wait_for_ever_for_an_answer(router, sidecar, c
         await asyncio.wait_for(second.stop(), 5)
         gate.set()
     (left,) = [line for line in caplog.messages if "stage write" in line]
-    assert left.startswith("not drained within 0.5 s: stage write of default/p has 2 calls that")
-    assert left.endswith("their records are delivered again")
+    assert left.startswith("not drained within 0.5 s: stage write of default/p has 2 calls with")
+    assert left.endswith("their records will be redelivered")
 
 
 @pytest.mark.asyncio
@@ -215,7 +215,7 @@ async def test_a_sidecar_stops_without_routers(router, sidecar, serve, caplog) -
                 await asyncio.sleep(0.01)
         await serve.servers[router.port].stop(0)
         await asyncio.wait_for(only.stop(), 10)
-    assert any(f"{COUNT} records that have ended and whose position" in s for s in caplog.messages)
+    assert any(f"{COUNT} acknowledged records whose position" in s for s in caplog.messages)
 
 
 @pytest.mark.asyncio
@@ -238,7 +238,10 @@ async def test_when_everything_stops_nobody_waits_for_the_others(router, sidecar
         await router.apply(document("slow"))
         await asyncio.wait_for(entered.wait(), 10)
         await asyncio.wait_for(asyncio.gather(*[one.stop() for one in sidecars]), 15)
-    assert any("nobody is there to take what is left: stage numbers" in s for s in caplog.messages)
+    assert any(
+        "no consumer is available for the remaining records: stage numbers" in s
+        for s in caplog.messages
+    )
 
 
 @pytest.mark.asyncio

@@ -49,7 +49,7 @@ def test_a_disk_without_locks_is_not_taken_for_a_second_sidecar(
         raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
 
     monkeypatch.setattr(fcntl, "flock", refuse)
-    with pytest.raises(DataDirectoryError, match="cannot be locked: No locks available; set"):
+    with pytest.raises(DataDirectoryError, match="cannot lock .*: No locks available; set"):
         DataDirectory(tmp_path).open()
 
 
@@ -58,7 +58,7 @@ def test_a_damaged_id_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "sidecar-id").write_text("\x00\x00", encoding="utf-8")
     directory = DataDirectory(tmp_path)
     directory.open()
-    with pytest.raises(DataDirectoryError, match="does not hold a sidecar id"):
+    with pytest.raises(DataDirectoryError, match="does not contain a valid sidecar ID"):
         directory.sidecar_id(None)
     directory.close()
 
@@ -83,5 +83,5 @@ def test_a_full_disk_keeps_nobody_from_starting_whose_name_is_known(tmp_path: Pa
     with DataDirectory(tmp_path) as directory:
         assert directory.sidecar_id("pod-a") == "pod-a"
         (tmp_path / "sidecar-id.new").symlink_to("/dev/full")
-        with pytest.raises(DataDirectoryError, match="No space left on device; make room there"):
+        with pytest.raises(DataDirectoryError, match="No space left on device; free up disk space"):
             directory.sidecar_id(None)

@@ -235,7 +235,7 @@ async def test_letters_whose_dates_cannot_follow_the_clock_stay(
         store = machine.store(tmp_path)
         await store.load()
     for _ in range(3):
-        with pytest.raises(DeadLetterError, match="must belong to the user"):
+        with pytest.raises(DeadLetterError, match="user must own the files"):
             await machine.run(store, HOUR_S)
         await store.expire("flights")
     await store.append("other", [LETTER])

@@ -88,9 +88,9 @@ async def test_a_pipeline_runs_where_everybody_wants_the_token(
         await router.apply({"spec": {"stages": stages}})
         await router.until(lambda: any(one.finished for one in router.positions.values()))
     assert len(collected.values) == len(asked) == 10
-    streamed = caplog.text.count("is reached over the stream carrier")
+    streamed = caplog.text.count("over the stream transport, at")
     assert streamed >= 3 if way == "stream carrier" else not streamed
-    assert "wants a token" not in caplog.text
+    assert "requires a token" not in caplog.text
     assert TOKEN not in caplog.text
 
 
@@ -143,7 +143,7 @@ async def test_records_wait_while_a_plain_service_refuses_the_token(
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
-    ("token", "said"), [("", "wants a token"), ("x" * 16, "refuses this sidecar's token")]
+    ("token", "said"), [("", "requires a token"), ("x" * 16, "rejects this sidecar's token")]
 )
 async def test_a_scan_says_what_to_do_about_a_service_that_refuses(
     token: str, said: str, caplog: pytest.LogCaptureFixture

@@ -65,7 +65,9 @@ class Noting:
     next_deadline = None
 
     def handle(self, event: object, now_ms: int) -> list[Note]:
-        return [Note(True, "a service broke the contract", {"service": "6001/read", "stage": "in"})]
+        return [
+            Note(True, "a service violated the contract", {"service": "6001/read", "stage": "in"})
+        ]
 
 
 @pytest.mark.asyncio

@@ -80,7 +80,7 @@ async def test_a_record_that_cannot_be_shown_goes_its_way(monkeypatch: pytest.Mo
 async def test_who_cannot_look_hears_why() -> None:
     """And who has gone is in nobody's way."""
     taps = RecordTaps()
-    with pytest.raises(InvalidRequestError, match="the filter is not valid"):
+    with pytest.raises(InvalidRequestError, match="invalid filter"):
         async with looking(taps, filter="key ="):
             pass
     for _ in range(record_taps.TAPS_MAX + 1):

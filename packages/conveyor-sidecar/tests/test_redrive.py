@@ -198,7 +198,7 @@ async def test_a_peer_that_never_answers_ends_the_redrive(
         await one.run()
     assert one.progress.done
     assert one.progress.sent == one.progress.failed == under_way
-    assert "did not say within" in one.progress.reason
+    assert "did not acknowledge the record within" in one.progress.reason
     assert store.held()[0][:2] == (P, len(letters))
     silent.close()
     await peers.close()
@@ -242,7 +242,7 @@ async def test_letters_that_come_back_are_bounded_in_bytes(monkeypatch: pytest.M
 
     first = asyncio.create_task(returns.take(letter(1)))
     begun = await posted.get()
-    with pytest.raises(BusyError, match="1 redriven letters of 600 bytes"):
+    with pytest.raises(BusyError, match=r"1 redriven records \(600 bytes\)"):
         await returns.take(letter(2))
     returns.finish(Redelivered(begun.request_id))
     await first

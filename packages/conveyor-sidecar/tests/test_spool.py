@@ -77,7 +77,7 @@ async def test_a_damaged_frame_ends_the_process(tmp_path: Path, damage: str) -> 
     shell.spool.read(ReadSpilled(1))
     answer = await shell.answer()
     assert isinstance(answer, SpoolError)
-    assert "sent again" in str(answer)
+    assert "will be redelivered" in str(answer)
     await shell.spool.close()
 
 

@@ -226,13 +226,13 @@ async def test_records_wait_until_authority_certificate_and_token_are_right(
         await pipeline.tells(r"^waits for \$\{file:ca}$")
         assert not [one for one in network.targets if f":{port}" in one]
         (secrets / "ca").write_bytes(Authority.create(time.time()).pem)
-        await pipeline.tells("no connection to shop.test.*CERTIFICATE_VERIFY_FAILED")
+        await pipeline.tells("cannot connect to shop.test.*CERTIFICATE_VERIFY_FAILED")
         assert not shop.shown
         (secrets / "ca").write_bytes(authority.pem)
-        await pipeline.tells("who is that.*document the `token`")
+        await pipeline.tells("who is that.*set `token` in the service's manifest")
         (secrets / "token").write_text(f"{REMOTE}\n")
     assert (shop.written, shop.shown) == (10, {"an-older-token", REMOTE})
-    assert not re.search(f"in the clear|{REMOTE}|an-older-token|PRIVATE KEY", caplog.text)
+    assert not re.search(f"in plaintext|{REMOTE}|an-older-token|PRIVATE KEY", caplog.text)
 
 
 @pytest.mark.asyncio
@@ -245,7 +245,7 @@ async def test_without_tls_it_runs_is_warned_of_and_never_gets_the_local_token(
     async with shop.served() as port, pipeline.to(sidecar, endpoint=f"{host}:{port}"):
         pass
     assert (shop.written, shop.shown) == (10, {""})
-    assert caplog.text.count("in the clear") == (host == "shop.test")
+    assert caplog.text.count("in plaintext") == (host == "shop.test")
 
 
 @pytest.mark.asyncio
@@ -260,7 +260,7 @@ async def test_a_service_of_the_sdk_takes_the_document_s_token_on_the_stream_car
         async with pipeline.to(sidecar, "collect", endpoint=endpoint, token="${file:token}"):
             pass
     assert collected.values == list(range(10))
-    assert re.search(rf"{endpoint} \(static \w+\) is reached over the stream", caplog.text)
+    assert re.search(rf"{endpoint} \(static \w+\) over the stream transport", caplog.text)
 
 
 @pytest.mark.asyncio
@@ -271,7 +271,7 @@ async def test_a_name_that_leads_to_a_link_local_address_is_not_connected_to(
     shop = Shop()
     network.names["shop.test"] = ["169.254.7.7"]
     async with shop.served() as port, pipeline.to(sidecar, endpoint=f"shop.test:{port}"):
-        await pipeline.tells("shop.test is not connected to.*169.254.7.7: it is link-local")
+        await pipeline.tells("not connecting to shop.test.*169.254.7.7: it is link-local")
         assert not [one for one in network.targets if f":{port}" in one]
         network.names["shop.test"] = ["169.254.7.7", "127.0.0.1"]
     assert shop.written == 10
@@ -330,7 +330,7 @@ async def test_what_cannot_be_registered_cannot_be_resolved_to(
     network.names["shop.test"] = [address]
     async with connecting(StaticEndpoint("shop.test:1")) as (pool, problem):
         await until(problem)
-        assert f"it leads to {address}: " in problem()
+        assert f"it resolves to {address}: " in problem()
         for endpoint in ("shop.test:1", "unknown.test:1"):
             with pytest.raises(NotPinnedError):
                 pool.channel(endpoint)
@@ -352,7 +352,7 @@ async def test_a_name_is_followed_but_not_from_another_machine_to_loopback(
         network.names["shop.test"] = ["192.0.2.8"]
         await until(lambda: len(network.targets) == 2)
         network.names["shop.test"] = ["127.0.0.1"]
-        await until(lambda: "this machine, and was another" in problem())
+        await until(lambda: "this machine, but the name previously" in problem())
     assert network.targets == [f"ipv4:{one}:{closed_port}" for one in (ELSEWHERE, "192.0.2.8")]
 
 
@@ -387,7 +387,7 @@ async def test_what_is_no_pem_is_told_and_ends_nothing(network: Network, keys: l
         static = StaticEndpoint(f"127.0.0.1:{port}", tls)
         async with connecting(static, "hunter-2") as (_, problem):
             await until(problem)
-            assert "is no PEM" in problem()
+            assert "is not valid PEM" in problem()
             assert "hunter" not in problem()
     assert not shop.shown
 

@@ -83,7 +83,7 @@ def test_routers_of_another_cluster_are_not_followed() -> None:
     assert known.on_heartbeat(wire.SidecarHeartbeatResponse(revision=9), 1) == []
     assert known.on_heartbeat(wire.SidecarHeartbeatResponse(cluster_id="one"), 2) == []
     (action,) = known.on_heartbeat(wire.SidecarHeartbeatResponse(cluster_id="two"), 3)
-    assert action == RestartProcess("they are cluster two, not one")
+    assert action == RestartProcess("the cluster ID is now two, not one")
 
 
 def test_a_lagging_router_is_left_after_three_heartbeats() -> None:

@@ -93,7 +93,7 @@ def test_a_stage_that_does_not_balance_says_so() -> None:
     assert (balanced.edge, balanced.disagreements) == ("work", 0)
     (short,) = beat_of(EngineStatistics(stages={work: counters}))
     assert (short.disagreements, short.missing) == (1, 2)
-    assert short.problem == "9 records came in, and 7 are accounted for"
+    assert short.problem == "9 records were received, but 7 are accounted for"
 
 
 def test_a_source_names_the_partition_that_holds_its_watermark() -> None:

@@ -107,7 +107,7 @@ async def test_a_service_without_room_in_its_namespace_is_named_with_the_reason(
     for _ in range(2):
         await registrar.register("127.0.0.1:1", [FOUND])
     (said,) = [line for line in caplog.messages if "me/50053/store" in line]
-    assert said == f"service me/50053/store is left out for now: {reason}"
+    assert said == f"service me/50053/store is not registered for now: {reason}"
     assert registrar.conflicts
 
 
@@ -134,7 +134,7 @@ async def test_a_service_that_cannot_be_recorded_keeps_no_other_out(
     for _ in range(2):
         await registrar.register("127.0.0.1:1", [FOUND, stranger])
         assert [one.service_id for one in client.requests[-1].services] == ["me/50053/store"]
-    (said,) = [line for line in caplog.messages if "is left out" in line]
+    (said,) = [line for line in caplog.messages if "skipping service" in line]
     assert reason in said
 
 

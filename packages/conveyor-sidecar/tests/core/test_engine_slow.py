@@ -69,7 +69,7 @@ def test_what_is_not_taken_in_time_becomes_dead_letters(sent: bool) -> None:
     bench.do(Tick(), after_ms=1)
     letter = bench.one(StoreDeadLetter)
     assert (letter.instance.stage, letter.frame.body) == ("k", b"ab")
-    assert "did not take it in time" in letter.failures[1].reason
+    assert "did not accept the record in time" in letter.failures[1].reason
     assert [note.fields["edge"] for note in bench.got(Note)] == ["src>k"]
     assert not committed(bench)
     bench.do(DeadLetterStored(letter.letter_id))
@@ -258,7 +258,7 @@ def test_an_edge_that_cannot_spill_blocks_and_says_so(trouble: str) -> None:
         bench.read(f"{number:03}")
     bench.do(Tick(), after_ms=1_000)
     assert not bench.got(GrantSourceCredit)
-    reason = "no space left" if bench.full else "it has spilled as much as it may"
+    reason = "no space left" if bench.full else "it has reached its spill limit"
     assert bench.notes == [reason]
     assert bench.engine.statistics().spills_refused == {("p", "src>k"): reason}
     bench.full = False

@@ -249,7 +249,7 @@ def test_a_call_with_several_records_has_more_time_and_is_named_when_it_is_given
     assert not bench.got(CancelCall)
     bench.do(Tick(), after_ms=2_000)
     (note,) = bench.got(Note)
-    assert "no answer to a call of 10 records within 60 s" in str(note.fields["reason"])
+    assert "no response to a call of 10 records within 60 s" in str(note.fields["reason"])
     assert "`timeout`" in str(note.fields["reason"])
     assert bench.one(CancelCall).reason == note.fields["reason"]
     assert bench.engine.statistics().stages["p", "k"].calls_late == 1
@@ -326,7 +326,7 @@ def test_one_poisonous_record_takes_no_other_with_it() -> None:
     assert sorted(written) == sorted(b"abcdefhij")
     (letter,) = letters
     assert (letter.frame.body, letter.attempts) == (b"g", 3)
-    assert letter.failures[0].reason.endswith("died 2 times of this record: the process died")
+    assert letter.failures[0].reason.endswith("crashed 2 times on this record: the process died")
 
 
 @pytest.mark.parametrize("attempts", [1, 2, 5])
@@ -370,7 +370,7 @@ def test_what_a_batch_raises_takes_nobody_but_its_cause(shared: bool, attempts: 
     ("answer", "text"),
     [
         (outputs_of(("A", 5)), "names record 5 as its parent"),
-        (None, "what became of its records"),
+        (None, "got a sink's response"),
     ],
 )
 def test_garbage_ends_as_a_dead_letter_with_a_clear_reason(answer: object, text: str) -> None:
@@ -384,7 +384,7 @@ def test_garbage_ends_as_a_dead_letter_with_a_clear_reason(answer: object, text:
         if not letters:
             bench.do(Tick(), after_ms=100)
     assert text in letters[0].failures[0].reason
-    assert "broke the contract" in letters[0].failures[0].reason
+    assert "violated the contract" in letters[0].failures[0].reason
 
 
 def test_nothing_is_called_while_the_service_is_down() -> None:
@@ -533,7 +533,7 @@ def test_a_record_that_is_too_large_is_a_dead_letter_and_makes_no_other_call_sma
     bench.do(CallFailed(calls[0].call_id, CallFailureKind.TOO_LARGE, "5 vs. 4"))
     (failure,) = bench.one(StoreDeadLetter).failures
     assert failure.kind is REJECT
-    assert failure.reason == "the record, of 1 bytes, is too large for the service: 5 vs. 4"
+    assert failure.reason == "the record (1 bytes) is too large for the service: 5 vs. 4"
     bench.do(CallFinished(calls[1].call_id))
     bench.frame(3, "cd", "ef", offsets=(3, 4))
     assert bench.one(CallService).frame.body == b"cdef"

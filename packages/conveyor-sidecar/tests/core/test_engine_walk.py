@@ -205,7 +205,7 @@ def test_a_record_above_the_limit_is_buried_with_its_bytes() -> None:
         ({"position": b""}, "a position has 0 bytes"),
         ({"position": b"x" * 1_025}, "a position has 1025 bytes"),
         ({"lengths": b"\x01\x00\x00\x00"}, "lengths add up to 1"),
-        ({"oversize": (Oversize(7, 1),)}, "a named record stands outside"),
+        ({"oversize": (Oversize(7, 1),)}, "a tombstone's index is outside"),
     ],
 )
 def test_a_batch_that_breaks_the_contract_closes_the_stream(batch: dict, text: str) -> None:

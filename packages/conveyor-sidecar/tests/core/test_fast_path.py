@@ -140,5 +140,5 @@ def test_a_record_that_has_left_on_a_wrong_way_ends_the_engine(
     bench.read("x")
     (wrong,) = bench.early
     monkeypatch.setattr(FastPath, "look", lambda self, event: wrong)
-    with pytest.raises(FastPathMismatchError, match="has left early"):
+    with pytest.raises(FastPathMismatchError, match="the fast path performed"):
         bench.read(*names)

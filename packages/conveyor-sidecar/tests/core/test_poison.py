@@ -77,7 +77,7 @@ def test_the_killer_is_found_and_made_known() -> None:
     assert (letter.frame.body, letter.failures[0].kind) == (b"g", FailureKind.POISON)
     (known,) = tale.known
     assert (known.stage, known.fingerprint, known.size) == ("k", fingerprint(b"g"), 1)
-    assert "died 2 times of this record" in known.reason
+    assert "crashed 2 times on this record" in known.reason
 
 
 @pytest.mark.parametrize("restarts", [1, 2, 3])

@@ -150,7 +150,7 @@ async def test_what_cannot_be_taken_is_named_record_by_record(
     assert [failure.index for failure in answer.failures] == [0, 1]
     assert {failure.kind for failure in answer.failures} == {record_pb2.FAILURE_KIND_REJECT}
     assert "the limit is" in answer.failures[0].reason
-    assert "cannot be parsed" in answer.failures[1].reason
+    assert "not a valid Record" in answer.failures[1].reason
     assert collected.values == [5]
 
 
@@ -271,7 +271,7 @@ async def test_a_draining_sidecar_answers_what_it_has(
             assert (await stream.answer()).sequence == 1
             code, text = await stream.refusal()
             assert code is grpc.StatusCode.UNAVAILABLE
-            assert "about to stop" in text
+            assert "is stopping" in text
             await stopping
     assert collected.values == [7]
 
@@ -293,7 +293,7 @@ async def test_what_comes_while_nobody_takes_it_is_pushed_again(
             await router.until(lambda: router.heartbeats["a"].revision_applied == router.revision)
             await stream.push(2, 8)
             code, text = await stream.refusal()
-            assert (code, "push it again" in text) == (grpc.StatusCode.UNAVAILABLE, True)
+            assert (code, "retry the push" in text) == (grpc.StatusCode.UNAVAILABLE, True)
         router.phase = "Running"
         await router.changed()
         async with stream_to(free_port) as stream:

@@ -112,7 +112,7 @@ def test_a_sidecar_without_a_table_can_say_not_mine() -> None:
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
-        (b"\xff\xff", "cannot be parsed"),
+        (b"\xff\xff", "not a valid LaneMessage"),
         (
             wire.LaneMessage(data=[wire.Data(lane=1, count=3)]).SerializeToString(),
             "malformed",
@@ -121,11 +121,11 @@ def test_a_sidecar_without_a_table_can_say_not_mine() -> None:
             wire.LaneMessage(
                 hello=wire.Hello(protocol=9, protocol_min=9, sidecar="new")
             ).SerializeToString(),
-            "speaks lane protocol 9",
+            "supports lane protocol 9",
         ),
         (
             wire.LaneMessage(hello_ack=wire.HelloAck(protocol=7)).SerializeToString(),
-            "chose lane protocol 7",
+            "chose unsupported lane protocol 7",
         ),
         (
             wire.LaneMessage(
@@ -135,13 +135,13 @@ def test_a_sidecar_without_a_table_can_say_not_mine() -> None:
         ),
         (
             wire.LaneMessage(done=[wire.Done(lane=1, ranges=[5, 4])]).SerializeToString(),
-            "no ranges",
+            "ranges of lane 1 are invalid",
         ),
         (
             wire.LaneMessage(
                 done=[wire.Done(lane=1, parts=[wire.PartlyDone(sequence=1, places=[3])])]
             ).SerializeToString(),
-            "no ranges",
+            "ranges of lane 1 are invalid",
         ),
         (
             wire.LaneMessage(stable=[wire.StableMark(origin=b"\xff")]).SerializeToString(),
@@ -149,13 +149,13 @@ def test_a_sidecar_without_a_table_can_say_not_mine() -> None:
         ),
         (
             wire.LaneMessage(watermarks=[wire.LaneWatermark(lane=1)]).SerializeToString(),
-            "watermark of lane 1 has status 0",
+            "watermark of lane 1 has unknown status 0",
         ),
         (
             wire.LaneMessage(
                 watermarks=[wire.LaneWatermark(lane=1, event_time_us=2**62, status=1)]
             ).SerializeToString(),
-            "watermark of lane 1 has no date",
+            "watermark of lane 1 is out of range",
         ),
     ],
 )

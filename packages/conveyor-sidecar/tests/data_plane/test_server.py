@@ -155,7 +155,7 @@ async def test_streams_beyond_the_bound_are_refused(ends) -> None:
     await pair.there.until(LaneMessageReceived)
     pair.open("two")
     down = await pair.here.until(LinkDown)
-    assert (down.link, "its limit" in down.reason) == ("two", True)
+    assert (down.link, "the maximum of" in down.reason) == ("two", True)
     assert pair.plane.links == 1
     pair.router.send("one", core.LaneMessage(ends=[core.End(1, 2, "still here")]))
     assert (await pair.there.until(LaneMessageReceived)).message.ends
@@ -192,7 +192,7 @@ async def test_the_bound_holds_for_both_carriers_together(first) -> None:
     assert plane.statistics() == {"links_in": 1, "links_in_streamed": int(first)}
     routers[1].open(OpenLink("two", "peer", f"127.0.0.1:{port}"))
     down = await news.until(LinkDown)
-    assert (down.link, "its limit" in down.reason) == ("two", True)
+    assert (down.link, "the maximum of" in down.reason) == ("two", True)
     routers[0].send("one", HELLO)
     await inbox.until(LaneMessageReceived)
     for router in routers:
@@ -222,7 +222,7 @@ async def test_a_port_that_cannot_be_reached_leaves_the_lanes_on_grpc(caplog) ->
         "links_out_fallbacks_total": 1,
         "links_out_returns_total": 0,
     }
-    assert sum("gRPC is used" in line for line in caplog.messages) == 1
+    assert sum("falling back to gRPC" in line for line in caplog.messages) == 1
     await router.close()
     await pool.close()
     await plane.stop(0)
@@ -265,13 +265,13 @@ async def test_a_link_returns_to_the_stream_when_that_works_again(caplog) -> Non
     async with asyncio.timeout(10):
         while router.statistics()["links_out_fallbacks_total"] < 3:
             await asyncio.sleep(0.01)
-    rests = [line for line in caplog.messages if "gRPC is used" in line]
+    rests = [line for line in caplog.messages if "falling back to gRPC" in line]
     for rest, line in zip((0.05, 0.1, 0.2), rests, strict=False):
-        assert f"left alone for {rest} s" in line
+        assert f"disabled for {rest} s" in line
     await plane._listener.listen_unix(f"@{name[1:].decode()}")
     down = await news.until(LinkDown)
-    assert (down.gone, down.reason) == (False, "the link goes back to the stream carrier")
-    assert any("works again, gRPC is left" in line for line in caplog.messages)
+    assert (down.gone, down.reason) == (False, "switching back to the stream transport")
+    assert any("works again; switching back from gRPC" in line for line in caplog.messages)
     router.open(OpenLink("two", "peer", f"127.0.0.1:{port}"))
     await news.until(LinkUp)
     router.send("two", HELLO)

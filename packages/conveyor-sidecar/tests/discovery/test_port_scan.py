@@ -84,7 +84,7 @@ async def test_what_is_not_ours_is_ignored_and_said_once(serve, caplog) -> None:
     caplog.set_level(logging.INFO)
     router = await serve(["conveyor.control.v1.RegistryService"])
     silent = await serve(None)
-    for port, reason in ((router, "nothing of ours"), (silent, "without reflection")):
+    for port, reason in ((router, "no Conveyor service"), (silent, "without reflection")):
         scanner = scanner_of(port)
         assert await scanner.scan() == ()
         assert await scanner.scan() == ()
@@ -147,7 +147,7 @@ async def test_a_sidecar_without_free_files_believes_no_service_gone(serve, capl
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
     assert during == [before] * 5
-    assert sum("cannot be looked for" in line for line in caplog.messages) == 1
+    assert sum("cannot scan for services" in line for line in caplog.messages) == 1
 
 
 @pytest.mark.asyncio
@@ -276,7 +276,7 @@ async def test_a_service_at_its_concurrency_limit_stays_until_its_port_closes(se
         ),
         (
             info_pb2.ServiceDescription(kind=info_pb2.KIND_SOURCE, name="x", partitions=[""]),
-            "impossible partition name",
+            "overlong partition name",
         ),
     ],
 )

@@ -412,7 +412,7 @@ async def test_who_says_nothing_is_not_waited_for(monkeypatch) -> None:
 async def test_a_name_is_left_to_grpc() -> None:
     """Only an address says by itself that it is on this host."""
     async with listening(b"") as endpoint:
-        with pytest.raises(NotUsableError, match="is a name"):
+        with pytest.raises(NotUsableError, match="is a host name"):
             await Http2Client.connect(
                 endpoint.replace("127.0.0.1", "localhost"), message_bytes_max=MESSAGE_BYTES_MAX
             )

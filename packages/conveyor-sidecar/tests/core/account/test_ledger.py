@@ -61,11 +61,11 @@ def test_equal_accounts_confirm_what_they_cover() -> None:
         (account_of(0, 2), "in frames 1 to 2 3 records were sent and 5 received", 0, 2),
         (
             account_of(1, 0),
-            "in frames 1 to 2 3 records were sent, and as many others received",
+            "in frames 1 to 2 3 records were sent, and as many were received, but with different IDs",
             0,
             0,
         ),
-        (account_of(0, 1, 2, 0), "3 frames were sent, and the consumer has 4", 0, 0),
+        (account_of(0, 1, 2, 0), "3 frames were sent, but the consumer counts 4", 0, 0),
     ],
 )
 def test_a_difference_is_told_in_counts(

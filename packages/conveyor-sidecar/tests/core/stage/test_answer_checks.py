@@ -38,12 +38,16 @@ def test_failures_are_of_records_of_the_call_and_once(failures: list[Failure], t
     [
         (made([0, 2, 2]), [], ""),
         (made([]), [], ""),
-        (None, [], "what became of its records"),
+        (None, [], "got a sink's response"),
         (made([0], count=2), [], "2 records and 1 parents"),
         (made([3]), [], "names record 3 as its parent"),
         (made([1]), failed(1), "record 1 both failed and has an output"),
         (made([0, 1], routes=["sink"]), [], "2 records and 1 routes"),
-        (made([0], routes=["moon"]), [], "routed to 'moon'; the stage's out-edges lead to sink"),
+        (
+            made([0], routes=["moon"]),
+            [],
+            "routed to 'moon'; the stage's outgoing edges lead to sink",
+        ),
         (made([0], routes=["m" * 10_000]), [], f"routed to {'m' * 80!r};"),
         (made([0, 1], routes=["", "sink"]), [], ""),
     ],

@@ -27,7 +27,7 @@ def test_a_long_spell_is_told_and_logged_once_a_minute(refusal, caplog) -> None:
         said.append(spells.note("p", "shop", refusal))
         now[0] += LONG_S / 6
     assert said[:6] == [""] * 6
-    assert said[6] == "it has said for 60 s that it is busy, and has taken nothing: "
+    assert said[6] == "it has been busy for 60 s and has accepted no records: "
     assert len(caplog.messages) == 2
     assert "stage shop of p" in caplog.messages[0]
 

@@ -65,5 +65,5 @@ def test_nothing_else_is_read(folder: Path, name: str) -> None:
 
 def test_an_absolute_path_is_not_read(folder: Path) -> None:
     """Though it exists."""
-    with pytest.raises(NoSecretError, match="leads out of"):
+    with pytest.raises(NoSecretError, match="resolves to a location outside"):
         read_secret(folder, str(folder.parent / "identity" / "key.pem"))

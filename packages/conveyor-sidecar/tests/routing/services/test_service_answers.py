@@ -35,8 +35,8 @@ def test_a_good_answer_is_taken_apart() -> None:
 @pytest.mark.parametrize(
     ("fields", "reason"),
     [
-        ({"records": [RECORD]}, "1 records came with 0 parents"),
-        ({"records": [RECORD], "parents": [3]}, "names input 3; the call had 3"),
+        ({"records": [RECORD]}, "1 records but 0 parents"),
+        ({"records": [RECORD], "parents": [3]}, "refers to input 3, but the call had 3"),
         ({"records": [RECORD], "parents": [0], "routes": ["a", "b"]}, "2 routes"),
         ({"failures": [record_pb2.Failure(index=9)]}, "names record 9"),
         (
@@ -45,7 +45,7 @@ def test_a_good_answer_is_taken_apart() -> None:
                 "parents": [1],
                 "failures": [record_pb2.Failure(index=1)],
             },
-            "input 1 has an output and a failure",
+            "input 1 has both an output and a failure",
         ),
     ],
 )
@@ -97,13 +97,13 @@ def test_stable_offsets_resume_at_the_next_offset() -> None:
 @pytest.mark.parametrize(
     ("fields", "stable", "reason"),
     [
-        ({"records": [RECORD], "positions": []}, False, "1 records came with 0 positions"),
+        ({"records": [RECORD], "positions": []}, False, "1 records but 0 positions"),
         ({"records": [RECORD], "positions": [b""]}, False, "position has 0 bytes"),
         ({"records": [RECORD], "positions": [b"x" * 1025]}, False, "1025 bytes"),
         ({"records": [RECORD], "offsets": [1]}, False, "does not declare stable_offsets"),
-        ({"records": [RECORD], "positions": [b"1"]}, True, "1 records came with 0 offsets"),
-        ({"records": [RECORD], "offsets": [2**63 - 1]}, True, "highest possible is"),
-        ({"records": [RECORD], "offsets": [2**64 - 1]}, True, "highest possible is"),
+        ({"records": [RECORD], "positions": [b"1"]}, True, "1 records but 0 offsets"),
+        ({"records": [RECORD], "offsets": [2**63 - 1]}, True, "the maximum is"),
+        ({"records": [RECORD], "offsets": [2**64 - 1]}, True, "the maximum is"),
         (
             {
                 "records": [RECORD],
