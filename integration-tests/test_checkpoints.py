@@ -241,7 +241,7 @@ async def test_a_version_that_does_not_run_is_taken_back(tmp_path: Path) -> None
                 True,
                 True,
             ), said
-            is_whole = bool(re.search(r"count remembers \d+ entries", said))
+            is_whole = bool(re.search(r"count: restored \d+ state entries", said))
             assert is_whole == (last == "stuck"), "with records under way no differences are known"
             assert await stages_of(running) == ["count"]
             await more_records(table)
@@ -351,9 +351,9 @@ async def test_a_store_that_is_missing_or_slow_stops_checkpoints_alone(
         await more_records(table)
         server.send_signal(signal.SIGCONT)
         assert "s3://kept/prod is slow" in taking.log.read_text()
-        stored = taking.log.read_text().count("rested")
+        stored = taking.log.read_text().count("was paused for")
         await wait_until(
-            lambda: taking.log.read_text().count("rested") > stored + 1, "more", timeout_seconds=60
+            lambda: taking.log.read_text().count("was paused for") > stored + 1, "more", timeout_seconds=60
         )
         taking.stop()
         status = data_in(await running.conveyor("status", "sums", "-o", "json"))
@@ -372,7 +372,7 @@ async def test_a_store_that_is_missing_or_slow_stops_checkpoints_alone(
         with table:
             table.execute("DELETE FROM sums")
         said = await running.conveyor("checkpoint", "restore", name)
-        assert re.search(r"count remembers 5\d\d entries", said)
+        assert re.search(r"count: restored 5\d\d state entries", said)
         await running.conveyor("resume", "sums")
         await more_records(table)
         assert_once(table, offsets_of(saved), await to_the_end(running, tmp_path))
@@ -465,7 +465,7 @@ async def test_a_restore_that_is_refused_empties_no_state(tmp_path: Path) -> Non
         await running.apply(renamed)
         await more_records(table)
         code, said = await running.said("checkpoint", "restore", saved["name"], "--document")
-        assert (code != 0, "remembers in count may be left" in said) == (True, True), said
+        assert (code != 0, "state for count may remain" in said) == (True, True), said
         await running.apply(renamed)
         await more_records(table)
         assert_once(table, {}, await to_the_end(running, tmp_path))

@@ -77,7 +77,7 @@ async def test_who_stands_still_is_named_replaced_and_taken_back(tmp_path: Path)
 
         leader = await running.leader()
         await freezer.freeze(sidecar, leader)
-        said = await running.tells("sidecar append-1-sidecar: is not well: not heard of", "doctor")
+        said = await running.tells("sidecar append-1-sidecar: is unhealthy: not heard of", "doctor")
         assert f"router {leader.name[-1]}: does not respond" in said
         await flow.goes_on()
         await freezer.thaw(sidecar, leader)

@@ -80,7 +80,7 @@ async def test_a_broken_instance_costs_no_record(tmp_path: Path) -> None:
     async def named(running: Deployment) -> None:
         async def said() -> bool:
             why, status = await running.conveyor("why", "slow"), await running.conveyor("status")
-            return "no database" in why and "set aside" in status
+            return "no database" in why and "instance ejected" in status
 
         await wait_until(said, "the broken instance to be named", timeout_seconds=30)
 

@@ -134,7 +134,7 @@ def test_groups_of_all_sidecars_are_one_and_who_is_away_is_named(
     assert row.split()[:4] == ["5e0c11aa", "enrich", "reject", "3"]
     assert "9@sidecar-b" in row
     assert "sidecar-a" in listed.stderr
-    assert "about 4 letters" in listed.stderr
+    assert "about 4 dead letters" in listed.stderr
     data = json.loads(run("dlq", "ls", "flights", "-o", "json", code=4).stdout)
     assert data["groups"][0]["sidecars"] == ["sidecar-b", "sidecar-c"]
     assert data["away"] == [{"sidecar": "sidecar-a", "letters": 4}]
@@ -159,7 +159,7 @@ def test_letters_are_not_asked_of_another_sidecar_at_the_same_address(
                 "reject",
                 "3",
             ]
-            assert "sidecar-c is gone, sidecar-d runs at " in listed.stderr
+            assert "sidecar-c has been replaced by sidecar-d at " in listed.stderr
             run("dlq", "redrive", "flights", code=5)
             assert len(holders["sidecar-c"].redriven) == 1
         finally:

@@ -70,7 +70,7 @@ def test_apply_is_all_or_nothing(run: Run, data: Data, clean: Path) -> None:
     assert f"{clean}:6: error: spec.stages[0].source: effectively-once requires the Source" in (
         result.stderr
     )
-    assert "Pipeline default/flights refused" in result.stdout
+    assert "Pipeline default/flights rejected" in result.stdout
     assert "Sink default/warehouse skipped" in result.stdout
     assert "nothing was changed" in result.stderr
     assert data("get", "documents")["items"] == []

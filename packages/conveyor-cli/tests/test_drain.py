@@ -25,7 +25,7 @@ def test_an_idle_sidecar_is_drained_at_once(run, data, endpoint: str) -> None:
     assert run("drain", "idle").stdout == "sidecar idle is drained\n"
     (found,) = data("get", "sidecars", "idle")["items"]
     assert found["draining"]
-    assert run("drain", "idle", "--cancel").stdout == "sidecar idle works again\n"
+    assert run("drain", "idle", "--cancel").stdout == "sidecar idle accepts work again\n"
     (found,) = data("get", "sidecars", "idle")["items"]
     assert not found["draining"]
     asyncio.run(deregister())

@@ -231,8 +231,8 @@ def test_secrets_from_elsewhere_stay_when_the_sidecar_is_renewed() -> None:
     ("text", "said"),
     [
         ("kind: Service\n", "no workload found in -"),
-        ("kind: Pod\nspec: {}\n", "Pod ? has no list spec.containers"),
-        ("kind: Job\nspec:\n", "Job ? has no list spec.template.spec.containers"),
+        ("kind: Pod\nspec: {}\n", "Pod ? has no list at spec.containers"),
+        ("kind: Job\nspec:\n", "Job ? has no list at spec.template.spec.containers"),
         ("a: 1\n---\nb: [\n", "<stdin>:"),
         ("{{- if .Values.x }}\nkind: Pod\n", "helm template"),
         (

@@ -40,7 +40,7 @@ def test_a_container_whose_user_has_no_name_has_an_operator(
 
         monkeypatch.setattr(getpass, "getuser", nobody)
         result = CliRunner().invoke(cli, ["login", "--data-dir", str(tmp_path)])
-        assert result.output == "you are operator operator at router:50051\n"
+        assert result.output == "logged in as operator operator at router:50051\n"
 
 
 @pytest.mark.processes

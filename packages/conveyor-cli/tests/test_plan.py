@@ -57,7 +57,7 @@ def test_what_would_be_refused_is_exit_code_1(run: Run, deployed: Path, tmp_path
 def test_a_dry_delete_tells_what_stops(run: Run, data: Data, deployed: Path) -> None:
     """In the same words, and still with exit code 0."""
     found = run("delete", "pipeline", "flights", "--dry-run").stdout
-    assert "Pipeline default/flights would be deleted\n  Running -> gone" in found
+    assert "Pipeline default/flights would be deleted\n  Running -> deleted" in found
     assert "  warehouse  1 -> 0  stops on sidecar-a\n" in found
     (pipeline,) = data("delete", "-f", str(deployed), "--dry-run")["pipelines"]
     assert pipeline["phase_after"] is None

@@ -76,7 +76,7 @@ def test_what_cannot_be_switched_is_left_alone(
     assert "enabled: false" in switch(paused)
     run("apply", "-f", "-", stdin=paused)
     try:
-        assert "does not run" in switch(text)
+        assert "is not running" in switch(text)
     finally:
         run("delete", "pipeline", "switched")
     assert not (tmp_path / "savepoints").exists()

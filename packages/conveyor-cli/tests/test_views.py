@@ -86,7 +86,7 @@ def test_status(run: Run, data: Data, deployed: Path) -> None:
     assert "leader 1" in text
     assert "pipeline default/flights  Running" in text
     assert "1,200" in text
-    assert "2 dead letters are kept: `conveyor dlq ls flights`" in text
+    assert "2 dead letters are stored: `conveyor dlq ls flights`" in text
     found = data("status", "flights")
     assert found["cluster"]["leader"] == 1
     assert found["cluster"]["members"][0]["role"] == "leader"

@@ -100,8 +100,8 @@ def test_a_healthy_cluster_has_no_findings() -> None:
             "warning",
             "authority expires in 60.0 d",
         ),
-        (router(3, settings={LEASE: "30"}), "warning", "is 30 at router 3; 15 at router 1, rou"),
-        (router(3, settings={"backup.url": ""}), "warning", "backup.url is not set at router 3"),
+        (router(3, settings={LEASE: "30"}), "warning", "is 30 on router 3; 15 on router 1, rou"),
+        (router(3, settings={"backup.url": ""}), "warning", "backup.url is not set on router 3"),
         (router(3, settings={"cluster.accept_copied_data": "true"}), "warning", "is still set"),
     ],
 )
@@ -219,13 +219,13 @@ def test_settings_of_sidecars_are_compared_within_their_namespace() -> None:
     assert examined(replace(view(), sidecars=pods)) == []
     (found,) = examined(replace(view(), sidecars=[*pods, pod("d", vitals=other)]))
     assert found.subject == "the sidecars of namespace shop"
-    assert found.problem == f"{MESSAGES} is 65536 at sidecar d; 16777216 at sidecar a, sidecar b"
+    assert found.problem == f"{MESSAGES} is 65536 on sidecar d; 16777216 on sidecar a, sidecar b"
 
 
 def test_two_sidecars_at_one_address_are_found() -> None:
     """One of them gets no records."""
     (found,) = examined(replace(view(), sidecars=[pod("a"), pod("b", endpoint="a:9091")]))
-    assert (found.subject, found.problem[-9:]) == ("sidecar a, sidecar b", "at a:9091")
+    assert (found.subject, found.problem[-15:]) == ("sidecar a, sidecar b", "address, a:9091")
 
 
 def test_what_could_not_be_checked_is_a_finding() -> None:

@@ -142,7 +142,7 @@ def test_a_stage_that_nobody_runs_is_the_culprit() -> None:
     del status.stages[2].instances[:]
     found = explain(status)
     assert found.culprit == "store"
-    assert found.sentence == "stage store has no instance: no Sink store-service can be used"
+    assert found.sentence == "stage store has no instance: no Sink store-service is available"
     assert found.evidence == (reason,)
     assert not found.others, "parse is only a victim"
     status.summary.reason = "stage 'parse' waits: it is another one's reason"
@@ -176,7 +176,7 @@ def test_an_edge_that_cannot_spill_is_told() -> None:
     status.edges[1].spill_refused = "/data/spill: No space left on device"
     found = explain(status)
     assert found.culprit == "parse->store"
-    assert found.sentence.endswith("so it blocks: /data/spill: No space left on device")
+    assert found.sentence.endswith("cannot spill to disk: /data/spill: No space left on device")
     assert [other.place for other in found.others] == ["store"]
 
 
@@ -203,11 +203,11 @@ def test_nothing_is_wrong_where_records_flow() -> None:
     status.dead_letters_kept = 3
     found = explain(status)
     assert found.sentence.startswith("default/p has no bottleneck: its sources set the pace")
-    assert found.sentence.endswith("but 3 dead letters are kept")
+    assert found.sentence.endswith("but 3 dead letters are stored")
     assert found.evidence == (
         "120 records per second come from read",
         "4 records were dead-lettered",
-        "3 dead letters are kept; `conveyor dlq ls p` shows them",
+        "3 dead letters are stored; `conveyor dlq ls p` shows them",
     )
     assert "is not known yet" in explain(status_of()).evidence[0]
     idle = status_of()
@@ -266,7 +266,7 @@ def test_of_a_pipeline_that_comes_to_rest_it_says_who_has_not() -> None:
     """The stage nearest to the sinks that has records, and what is the matter with it."""
     pause = {"paused_for": "checkpoint 1", "phase": "Draining"}
     found = explain(status_of({"read": FULL, "parse": {**FULL, "put_off": 3}}, **pause))
-    assert found.sentence == "default/p comes to rest for a checkpoint, and waits for stage parse"
+    assert found.sentence == "default/p is draining for a checkpoint, and waits for stage parse"
     assert found.culprit == "parse"
     assert "records are being retried" in found.others[0].sentence
     assert "positions" in explain(status_of({"read": {"uncommitted": 5}}, **pause)).sentence
