@@ -102,12 +102,12 @@ async def test_what_is_wrong_is_named_until_it_is_mended(tmp_path: Path) -> None
         Cluster(TRUST_DOMAIN, tuple(cluster.router_addresses)).write(login)
 
         settings = {
-            "max_message_size is 1048576 at sidecar ill": "the sidecars of namespace default"
+            "max_message_size is 1048576 on sidecar ill": "the sidecars of namespace default"
         }
         authority_ends = "the certificate authority expires in 30.0 days"
         lasting = {
             authority_ends: "router 1, router 2, router 3, sidecar ill, sidecar well",
-            "backup.keep is 7 at router 3; 50 at router 1, router 2": "the routers",
+            "backup.keep is 7 on router 3; 50 on router 1, router 2": "the routers",
             **settings,
         }
         mended = {"s ahead of that of router": "sidecar ill", "expires in 10 hours": "sidecar ill"}

@@ -74,7 +74,7 @@ async def test_pages_tell_what_the_commands_tell(cluster: Any, browser: Browser)
         cluster.leader.plane.counters.take(first, cluster.leader.plane.now_ms() + 3_600_000)
     one = await browser.first("pipelines/default/flights")
     assert one["pipeline"]["state"] == "Running"
-    assert "nothing holds default/flights back" in one["why"]["sentence"]
+    assert "default/flights has no bottleneck" in one["why"]["sentence"]
     assert [edge["edge"] for edge in one["pipeline"]["edges"]] == ["in->mid", "mid->out"]
     assert one["instances mid"]["instances"][0]["sidecar"] == "a"
     assert "no pipeline" in (await browser.first("pipelines/default/none"))["missing"]["sentence"]
