@@ -287,7 +287,7 @@ def run_docs(session: nox.Session) -> None:
     with part(session, "documentation"):
         install_group(session, "docs")
         session.run("python", "tools/docs_site.py")
-        session.run("zensical", "build", "--clean", "--strict")
+        session.run("zensical", "build", "--clean", "--strict", env={"NO_COLOR": "1"})
 
 
 def install_browser(session: nox.Session) -> None:
