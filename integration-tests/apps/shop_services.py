@@ -37,7 +37,7 @@ def validated(order: dict) -> dict:
     if order["order"] % 41 == 5 and not MENDED.exists():
         raise Reject(f"{order['item']!r} is not in the catalogue")
     if order["order"] % 201 == 7 and not MENDED.exists():
-        raise Reject("nobody delivers there")
+        raise Reject("no delivery to this address")
     return order
 
 
@@ -64,7 +64,7 @@ async def ledger(batch: list[dict]) -> None:
 
 @sink
 async def mailer(batch: list[dict]) -> None:
-    raise Retry("the mail server answers 451: try again later")
+    raise Retry("mail server returned 451: try again later")
 
 
 run()

@@ -42,7 +42,7 @@ export function Cluster({ seen }) {
 const CHANGES = [
   { name: "Resource", main: true, cell: (one) => html`${one.kind} <strong>${one.name}</strong>` },
   { name: "Change", plain: true, cell: (one) => one.what },
-  { name: "When", number: true, cell: (one) => `${ago(one.at)} ago` },
+  { name: "When", number: true, plain: true, cell: (one) => `${ago(one.at)} ago` },
   { name: "Reason", wide: true, seldom: true, cell: (one) => one.reason },
 ];
 

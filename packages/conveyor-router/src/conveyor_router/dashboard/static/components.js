@@ -62,9 +62,9 @@ export function Search({ search, label }) {
 
 // A table that turns into a list of cards on narrow screens. The arrow keys move between rows.
 //
-// Each column is { name, cell(row) } with these optional flags: `number` (right-aligned), `main` (the row's
-// title), `wide` (holds a sentence), `plain` (has no label on a card) and `seldom` (hidden if empty in all
-// rows).
+// Each column is { name, cell(row) } with an optional `hint` (a tooltip) and these optional flags: `number`
+// (right-aligned), `main` (the row's title), `wide` (holds a sentence), `plain` (has no label on a card) and
+// `seldom` (hidden if empty in all rows).
 //
 // A long list passes fixed column `widths`, so that rows are laid out independently and off-screen rows cost
 // nothing, and `part`, which identifies the current filter. Its rows are re-rendered in place instead of
@@ -84,7 +84,7 @@ export function Table({ columns: all, rows: given, keyOf, label, widths, part })
           <tr role="row">
             ${columns.map(
               (one) =>
-                html`<th role="columnheader" scope="col" class=${kindOf(one)}>${one.name}</th>`,
+                html`<th role="columnheader" scope="col" class=${kindOf(one)} title=${one.hint}>${one.name}</th>`,
             )}
           </tr>
         </thead>

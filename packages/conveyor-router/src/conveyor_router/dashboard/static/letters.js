@@ -161,9 +161,9 @@ function Letter({ letter, picked, pick }) {
         <code class="cut">${record ? inShort(record) : "record not stored"}</code>
       </summary>
       <p class="aside">
-        ${letter.cause} after ${letter.attempts} attempt${letter.attempts === 1 ? "" : "s"}, from
-        ${" "}${origin.stage}/${origin.partition} #${origin.ordinal}; ID <code>${letter.letter}</code>
-        ${letter.replay && html`; sent by redrive <code>${letter.replay}</code>, no acknowledgement received`}
+        Cause: ${letter.cause} · ${letter.attempts} attempt${letter.attempts === 1 ? "" : "s"} · Source:
+        ${" "}${origin.stage}/${origin.partition} #${origin.ordinal} · ID: <code>${letter.letter}</code>
+        ${letter.replay && html` · Sent by redrive <code>${letter.replay}</code>, no acknowledgement received`}
       </p>
       ${record && html`<${Payload} record=${record} />`}
       ${letter.detail && html`<pre tabindex="0" aria-label="Detail">${letter.detail}</pre>`}

@@ -113,13 +113,23 @@ function Overview({ pipeline, path }) {
 const EDGES = [
   { name: "Edge", main: true, cell: (one) => html`<strong>${endsOf(one).join(" → ")}</strong>` },
   { name: "Rate", number: true, cell: (one) => rate(one.records_per_second) },
-  { name: "Outstanding", number: true, cell: (one) => (one.waiting == null ? "unknown" : count(one.waiting)) },
+  {
+    name: "Outstanding",
+    hint: "Records that are queued or in flight, and not yet acknowledged",
+    number: true,
+    cell: (one) => (one.waiting == null ? "unknown" : count(one.waiting)),
+  },
   { name: "Oldest", number: true, cell: (one) => (one.oldest_ms > 0 ? span(one.oldest_ms / 1000) : "–") },
-  { name: "Latency", number: true, cell: (one) => span(one.to_the_end_s) },
-  { name: "Backpressure", number: true, cell: creditOf },
-  { name: "Confirmed", number: true, cell: (one) => count(one.confirmed) },
+  {
+    name: "Latency",
+    hint: "Estimated time from a record's arrival at the consumer until it is acknowledged",
+    number: true,
+    cell: (one) => span(one.to_the_end_s),
+  },
+  { name: "Backpressure", hint: "Lanes that are blocked because the consumer grants no credit", number: true, cell: creditOf },
+  { name: "Confirmed", hint: "Records that the consumer has confirmed receiving", number: true, cell: (one) => count(one.confirmed) },
   { name: "Redelivered", number: true, cell: (one) => count(one.returned) },
-  { name: "Shed", number: true, cell: (one) => count(one.given_up) },
+  { name: "Shed", hint: "Sent records that the slow policy dropped or dead-lettered", number: true, cell: (one) => count(one.given_up) },
   { name: "Problem", wide: true, seldom: true, cell: (one) => (isBroken(one) ? troubleOf(one) : "") },
 ];
 
@@ -165,7 +175,7 @@ function Stage({ seen, pipeline, id, name, view = "", may, path }) {
       <a class="close" href=${path("")} aria-label="Close">✕</a>
     </header>
     <dl class="facts">${facts.map(([key, value]) => html`<div key=${key}><dt>${key}</dt><dd>${value}</dd></div>`)}</dl>
-    ${stage.last_error && html`<p class="error">${stage.last_error}</p>`}
+    ${stage.last_error && html`<p class="error">Last error: ${stage.last_error}</p>`}
     ${views.length > 1 &&
     html`<nav class="views" aria-label="Stage views">
       ${views.map(

@@ -63,7 +63,7 @@ const COLUMNS = [
     number: true,
     cell: (row) => (row.dead ? html`<span class="bad-text">${lowerBound(row.dead, row.dead_known)}</span>` : lowerBound(0, row.dead_known)),
   },
-  { name: "In phase", number: true, cell: (row) => ago(row.since) },
+  { name: "In phase", hint: "Time since the pipeline's phase last changed", number: true, cell: (row) => ago(row.since) },
   { name: "Details", wide: true, cell: (row) => row.says },
 ];
 
