@@ -47,7 +47,7 @@ def test_a_reader_that_hangs_costs_lines_and_no_time(pipe):
     dropped = queue.dropped
     assert dropped > 1_500
     lines = read_until(reader, b"dropped")
-    assert lines.pop() == f"{dropped} lines were dropped: nobody read the log"
+    assert lines.pop() == f"{dropped} lines were dropped: the log was not being read"
     assert lines == [LINE] * (2_000 - dropped)
     queue.put("and on")
     assert read_until(reader, b"and on") == ["and on"]

@@ -21,14 +21,14 @@ NOBODY = "127.0.0.1:1"
 async def test_push_gives_up_with_the_reason() -> None:
     """Nobody listens: after its patience, not before, and the block ends at once."""
     async with PushClient("orders", sidecar=NOBODY, patience=1) as orders:
-        with pytest.raises(PushError, match="has not ended within 1 s: UNAVAILABLE"):
+        with pytest.raises(PushError, match="was not acknowledged within 1 s: UNAVAILABLE"):
             await orders.push(1)
 
 
 @pytest.mark.asyncio
 async def test_what_can_never_be_pushed_is_refused_at_once() -> None:
     """Too large, no payload, a name that is none, a client that is not open."""
-    with pytest.raises(SdkError, match="not the name of a source"):
+    with pytest.raises(SdkError, match="not a valid source name"):
         PushClient("Orders")
     client = PushClient("orders", sidecar=NOBODY)
     with pytest.raises(SdkError, match="async with"):
@@ -48,7 +48,7 @@ async def test_an_exception_ends_the_block_for_everybody() -> None:
             waiting = asyncio.create_task(orders.push(1))
             await asyncio.sleep(0)
             raise ZeroDivisionError
-    with pytest.raises(PushError, match="closed before its end"):
+    with pytest.raises(PushError, match="closed before the record was acknowledged"):
         await waiting
 
 

@@ -164,8 +164,8 @@ async def test_connections_above_the_limit_are_refused_and_the_others_go_on(tmp_
     ("sent", "reason"),
     [
         (b"GET / HTTP/1.1\r\n\r\n", "is announced; at most 4096"),
-        (message_head(5) + b"hello", "does not speak the stream carrier"),
-        (message_head(9) + MAGIC + b"\x07", "speaks version 7"),
+        (message_head(5) + b"hello", "does not support the stream transport"),
+        (message_head(9) + MAGIC + b"\x07", "uses version 7"),
         (message_head(12) + MAGIC + b"\x01\xff\xff\xff", "introduction cannot be parsed"),
         (b"", "did not introduce itself"),
     ],
@@ -220,7 +220,7 @@ async def test_a_peer_that_no_longer_reads_is_given_up(tmp_path) -> None:
             waiting.cancel()
             assert stream._transport.get_write_buffer_size() < 1_300_000
         assert held_back
-        assert await stream.closed() == "the peer no longer reads"
+        assert await stream.closed() == "the peer has stopped reading"
         there.streams[0]._transport.resume_reading()
 
 
@@ -246,7 +246,7 @@ async def test_silence_is_told_from_a_dead_peer(tmp_path) -> None:
         assert stream.send(b"hello")
         assert await there.heard.get() == b"hello"
         there.streams[0]._timer.cancel()  # as if its process were stopped
-        assert "nothing was heard of the peer" in await stream.closed()
+        assert "nothing was received from the peer" in await stream.closed()
 
 
 @pytest.mark.asyncio

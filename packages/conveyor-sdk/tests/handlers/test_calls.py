@@ -136,7 +136,7 @@ async def test_exceptions_are_answers_for_their_record_alone():
     assert answer.failures[0].retry_after.ToTimedelta().total_seconds() == 1.5
     assert "test_calls.py" in answer.failures[3].detail
     assert not answer.failures[1].detail
-    with pytest.raises(ValueError, match="seconds to wait"):
+    with pytest.raises(ValueError, match="number of seconds"):
         Retry(after=-1)
 
 
@@ -198,9 +198,9 @@ async def test_a_batched_transform_answers_by_place():
 @pytest.mark.parametrize(
     ("result", "reason"),
     [
-        ([1], "ValueError: a batched transform got 2 records and returned 1 entries"),
-        (None, "TypeError: a batched transform returns a list"),
-        (Partial({0: Reject("x")}), "its batch raised Partial"),
+        ([1], "ValueError: a batch transform got 2 records and returned 1 entries"),
+        (None, "TypeError: a batch transform must return a list"),
+        (Partial({0: Reject("x")}), "the batch raised Partial"),
         (RuntimeError("all"), "RuntimeError: all"),
     ],
 )
@@ -369,7 +369,7 @@ async def test_a_sink_that_only_seems_to_write_fails():
 
     answer = await write(forgot, numbers(1))
     assert [f.kind for f in answer.failures] == [RETRY]
-    assert "nobody runs" in answer.failures[0].reason
+    assert "never run" in answer.failures[0].reason
     started[0].close()
 
     @sink(name="wild")

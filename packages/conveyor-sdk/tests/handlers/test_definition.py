@@ -111,11 +111,11 @@ def test_shapes_and_batches_are_read_from_the_signature():
 @pytest.mark.parametrize(
     ("handler", "why"),
     [
-        (lambda: None, "takes nothing; it gets one value"),
-        (lambda a, b: None, "takes a, b; it gets one value"),
+        (lambda: None, "takes nothing, but must take one value"),
+        (lambda a, b: None, "takes a, b, but must take one value"),
         (lambda ctx: None, "takes nothing"),
-        (lambda *values: None, r"\*values cannot be filled"),
-        (lambda value, **more: None, r"\*\*more cannot be filled"),
+        (lambda *values: None, r"\*values is not supported"),
+        (lambda value, **more: None, r"\*\*more is not supported"),
     ],
 )
 def test_parameters_that_cannot_be_filled_are_refused(handler, why):
@@ -146,7 +146,7 @@ def test_refusals_say_where_the_function_is():
 
 def test_hints_without_a_codec_are_refused():
     """A type that no codec makes is refused at once, not at the first record."""
-    with pytest.raises(DefinitionError, match="no codec makes a <class 'complex'> for value"):
+    with pytest.raises(DefinitionError, match="cannot decode a payload to <class 'complex'> for parameter value"):
 
         @transform(name="x")
         def handler(value: complex):
@@ -161,7 +161,7 @@ def test_hints_without_a_codec_are_refused():
 
 def test_a_batched_generator_is_refused():
     """A batch is answered with a list."""
-    with pytest.raises(DefinitionError, match="a generator takes single records"):
+    with pytest.raises(DefinitionError, match="a generator cannot take a batch"):
 
         @transform(name="x")
         def handler(values: list[dict]):
@@ -189,9 +189,9 @@ def test_options_have_bounds(options, why):
 
 def test_decorating_something_else_is_refused():
     """A class or a value is not a handler."""
-    with pytest.raises(DefinitionError, match="decorates a function"):
+    with pytest.raises(DefinitionError, match="must decorate a function"):
         transform(Order)
-    with pytest.raises(DefinitionError, match="decorates a function"):
+    with pytest.raises(DefinitionError, match="must decorate a function"):
         sink(3)  # type: ignore[call-overload]
 
 
@@ -199,8 +199,8 @@ def test_decorating_something_else_is_refused():
     ("options", "why"),
     [
         ({"partitions": []}, "has no partitions"),
-        ({"partitions": ["a", "a"]}, "names a partition twice"),
-        ({"partitions": "abc"}, "give a list of names"),
+        ({"partitions": ["a", "a"]}, "lists a partition twice"),
+        ({"partitions": "abc"}, "expected a list of names"),
         ({"partitions": ["x" * 64]}, "1 to 63 characters"),
         ({"partitions": [1]}, "1 to 63 characters"),
         ({"partitions": map(str, range(10_001))}, "at most 10000"),
@@ -228,7 +228,7 @@ def test_sources_are_async_generators_that_can_resume():
     async def forgetful():
         yield 1, 1
 
-    with pytest.raises(DefinitionError, match="is a generator; a source is an async generator"):
+    with pytest.raises(DefinitionError, match="is a generator, but a source must be an async generator"):
         source(plain)
     with pytest.raises(DefinitionError, match="takes colour"):
         source(strange)
@@ -277,7 +277,7 @@ async def test_partitions_that_turn_out_wrong_are_named():
         yield 1, 1
 
     wrong = source(name="wrong", partitions=lambda: ["a", "a"])(reads)
-    with pytest.raises(SdkError, match="names a partition twice"):
+    with pytest.raises(SdkError, match="lists a partition twice"):
         await wrong.partition_names()
 
 
@@ -300,5 +300,5 @@ def test_objects_with_call_are_refused():
         async def __call__(self, value):
             return value
 
-    with pytest.raises(DefinitionError, match="decorates a function"):
+    with pytest.raises(DefinitionError, match="must decorate a function"):
         transform(Handler())

@@ -27,7 +27,7 @@ RETRY = record_pb2.FAILURE_KIND_RETRY
 REJECT = record_pb2.FAILURE_KIND_REJECT
 BUSY = record_pb2.FAILURE_KIND_BUSY
 CANCELLED = (
-    "CancelledError: what was waited for was cancelled, as by a client that lost its connection"
+    "CancelledError: an awaited operation was cancelled, for example by a client that lost its connection"
 )
 Answer = transform_pb2.TransformResponse | sink_pb2.SinkResponse | lookup_pb2.LookupResponse
 
@@ -129,7 +129,7 @@ PLAIN = [
     ),
     (ExceptionGroup("one", [ValueError("price")]), RETRY, "ValueError: price"),
     (ExceptionGroup("", [Reject("a"), ExceptionGroup("", [Reject("b")])]), REJECT, "a"),
-    (MuteError(), RETRY, "MuteError: its text cannot be had: str() raised KeyError"),
+    (MuteError(), RETRY, "MuteError: no message available: str() raised KeyError"),
     (NoPrice("17"), REJECT, "17"),
     (Reject(None), REJECT, "None"),  # type: ignore[arg-type]
     (Busy("full", after=1e300), BUSY, "full"),
@@ -344,7 +344,7 @@ async def test_a_push_source_that_loses_its_connection_is_run_again(
     await pushing.stop(5)
     assert len(begun) == 2
     assert "source orders failed; again in" in caplog.text
-    assert "source orders failed while it was stopped" in caplog.text
+    assert "source orders failed while stopping" in caplog.text
 
 
 @pytest.mark.asyncio

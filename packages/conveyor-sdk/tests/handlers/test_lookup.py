@@ -71,12 +71,12 @@ def test_what_is_raised_is_said_of_the_keys_that_it_concerns() -> None:
 
 def test_a_function_that_cannot_be_a_lookup_is_refused() -> None:
     """At the decorator, with what it gets."""
-    with pytest.raises(DefinitionError, match="it gets a key, or a list"):
+    with pytest.raises(DefinitionError, match="must take one key or a list of keys"):
 
         @lookup
         def two(key: str, other: str) -> None: ...
 
-    with pytest.raises(DefinitionError, match="a lookup returns its answer"):
+    with pytest.raises(DefinitionError, match="a lookup must return its result"):
 
         @lookup
         def many(key: str):

@@ -77,7 +77,7 @@ def test_a_row_that_is_being_written_is_left_alone(
     assert rows(file, growing=True) == ROWS
     monkeypatch.setattr(csv_files, "SETTLED_S", 0.0)
     if '"' in half:
-        with pytest.raises(Busy, match="has no row before byte"):
+        with pytest.raises(Busy, match="has a malformed row before byte"):
             rows(file, growing=True)
     else:
         assert rows(file, growing=True) == [*ROWS, BONN]
@@ -106,7 +106,7 @@ def test_a_file_that_was_changed_before_that_place_is_refused(file: Path, change
     file.write_text(TEXT)
     *_, (_, last) = csv_rows(file)
     file.write_text(changed)
-    with pytest.raises(Busy, match="changed above byte 29, "):
+    with pytest.raises(Busy, match="changed before byte 29, "):
         rows(file, last + 1)
 
 
@@ -126,5 +126,5 @@ def test_a_file_that_cannot_be_read_says_why(file: Path) -> None:
     with pytest.raises(Busy, match="Export it as plain CSV"):
         rows(file)
     file.write_text(TEXT.replace("Köln", '"Köln'))
-    with pytest.raises(Busy, match="has no row before byte"):
+    with pytest.raises(Busy, match="has a malformed row before byte"):
         rows(file)

@@ -79,7 +79,7 @@ async def test_reading_goes_on_where_it_was_and_waits_for_more(broker: str) -> N
     await asyncio.to_thread(produce, broker, name, range(1))
     record, offset = await asyncio.wait_for(later, 10)
     assert (record.value, offset) == (b"0", total)
-    with pytest.raises(Busy, match="is read already"):
+    with pytest.raises(Busy, match="is already being read"):
         await anext(topic.records("0"))
     await records.aclose()
     async for _, offset in topic.records("0", total, until_end=True):
@@ -155,7 +155,7 @@ def test_a_gap_where_reading_goes_on_is_nothing_strange(
     run_pipeline(
         orders, sink(name="none")(lambda value: None), resume=dict.fromkeys("012", 7), records=1
     )
-    assert "it began with" not in caplog.text
+    assert "but the first record has offset" not in caplog.text
 
 
 @pytest.mark.asyncio

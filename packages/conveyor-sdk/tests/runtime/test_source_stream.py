@@ -303,7 +303,7 @@ async def test_a_source_whose_offsets_are_one_too_high_is_told(ahead, caplog):
             assert not caplog.messages
             await sidecar.open(resume=resume)
             await sidecar.until_closed()
-    assert ["asked for offset 5" in one for one in caplog.messages] == [True] * ahead
+    assert ["resumed at offset 5" in one for one in caplog.messages] == [True] * ahead
 
 
 @pytest.mark.asyncio
@@ -446,8 +446,8 @@ async def test_a_generator_that_raises_fails_after_what_it_yielded(error, kind, 
 @pytest.mark.parametrize(
     ("stable", "items", "reason"),
     [
-        (False, ["only"], "a source yields pairs"),
-        (False, [(1, None)], "None is no position"),
+        (False, ["only"], "a source must yield (value, position) pairs"),
+        (False, [(1, None)], "None is not a valid position"),
         (False, [(1, {1})], "has no JSON form"),
         (True, [(1, 5), (2, 5)], "offset 5 after 5"),
         (True, [(1, 5), (2, 4)], "offset 4 after 5"),
@@ -491,13 +491,13 @@ async def test_a_value_without_a_payload_form_is_named_and_the_source_goes_on(st
     assert [(one.before, one.reason, one.detail) for one in named] == [
         (1, "t: nan is not a JSON value", "{'id': 7, 't': nan}"),
         (2, "None cannot be a record's value", "None"),
-        (2, "'\\ud800' has half a surrogate pair", "'\\ud800'"),
+        (2, "'\\ud800' contains an unpaired surrogate", "'\\ud800'"),
         (2, "at: a type is not a JSON value", "{'at': <class 'object'>}"),
     ]
     assert [rows.positions.decode(one.position) for one in named] == (
         [2, 4, 5, 6] if stable else [1, 3, 4, 5]
     )
-    assert caplog.text.count("is a dead letter") == 1
+    assert caplog.text.count("is dead-lettered") == 1
 
 
 @pytest.mark.asyncio
@@ -695,7 +695,7 @@ async def test_a_function_for_ended_that_fails_is_called_again(error, caplog):
 
     async with Sidecar(rows) as sidecar:
         await sidecar.ended(rows, 1)
-        while "the function for ended failed" not in caplog.text:
+        while "the ended callback failed" not in caplog.text:
             await asyncio.sleep(0.001)
         await sidecar.ended(rows, 2)
         while len(told) < 2:
@@ -774,4 +774,4 @@ async def test_an_old_time_out_does_not_hide_a_lost_connection():
         await sidecar.grant()
         batches, last = await sidecar.until_closed()
     assert payloads(batches) == [b"1"]
-    assert last.failure.reason.startswith("CancelledError: what was waited for was cancelled")
+    assert last.failure.reason.startswith("CancelledError: an awaited operation was cancelled")

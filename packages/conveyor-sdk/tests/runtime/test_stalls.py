@@ -27,7 +27,7 @@ async def test_code_that_blocks_the_loop_is_named_once(caplog: pytest.LogCapture
             waits_without_await()
             await asyncio.sleep(0)
     (line,) = [one.getMessage() for one in caplog.records if one.name == "conveyor_sdk.stalls"]
-    assert "has stood still for" in line
+    assert "has been blocked for" in line
     assert "test_stalls.py:" in line
     assert " in waits_without_await: " in line
     assert "asyncio.to_thread" in line

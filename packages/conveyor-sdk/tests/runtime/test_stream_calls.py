@@ -236,7 +236,7 @@ async def test_a_message_without_a_head_ends_the_connection(client: Client) -> N
 @pytest.mark.asyncio
 async def test_only_who_has_asked_is_served(client: Client) -> None:
     """The ticket of a process that had the place before is of no use."""
-    with pytest.raises(StreamRefused, match="another process's"):
+    with pytest.raises(StreamRefused, match="belongs to another process"):
         await connect(Offer(client.offer.place, new_ticket()), "127.0.0.1", SERVICES_PURPOSE, print)
 
 

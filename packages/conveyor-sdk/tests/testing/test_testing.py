@@ -75,7 +75,7 @@ def test_unbounded_and_partitioned_sources():
             number += 1
             yield f"{partition}{number}", number
 
-    with pytest.raises(SdkError, match="say how many records"):
+    with pytest.raises(SdkError, match="pass records="):
         run_pipeline(endless)
     run = run_pipeline(endless, records=3, resume={"a": 7})
     assert run.written == [b"a8", b"a9", b"a10"]
@@ -138,5 +138,5 @@ def test_what_a_batch_raises_takes_nobody_but_its_cause(attempts):
 def test_a_sink_ends_a_pipeline():
     """Anything after it is a mistake in the test."""
     keep = sink(name="keep")(lambda value: None)
-    with pytest.raises(SdkError, match="before the end"):
+    with pytest.raises(SdkError, match="must be the last stage"):
         run_pipeline(source_of([1]), keep, keep)

@@ -230,7 +230,7 @@ def test_a_fresh_run_knows_nothing_of_earlier_ones(database: SqliteDatabase) -> 
         ({"disorder": -1}, "above 0"),
         ({"disorder": "1s"}, "source values has no event time"),
         ({"tick": "1s"}, "source values has no event time"),
-        ({"tick": 0.0001}, "each millisecond at most"),
+        ({"tick": 0.0001}, "the minimum is 1ms"),
         ({"silence": "1h"}, "add one"),
     ],
 )

@@ -105,7 +105,7 @@ def test_hints_choose_the_value(hint, payload, value):
 @pytest.mark.parametrize(("hint", "payload"), [(dict, b"[]"), (int, b"true"), (int, b"1.5")])
 def test_other_types_than_hinted_are_refused(hint, payload):
     """JSON of another type does not reach the handler."""
-    with pytest.raises(CodecError, match="the handler asks for"):
+    with pytest.raises(CodecError, match="the handler expects"):
         codec_for(hint)(payload)
 
 
@@ -179,7 +179,7 @@ def test_opaque_positions_come_back_as_they_were(position):
 def test_positions_have_bounds():
     """None, long ones and foreign bytes are refused."""
     positions = OpaquePositions()
-    with pytest.raises(CodecError, match="None is no position"):
+    with pytest.raises(CodecError, match="None is not a valid position"):
         positions.encode(None)
     with pytest.raises(CodecError, match="1025 bytes; at most 1024"):
         positions.encode(bytes(1024))
@@ -217,8 +217,8 @@ def test_a_foreign_stable_position_is_refused():
         (float("nan"), "nan is not a JSON value"),
         ({"lines": [{"price": 1.0}, {"price": -float("inf")}]}, "lines[1].price: -inf is not a"),
         ({"order": Order(1, float("nan"))}, "order.price: nan is not a JSON value"),
-        ({"name": {"first": "\udcff"}}, "name.first: '\\udcff' has half a surrogate pair"),
-        ({"a": {(1, 2): 3}}, "a: the key (1, 2) is a tuple; keys are text"),
+        ({"name": {"first": "\udcff"}}, "name.first: '\\udcff' contains an unpaired surrogate"),
+        ({"a": {(1, 2): 3}}, "a: the key (1, 2) is a tuple; JSON keys must be strings"),
         ([1, [object()]], "[1][0]: an object is not a JSON value"),
         ({"n": 10**5000}, "n: an integer of 16610 bits has too many digits"),
     ],
@@ -234,7 +234,7 @@ def test_a_value_in_itself_is_refused():
     """It has no end."""
     endless: dict[str, Any] = {}
     endless["next"] = [endless]
-    with pytest.raises(CodecError, match=r"^next\[0\]: it contains itself"):
+    with pytest.raises(CodecError, match=r"^next\[0\]: the value contains itself"):
         encode(endless)
 
 

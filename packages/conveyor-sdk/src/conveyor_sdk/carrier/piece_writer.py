@@ -55,7 +55,7 @@ class PieceWriter:
         """Send the pieces, or queue them after earlier ones.
 
         Returns:
-            True if nothing is known to be `unsent`, without a further check.
+            True if everything is known to have been sent.
         """
         if self._socket is None:
             self._transport.writelines(pieces)

@@ -111,7 +111,7 @@ def test_records_for_another_database_wait(declare: Any, target: Any, call_of: A
 
     (failure,) = failures("db-lost")
     assert failure.kind == record_pb2.FAILURE_KIND_BUSY
-    assert "has the database db-lost, and this instance has a new one" in failure.reason
+    assert "uses the database db-lost, but this instance has a new, empty one" in failure.reason
     own = said(count.database_name).partition("@")[0]
     assert f"this instance has {own}" in failures("db-lost")[0].reason
     assert not target.totals

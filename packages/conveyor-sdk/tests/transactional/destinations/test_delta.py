@@ -104,7 +104,7 @@ def test_columns_are_those_of_the_rows(tmp_path: Path) -> None:
         "not this one",
         "column 'city' holds string",
         "column 'sum' holds int64",
-        "needs a column",
+        "needs at least one column",
     ):
         assert any(part in reason for reason in reasons), reasons
     assert len(reasons) == 4
@@ -238,9 +238,9 @@ def test_a_table_of_many_calls_has_few_objects(
 
 def test_what_cannot_work_is_said_at_once(tmp_path: Path) -> None:
     """A place that is none, a transform; and a store that is away has records wait."""
-    with pytest.raises(DefinitionError, match="no place for a Delta table"):
+    with pytest.raises(DefinitionError, match="not a valid location for a Delta table"):
         DeltaDatabase("nowhere://at/all")
-    with pytest.raises(DefinitionError, match="DeltaDatabase is for sinks"):
+    with pytest.raises(DefinitionError, match="DeltaDestination can only be used by sinks"):
 
         @transform(database=DeltaDatabase(tmp_path))
         def none(value: int, db: Rows) -> None: ...

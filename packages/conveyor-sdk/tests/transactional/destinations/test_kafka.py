@@ -169,7 +169,7 @@ async def test_who_was_held_up_writes_nothing_twice(
     for numbers in ([0, 1], [2, 3]):
         request = SinkRequest.parse(call_of(numbers))
         meanwhile.append(partial(asyncio.run, other.answer(request)))
-        for expected in ("has begun to write for", "writes for .*, too"):
+        for expected in ("has started writing for", "writes for .*, too"):
             refused = sink_pb2.SinkResponse.FromString(await held_up.answer(request))
             assert re.search(expected, refused.failures[0].reason)
         await asyncio.sleep(0.3)
@@ -190,7 +190,7 @@ def test_the_notes_of_a_stage_are_found_behind_an_open_transaction(
     assert not run_pipeline(source_of(range(5)), save).dead_letters
     with monkeypatch.context() as patch:
         patch.setattr("conveyor_sdk.destinations.kafka.dedup.WAIT_S", 0.5)
-        with pytest.raises(Busy, match="cannot be read to its end"):
+        with pytest.raises(Busy, match="timed out reading"):
             KafkaDatabase(broker, notes=notes).written(f"{PIPELINE}/save")
     dead.abort_transaction(10)
     assert not run_pipeline(source_of(range(5)), saving(broker, topic)).dead_letters
@@ -200,7 +200,7 @@ def test_the_notes_of_a_stage_are_found_behind_an_open_transaction(
 def test_notes_that_would_be_forgotten_are_refused(broker: str, topic: str) -> None:
     """A topic that an administrator has made, or that Kafka makes by itself, is often such one."""
     database = KafkaDatabase(broker, notes=topic)
-    with pytest.raises(Busy, match=r"has to have cleanup\.policy=compact"):
+    with pytest.raises(Busy, match=r"must have cleanup\.policy=compact"):
         database.written("default/p/save")
 
 
@@ -208,7 +208,7 @@ def test_what_cannot_work_is_said_at_once(broker: str) -> None:
     """A setting that there is not, a transform; and a cluster that is away has records wait."""
     with pytest.raises(DefinitionError, match='KafkaDatabase: No such configuration property: "a"'):
         KafkaDatabase(broker, config={"a": "b"})
-    with pytest.raises(DefinitionError, match="KafkaDatabase is for sinks"):
+    with pytest.raises(DefinitionError, match="KafkaDestination can only be used by sinks"):
 
         @transform(database=KafkaDatabase(broker))
         def none(value: int, db: Messages) -> None: ...

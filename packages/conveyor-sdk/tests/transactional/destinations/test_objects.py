@@ -168,7 +168,7 @@ def test_what_no_store_would_take_fails_its_record_before_the_commit(tmp_path: P
     names = [*bad, "half.csv", "ä" * 100]
     run = run_pipeline(source_of([{"name": name} for name in names]), save, attempts=1)
     assert run.written == [{"name": "ä" * 100}]
-    assert sum("name for an object" in one.reason for one in run.dead_letters) == len(bad)
+    assert sum("object name" in one.reason for one in run.dead_letters) == len(bad)
     assert len(Folder(tmp_path).objects()) == 1
 
 
@@ -285,7 +285,7 @@ def test_a_place_has_a_name_and_another_one_gets_no_rows(
     assert not failures(saving(ObjectDatabase(place.location)), call.SerializeToString())
     assert (name(), place.numbers()) == (first, [0])
     elsewhere = saving(ObjectDatabase(tmp_path / "elsewhere"))
-    assert f"has the database {first}" in why_they_wait(elsewhere, call.SerializeToString())
+    assert f"uses the database {first}" in why_they_wait(elsewhere, call.SerializeToString())
 
 
 def test_objects_that_a_reader_has_taken_away_stay_away(tmp_path: Path, call_of: CallOf) -> None:
@@ -373,7 +373,7 @@ def test_a_server_without_conditional_writes_gets_no_commit(call_of: CallOf, ign
 def test_records_wait_for_a_bucket_that_is_missing(bucket: dict[str, str], call_of: CallOf) -> None:
     """It is not taken for an empty one."""
     save = saving(ObjectDatabase(f"s3://missing?endpoint={bucket['AWS_ENDPOINT_URL']}"))
-    assert "no such bucket" in why_they_wait(save, call_of([0]))
+    assert "the bucket does not exist" in why_they_wait(save, call_of([0]))
 
 
 def test_what_cannot_work_is_refused_at_once(
@@ -385,8 +385,8 @@ def test_what_cannot_work_is_refused_at_once(
     for name in ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"):
         monkeypatch.setenv(name, str(tmp_path / "missing"))
     for location, said in {
-        "gs://shop": "not at gs://",
-        "s3://me:secret@shop": "credentials are no part",
+        "gs://shop": "unsupported location gs://",
+        "s3://me:secret@shop": "without credentials",
         "s3://shop?password=secret": "not 'password'",
         "s3://shop?endpoint=nowhere": "no http:// or https:// address",
         "s3://shop?endpoint=http://127.0.0.1:1": "needs credentials",
@@ -394,7 +394,7 @@ def test_what_cannot_work_is_refused_at_once(
         with pytest.raises(DefinitionError, match=said) as refused:
             ObjectDatabase(location)
         assert "secret" not in str(refused.value)
-    with pytest.raises(DefinitionError, match="ObjectDatabase is for sinks"):
+    with pytest.raises(DefinitionError, match="ObjectStoreDestination can only be used by sinks"):
         transform(name="t", database=ObjectDatabase(tmp_path))(lambda value, db: value)
 
 

@@ -94,7 +94,7 @@ def test_other_formats_are_rejected(kind, tmp_path, name):
 
 
 def test_parquet_is_rejected_where_it_cannot_be_written(tmp_path, monkeypatch):
-    with pytest.raises(ValueError, match="Use an ObjectDatabase"):
+    with pytest.raises(ValueError, match="Use an ObjectStoreDestination"):
         write(FileDatabase, tmp_path, "a.parquet", {"x": 1})
     with pytest.raises(ValueError, match="must be a dictionary"):
         write(ObjectDatabase, tmp_path, "a.parquet", "text")

@@ -143,7 +143,7 @@ def test_records_wait_until_what_was_decided_is_committed(
         files.reach = once_at("decided", raising(OSError("the warehouse is away")))
         failures = failures_of(export, call_of(range(2)))
         assert [one.kind for one in failures] == [record_pb2.FAILURE_KIND_BUSY] * 2
-        assert "target files: what was prepared cannot be ended" in failures[0].reason
+        assert "target files: its prepared transactions cannot be completed" in failures[0].reason
         assert "the warehouse is away" in failures[0].reason
         assert not files.rows()
     assert not failures_of(export, call_of(range(2)))
@@ -185,7 +185,7 @@ def test_records_wait_for_an_operator_where_the_target_cannot_tell(
     time.sleep(0.002)
     (failure,) = failures_of(export, call_of([2]))
     assert failure.kind == record_pb2.FAILURE_KIND_BUSY
-    (token,) = re.findall("may have given up ([a-z0-9-]+)", failure.reason)
+    (token,) = re.findall("may have expired ([a-z0-9-]+)", failure.reason)
     operators = TwoPhaseDatabase("files", files, target.database)
     with pytest.raises(ValueError, match="no open decision"):
         operators.resolve("another", committed=committed)
@@ -292,10 +292,10 @@ def test_what_cannot_work_is_refused_at_once(files: StagedFiles, tmp_path: Path)
     decisions = SqliteDatabase(tmp_path / "decisions.sqlite")
     with pytest.raises(DefinitionError, match="lacks prepare, commit, abort, prepared"):
         TwoPhaseDatabase("files", tmp_path, decisions)
-    with pytest.raises(DefinitionError, match="not a FileDatabase"):
+    with pytest.raises(DefinitionError, match="not a FileDestination"):
         TwoPhaseDatabase("files", files, FileDatabase(tmp_path / "folder"))
     for wrong in ("soon", 60):
-        with pytest.raises(DefinitionError, match="prepared_timeout of files is a duration"):
+        with pytest.raises(DefinitionError, match="prepared_timeout of files must be a positive duration"):
             TwoPhaseDatabase("files", files, decisions, prepared_timeout=wrong)
     declare = transform(name="count", database=TwoPhaseDatabase("files", files, decisions))
     with pytest.raises(DefinitionError, match="sinks"):

@@ -47,7 +47,7 @@ def test_the_variable_names_a_folder_or_postgresql(tmp_path: Path) -> None:
     found = default_database("count", {"CONVEYOR_STATE": " Postgres://me@127.0.0.1/shop\n"})
     assert isinstance(found, PostgresDatabase)
     for place in (str(tmp_path / "missing"), "mysql://me:secret@127.0.0.1/shop"):
-        with pytest.raises(DefinitionError, match=r"CONVEYOR_STATE .* is no folder") as refused:
+        with pytest.raises(DefinitionError, match=r"is not a directory; set CONVEYOR_STATE") as refused:
             default_database("count", {"CONVEYOR_STATE": place})
         assert "secret" not in str(refused.value)
 

@@ -226,7 +226,7 @@ def test_functions_that_cannot_be_called_are_refused(tmp_path: Path) -> None:
 
     with pytest.raises(DefinitionError, match="a transform with a database"):
         forgets.at_end(lambda state: None)
-    with pytest.raises(DefinitionError, match=r"a function of state, and perhaps db; .* \(record"):
+    with pytest.raises(DefinitionError, match=r"a function of state and optionally db, but .* \(record"):
         remembers.at_end(lambda record, state: None)
 
     async def waits(state: State) -> None: ...
@@ -234,5 +234,5 @@ def test_functions_that_cannot_be_called_are_refused(tmp_path: Path) -> None:
     with pytest.raises(DefinitionError, match="not an async one"):
         remembers.at_end(waits)
     remembers.at_end(lambda state: None)
-    with pytest.raises(DefinitionError, match="has a function with at_end already"):
+    with pytest.raises(DefinitionError, match="already has an at_end function"):
         remembers.at_end(lambda state: None)

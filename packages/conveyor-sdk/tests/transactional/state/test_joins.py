@@ -174,11 +174,11 @@ def test_windows_behind_a_join_close_and_miss_nothing(target: Any, outer: str | 
 @pytest.mark.parametrize(
     ("record", "options", "reason"),
     [
-        (Record(1, key="a"), {}, "type '' has come to the join of 'order' and 'payment'"),
-        (Record(1, type="order"), {}, "has no key to be joined by"),
+        (Record(1, key="a"), {}, "type '' reached the join of 'order' and 'payment'"),
+        (Record(1, type="order"), {}, "has no join key"),
         (Record(1), {"outer": True}, 'outer=True: use "left"'),
         (Record(1), {"within": "soon"}, "'soon' is not a duration"),
-        (Record(1), {"within": -SECOND}, "a duration has to be above 0"),
+        (Record(1), {"within": -SECOND}, "a duration must be above 0"),
     ],
 )
 def test_mistakes_are_named(target: Any, record: Record, options: Any, reason: str) -> None:

@@ -55,7 +55,7 @@ def test_a_state_takes_the_place_of_another_one_as_a_whole(
     first, second = entries(8), entries(5, "2")
     write(target.database, first, 8)
     assert read(target.database) == first
-    with pytest.raises(IncompleteState, match="5 entries have arrived of 6"):
+    with pytest.raises(IncompleteState, match="5 of 6 entries have arrived"):
         write(target.database, second, 6)
     assert read(target.database) == first
     write(target.database, second, 5)
@@ -121,9 +121,9 @@ async def test_a_process_gives_and_takes_the_state_of_its_transforms(target: Any
         )
         copied = await service.ReadState(wire.ReadStateRequest(**other))
         assert copied.entries == found.entries
-        with pytest.raises(grpc.aio.AioRpcError, match="no transform 'plain' here has a state"):
+        with pytest.raises(grpc.aio.AioRpcError, match="has no stateful transform 'plain'"):
             await service.ReadState(wire.ReadStateRequest(**{**of, "service": "plain"}))
-        with pytest.raises(grpc.aio.AioRpcError, match="0 entries have arrived of 9"):
+        with pytest.raises(grpc.aio.AioRpcError, match="0 of 9 entries have arrived"):
             await service.WriteState(wire.WriteStateRequest(**of, total=9))
         await channel.close()
 

@@ -340,7 +340,7 @@ def test_a_dictionary_comes_back_as_it_was_or_is_refused(target: Any) -> None:
         state.values()["counts"] = [{number: 1}]
 
     (letter,) = run_pipeline(source_of([7]), count).dead_letters
-    assert "has to be text" in letter.reason
+    assert "must be a string" in letter.reason
 
 
 @pytest.mark.parametrize("size", ["", "5", "0s", "-1s", "5 minutes", timedelta()])

@@ -188,7 +188,7 @@ def test_a_state_that_changes_while_it_goes_back_is_left_as_it_is(target: Any) -
         changes.forget(transaction, "s", ["differences are read"])
     change(database, choices)
     with (
-        pytest.raises(saved_state.IncompleteState, match="has changed while it was restored"),
+        pytest.raises(saved_state.IncompleteState, match="changed during the restore"),
         database.transaction() as transaction,
     ):
         saved_state.replace_changes(transaction, "s", 0, "first")

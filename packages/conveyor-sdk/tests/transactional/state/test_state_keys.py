@@ -135,7 +135,7 @@ def test_keys_that_the_previous_release_stored_literally_keep_their_rows(target)
 
 
 def test_a_name_with_nul_is_rejected(target):
-    with pytest.raises(ValueError, match="has a NUL character"):
+    with pytest.raises(ValueError, match="contains a NUL character"):
         within(target, lambda state: state.values("a\x00"))
 
 

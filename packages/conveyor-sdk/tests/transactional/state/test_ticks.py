@@ -64,7 +64,7 @@ def test_a_function_that_cannot_be_called_is_refused(tmp_path: Any) -> None:
     with pytest.raises(DefinitionError, match="at_tick takes a function of state"):
         count.at_tick(lambda value: value)
     count.at_tick(lambda state: None)
-    with pytest.raises(DefinitionError, match="has a function with at_tick already"):
+    with pytest.raises(DefinitionError, match="already has an at_tick function"):
         count.at_tick(lambda state: None)
 
 
