@@ -49,7 +49,7 @@ def test_a_disk_without_locks_is_not_taken_for_a_second_sidecar(
         raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
 
     monkeypatch.setattr(fcntl, "flock", refuse)
-    with pytest.raises(DataDirectoryError, match="cannot lock .*: No locks available; set"):
+    with pytest.raises(DataDirectoryError, match=r"cannot lock .*: No locks available; set"):
         DataDirectory(tmp_path).open()
 
 

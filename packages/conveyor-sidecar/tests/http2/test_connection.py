@@ -12,8 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from conveyor_sidecar.http2 import connection as machine
-from conveyor_sidecar.http2 import frames
-from conveyor_sidecar.http2 import stream_status
+from conveyor_sidecar.http2 import frames, stream_status
 from conveyor_sidecar.http2.connection import Connection, MessageReceived, StreamEnded
 from conveyor_sidecar.http2.frames import ErrorCode, Flag, Kind, Setting
 

@@ -61,7 +61,8 @@ def test_equal_accounts_confirm_what_they_cover() -> None:
         (account_of(0, 2), "in frames 1 to 2 3 records were sent and 5 received", 0, 2),
         (
             account_of(1, 0),
-            "in frames 1 to 2 3 records were sent, and as many were received, but with different IDs",
+            "in frames 1 to 2 3 records were sent, and as many were received, "
+            "but with different IDs",
             0,
             0,
         ),
