@@ -1,4 +1,4 @@
-"""A real router process, the command inside this one, and a cluster with something in it."""
+"""Fixtures: a real router process, an in-process command runner, and a deployed pipeline."""
 
 import asyncio
 import json
@@ -46,9 +46,10 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 @pytest.fixture(scope="session")
 def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address of a router, a cluster of one, in a process of its own.
+    """The address of a single router that runs in its own process.
 
-    The sidecars of these tests send one heartbeat, which has to stay current.
+    The sidecars in these tests send only one heartbeat, so the lease is long enough to keep it
+    current.
     """
     with LocalCluster(tmp_path_factory.mktemp("cluster")) as cluster:
         routers = cluster.add_routers(
@@ -101,7 +102,7 @@ def flights(tmp_path: Path) -> Path:
 
 @pytest.fixture(scope="session")
 def silent() -> Iterator[str]:
-    """An address that is kept, and at which nobody listens."""
+    """A reserved address on which nothing listens."""
     with socket.socket() as kept:
         kept.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{kept.getsockname()[1]}"
@@ -111,7 +112,7 @@ def silent() -> Iterator[str]:
 def deployed(
     endpoint: str, silent: str, run: Run, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Path]:
-    """A sidecar with three services and a pipeline of them, assigned; gives the manifest."""
+    """Register a sidecar with three services, apply their pipeline, and yield its manifest."""
 
     manifest = tmp_path_factory.mktemp("deployed") / "flights.yaml"
     manifest.write_text(PIPELINE)

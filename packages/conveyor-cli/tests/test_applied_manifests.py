@@ -1,4 +1,4 @@
-"""What `conveyor dev` makes of the manifests of a folder, on a real router."""
+"""How `conveyor dev` applies a directory's manifests to a real router."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ spec: {declares: {idempotent: true}}
 
 @pytest.mark.asyncio
 async def test_a_refused_file_holds_up_no_other(endpoint: str, tmp_path: Path) -> None:
-    """And a pipeline that was renamed stops, unless its own file is the one that is refused."""
+    """A renamed pipeline also stops, unless its own file is the rejected one."""
     good, refused = tmp_path / "good.yaml", tmp_path / "refused.yaml"
 
     def write(path: Path, name: str, delivery: str = "at-least-once") -> None:
@@ -53,7 +53,7 @@ async def test_a_refused_file_holds_up_no_other(endpoint: str, tmp_path: Path) -
         assert await applied.apply([good, refused])
         assert await enabled() == {"a-dev-1": True, "b-dev-1": True}
         write(good, "a-dev-2")
-        write(refused, "b-dev-2", "exactly-once")  # nobody knows what its services promise
+        write(refused, "b-dev-2", "exactly-once")  # The capabilities of its services are unknown.
         assert await applied.apply([good, refused])
         assert await enabled() == {"a-dev-1": False, "a-dev-2": True, "b-dev-1": True}
         write(refused, "b-dev-2")

@@ -1,4 +1,4 @@
-"""``conveyor audit`` and ``conveyor why`` against a real router that heard of a ledger."""
+"""`conveyor audit` and `conveyor why` against a real router that has received a ledger."""
 
 import asyncio
 from collections.abc import Callable
@@ -25,7 +25,7 @@ BALANCED, UNVERIFIED, UNBALANCED = (
 
 
 def report(endpoint: str, **counts: Any) -> None:
-    """The deployed sidecar reports an account of its first edge."""
+    """Have the deployed sidecar report the ledger of its first edge."""
     edges = [
         EdgeAccount(pipeline="default/flights", edge="flights->enrich", **counts),
         EdgeAccount(pipeline="default/flights", edge="enrich->warehouse"),
@@ -45,7 +45,7 @@ def report(endpoint: str, **counts: Any) -> None:
 def test_an_imbalance_is_shown_wherever_one_looks(
     endpoint: str, run: Callable[..., Result], data: Callable[..., Any]
 ) -> None:
-    """By audit with its exit code, by status and by why."""
+    """`audit` reports it in its exit code, and `status` and `why` show it."""
     report(endpoint, sent=10, confirmed=10, lanes=1, lanes_open=1)
     assert "balanced" in run("audit", "flights", "--since", "1h").stdout
     report(
@@ -74,10 +74,10 @@ def test_an_imbalance_is_shown_wherever_one_looks(
     ],
 )
 def test_the_exit_code_tells(spans: list[wire.AuditSpan], code: ExitCode) -> None:
-    """What nobody can say is never called balanced."""
+    """An unverified period never counts as balanced."""
     assert exit_code(spans) is code
 
 
 def test_a_duration_needs_its_unit(run: Callable[..., Result]) -> None:
-    """The message shows how one is written."""
+    """The message shows the correct form."""
     assert "30s" in run("audit", "flights", "--since", "5", code=2).output

@@ -1,4 +1,4 @@
-"""A pipeline rests for one checkpoint after the other, and goes on behind the last."""
+"""Consecutive checkpoints each pause a pipeline, which resumes after the last."""
 
 import asyncio
 from collections.abc import Callable
@@ -18,7 +18,7 @@ PLACE = PipelineRef("default", "resting")
 
 
 class LateClient(RouterAdminClient):
-    """Hears its first status only when the pipeline has been resumed since."""
+    """A client whose first status arrives only after the pipeline has been resumed."""
 
     is_first = True
 

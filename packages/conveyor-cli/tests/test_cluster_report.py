@@ -1,4 +1,4 @@
-"""What a report for strangers leaves out."""
+"""The redaction of secrets in `conveyor report`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from conveyor_operations.doctor.cluster_report import HIDDEN, resource_data
 
 
 def test_no_value_of_a_config_is_told() -> None:
-    """References to secrets are; a text around one is not."""
+    """A bare reference to a secret is kept, but a string that contains one is redacted."""
     config = {"user": "ann", "password": "${env:PASSWORD}", "url": "ftp://ann:pw@${env:HOST}"}
     spec = {"config": config, "stages": [{"id": "a", "config": {"token": "x"}}]}
     resource = Resource(name="shop", document=json.dumps({"spec": spec}).encode())

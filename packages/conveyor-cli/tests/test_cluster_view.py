@@ -1,4 +1,4 @@
-"""The view of ``conveyor status``, from answers as routers give them."""
+"""The rendering of `conveyor status`, from router responses."""
 
 from dataclasses import replace
 from datetime import datetime
@@ -29,7 +29,7 @@ def looked(rate: float | None = None) -> ClusterView:
 
 
 def test_a_rate_is_shown_as_soon_as_it_is_known(capsys: object) -> None:
-    """An unknown rate is a dash and null, never a guess; none at all is zero."""
+    """An unknown rate is a dash or null, and an idle stage's rate is zero."""
     assert structured(looked())["pipelines"][0]["stages"][0]["records_per_second"] is None
     print_lines(rendered(looked(rate=1234.5)))
     shown = capsys.readouterr().out  # type: ignore[attr-defined]
@@ -39,7 +39,7 @@ def test_a_rate_is_shown_as_soon_as_it_is_known(capsys: object) -> None:
 
 
 def test_counts_that_may_lack_something_say_since_when_they_do_not(capsys: object) -> None:
-    """With the date if that was another day; complete ones say nothing."""
+    """The date is included if it is not today. Complete counts have no remark."""
     view = looked()
     status = view.pipelines[0]
     at = datetime.fromtimestamp(900).astimezone()
@@ -55,7 +55,7 @@ def test_counts_that_may_lack_something_say_since_when_they_do_not(capsys: objec
 
 
 def test_a_view_without_leader_says_so(capsys: object) -> None:
-    """And control characters of others do not reach the terminal."""
+    """Control characters from the cluster do not reach the terminal."""
     print_lines(rendered(looked()))
     text = capsys.readouterr().out  # type: ignore[attr-defined]
     assert "no leader" in text
@@ -65,7 +65,7 @@ def test_a_view_without_leader_says_so(capsys: object) -> None:
 
 
 def test_without_a_leader_the_age_of_tables_is_told(capsys: object) -> None:
-    """Each router knows what it told on its own watches; the latest word counts."""
+    """Each router knows only its own watches, so the latest confirmation counts."""
     members = [
         Member(
             f"r{number}:1",
@@ -90,7 +90,7 @@ def test_without_a_leader_the_age_of_tables_is_told(capsys: object) -> None:
 
 
 def of_disks(*obstacles: str) -> ClusterView:
-    """Routers that answer, the first one leading, each with what hinders its disk."""
+    """Build a view of responding routers with these disk problems. The first is the leader."""
     members = [
         Member(
             f"r{n}:1",
@@ -109,7 +109,7 @@ def of_disks(*obstacles: str) -> ClusterView:
 
 
 def test_routers_that_cannot_write_are_named_with_what_to_do(capsys: object) -> None:
-    """Too few disks: nothing is agreed on, and what waits for it is counted."""
+    """Without a quorum of disks, nothing is committed, and the waiting records are counted."""
     view = of_disks("quota exceeded", "", "quota exceeded")
     assert view.hindrance == (
         "router 1 cannot write (quota exceeded); router 3 cannot write (quota exceeded)"
@@ -128,7 +128,7 @@ def test_routers_that_cannot_write_are_named_with_what_to_do(capsys: object) -> 
 
 
 def test_one_full_disk_of_three_is_shown_and_hinders_nobody(capsys: object) -> None:
-    """The others go on, and positions are committed."""
+    """The other routers continue, and positions are committed."""
     view = of_disks("", "quota exceeded", "")
     assert view.hindrance == ""
     print_lines(rendered(view))
@@ -142,7 +142,7 @@ COPIED = "/d is a copy: its original may have promised more afterwards; if so, d
 
 
 def of_suspects(*suspicions: str, leader: int = 0) -> ClusterView:
-    """Routers that answer, each with the reason why it votes for nobody."""
+    """Build a view of responding routers, each with its reason for not voting."""
     members = [
         Member(
             f"r{n}:1",
@@ -157,7 +157,7 @@ def of_suspects(*suspicions: str, leader: int = 0) -> ClusterView:
 
 
 def test_too_many_suspects_never_elect_a_leader(capsys: object) -> None:
-    """That does not heal by itself, and what helps is named; a mere copy has another remedy."""
+    """The remedy is manual recovery. A copied data directory has a different remedy."""
     view = of_suspects(COPIED, "", LOST)
     assert view.hindrance.startswith("only 1 of 3 routers vote, which is not a quorum; the disk of")
     assert "needs manual recovery: if so, do this; otherwise stop all routers, and" in view.remedy
@@ -171,7 +171,7 @@ def test_too_many_suspects_never_elect_a_leader(capsys: object) -> None:
 
 
 def test_a_suspect_beside_a_majority_heals() -> None:
-    """With a leader, and also with one that is still to be elected, or to be started."""
+    """This holds with a leader, and while one is still to be elected or started."""
     assert of_suspects("", LOST, "", leader=1).hindrance == ""
     assert of_suspects(LOST, LOST, "", leader=3).hindrance == ""
     view = of_suspects("", LOST, "")
@@ -183,7 +183,7 @@ def test_a_suspect_beside_a_majority_heals() -> None:
 
 
 def test_a_missing_majority_is_named_and_not_the_router_that_was_asked_last() -> None:
-    """What cannot be reached is in the table; what follows from it is the hindrance."""
+    """The table shows the unreachable router, and the summary shows the lost quorum."""
     answer = wire.ClusterStatusResponse(role="follower")
     members = [Member("r1:1", 1, answer=answer), Member("r2:1", 2), Member("r3:1", 3)]
     trouble = "router r2:1 cannot be reached"
@@ -195,7 +195,7 @@ def test_a_missing_majority_is_named_and_not_the_router_that_was_asked_last() ->
 
 @pytest.mark.asyncio
 async def test_a_router_that_has_not_told_its_address_is_not_called() -> None:
-    """It was added a moment ago: there is nothing to connect to."""
+    """A router that was just added has no address to connect to."""
 
     class Client:
         async def cluster_status(self, endpoint: str) -> wire.ClusterStatusResponse:

@@ -61,7 +61,7 @@ def test_purge_needs_confirmation_and_says_which_services_it_asked(run):
 
 @pytest.mark.asyncio
 async def test_dev_waits_for_confirmation(run, endpoint, deployed, tmp_path, capsys):
-    """Of a reread source, and of a renamed pipeline; the user applies the file by hand."""
+    """A reread source and a renamed pipeline both need the user to apply the file by hand."""
     path = tmp_path / "flights.yaml"
 
     async def conveyor(*words):

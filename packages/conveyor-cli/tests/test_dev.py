@@ -1,4 +1,4 @@
-"""What `conveyor dev` takes from a folder, and what it proposes. test_dev_command.py runs it."""
+"""The files that `conveyor dev` selects, and the manifest that it suggests."""
 
 from pathlib import Path
 
@@ -16,7 +16,7 @@ PIPELINE = "apiVersion: conveyor/v1\nkind: Pipeline\n"
 
 
 def test_only_what_is_conveyors_is_taken_and_a_file_keeps_out_its_kind(tmp_path: Path) -> None:
-    """Tests, helpers, and the YAML of other tools stay as they are."""
+    """Tests, helper modules and the YAML of other tools are ignored."""
     texts = {
         "a.py": SERVICE.format("a"),
         "b.py": SERVICE.format("b") + "a mistake",
@@ -39,7 +39,7 @@ def test_only_what_is_conveyors_is_taken_and_a_file_keeps_out_its_kind(tmp_path:
 
 
 def test_services_are_joined_in_their_order(tmp_path: Path) -> None:
-    """What is proposed is a manifest; half a chain is none."""
+    """The suggestion is a valid manifest. Without a source or a sink there is none."""
     services = [("source.push", "orders"), ("transform", "priced"), ("transform", "rounded")]
     assert proposed("My Shop!", services) == ""
     manifest = tmp_path / "pipeline.yaml"
@@ -50,7 +50,7 @@ def test_services_are_joined_in_their_order(tmp_path: Path) -> None:
 
 
 def test_an_error_is_shown_until_it_is_overcome(capsys: pytest.CaptureFixture[str]) -> None:
-    """Or for as long as its dead letters are."""
+    """It stays visible as long as its dead letters do."""
 
     def said(**counted: int) -> str:
         total = StageCounters(last_error="no such table", **counted)

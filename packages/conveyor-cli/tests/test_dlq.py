@@ -1,4 +1,4 @@
-"""`conveyor dlq` against a router and sidecars that answer, refuse, or are away."""
+"""`conveyor dlq` against sidecars that respond, reject requests or are unavailable."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ Run = Callable[..., Result]
 
 
 class Letters(DeadLettersServicer):
-    """A sidecar's letters in memory: one group, each letter an order without a price."""
+    """An in-memory dead-letter service with one group of orders that lack a price."""
 
     def __init__(self, *numbers: int) -> None:
         self.numbers = list(numbers)
@@ -93,7 +93,7 @@ class Letters(DeadLettersServicer):
 
 @pytest.fixture
 def holders(endpoint: str, deployed: object) -> Iterator[dict[str, Letters]]:
-    """Two more sidecars, with letters; `sidecar-a` of the deployment is away, with four."""
+    """Two more sidecars with dead letters. The deployed `sidecar-a` is unavailable and has four."""
     found = {"sidecar-b": Letters(3, 9), "sidecar-c": Letters(4)}
     servers = []
     with grpc.insecure_channel(endpoint) as channel:
@@ -127,7 +127,7 @@ def holders(endpoint: str, deployed: object) -> Iterator[dict[str, Letters]]:
 def test_groups_of_all_sidecars_are_one_and_who_is_away_is_named(
     holders: dict[str, Letters], run: Run
 ) -> None:
-    """The letters that can be seen are shown; the others are not forgotten."""
+    """The reachable dead letters are shown, and the unreachable ones are mentioned."""
     listed = run("dlq", "ls", "flights", code=4)
     header, row = listed.stdout.splitlines()
     assert header.split()[:4] == ["GROUP", "STAGE", "CAUSE", "LETTERS"]
@@ -143,7 +143,7 @@ def test_groups_of_all_sidecars_are_one_and_who_is_away_is_named(
 def test_letters_are_not_asked_of_another_sidecar_at_the_same_address(
     holders: dict[str, Letters], endpoint: str, run: Run
 ) -> None:
-    """As after a container without a volume was replaced: they would be counted and sent twice."""
+    """After a container was replaced, they would otherwise be counted and sent twice."""
     with grpc.insecure_channel(endpoint) as channel:
         routers = SidecarServiceStub(channel)
         known = json.loads(run("get", "sidecars", "sidecar-c", "-o", "json").stdout)["items"][0]
@@ -171,7 +171,7 @@ def test_letters_are_not_asked_of_another_sidecar_at_the_same_address(
 def test_a_sidecar_that_ends_while_it_is_asked_is_away(
     holders: dict[str, Letters], run: Run
 ) -> None:
-    """Its broken connection does not hide what the others say."""
+    """Its broken connection does not hide the other sidecars' responses."""
     holders["sidecar-c"].ends = True
     listed = run("dlq", "ls", "flights", code=4)
     assert listed.stdout.splitlines()[1].split()[:4] == ["5e0c11aa", "enrich", "reject", "2"]
@@ -179,7 +179,7 @@ def test_a_sidecar_that_ends_while_it_is_asked_is_away(
 
 
 def test_one_letter_is_shown_whole(holders: dict[str, Letters], run: Run) -> None:
-    """Text as text, bytes in hexadecimal; what others wrote cannot move the cursor."""
+    """Binary payloads are shown in hexadecimal, and control characters are escaped."""
     text = run("dlq", "show", "flights", "4@sidecar-c").stdout
     assert "payload    4 bytes\n  é 1\n" in text
     assert "header     a: b" in text
@@ -192,7 +192,9 @@ def test_one_letter_is_shown_whole(holders: dict[str, Letters], run: Run) -> Non
 
 
 def test_a_redrive_goes_from_sidecar_to_sidecar(holders: dict[str, Letters], run: Run) -> None:
-    """Under one id; a dry run sends nothing; the code says that one could not be asked."""
+    """All use one redrive ID, a dry run sends nothing, and the exit code shows a missing
+    sidecar.
+    """
     told = run("dlq", "redrive", "flights", "--dry-run", code=4).stdout
     assert told.startswith("3 dead letters would be sent; 4 cannot be redriven: ")
     assert "; 2 need --to: " in told
@@ -210,7 +212,7 @@ def test_a_redrive_goes_from_sidecar_to_sidecar(holders: dict[str, Letters], run
 
 
 def test_dropping_asks_or_is_told(holders: dict[str, Letters], run: Run) -> None:
-    """Where nobody can be asked, only --yes will do."""
+    """Without a terminal, --yes is required."""
     assert "give --yes" in run("dlq", "drop", "flights", code=2).stderr
     dropped = run("dlq", "drop", "flights", "--letter", "9@sidecar-b", "--yes")
     assert dropped.stdout == "1 dead letter dropped\n"
@@ -220,7 +222,7 @@ def test_dropping_asks_or_is_told(holders: dict[str, Letters], run: Run) -> None
 def test_what_comes_while_somebody_is_asked_is_not_dropped(
     holders: dict[str, Letters], endpoint: str
 ) -> None:
-    """Nobody has seen it; nor what a sidecar has that did not answer by then."""
+    """The user has not seen it, nor the dead letters of a sidecar that had not responded."""
     keyboard, terminal = os.openpty()
     command = [program("conveyor"), "--endpoint", endpoint, "dlq", "drop", "flights"]
     with subprocess.Popen(
@@ -242,7 +244,7 @@ def test_what_comes_while_somebody_is_asked_is_not_dropped(
 
 
 def test_a_pipeline_that_is_not_there(holders: Any, run: Run) -> None:
-    """Is named as such, unless it has left letters."""
+    """It is reported as missing, unless it has left dead letters."""
     for letters in holders.values():
         letters.numbers.clear()
     assert "flihgts" in run("dlq", "ls", "flihgts", code=3).stderr
@@ -264,7 +266,7 @@ def test_a_sidecar_that_does_not_respond_never_means_no_letters(holders: Any, ru
 
 @pytest.mark.parametrize("word", ["17", "x@sidecar-b", "17@"])
 def test_letters_have_names(word: str) -> None:
-    """A number and a sidecar."""
+    """A name consists of a number and a sidecar."""
     result = CliRunner().invoke(cli, ["dlq", "redrive", "flights", "--letter", word, "--dry-run"])
     assert result.exit_code == 2
     assert "NUMBER@SIDECAR" in result.output

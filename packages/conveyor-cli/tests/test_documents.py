@@ -25,7 +25,7 @@ spec: {config: {country: NO}}
 
 @pytest.fixture
 def clean(run: Run, flights: Path) -> Path:
-    """The manifest, of which the cluster knows nothing."""
+    """A manifest whose documents are not in the cluster."""
     flights.write_text(flights.read_text() + SINK)
     run("delete", "-f", str(flights), "--ignore-not-found")
     return flights
@@ -42,7 +42,7 @@ def test_apply_is_idempotent(run: Run, clean: Path) -> None:
 
 
 def test_warnings_of_the_cluster_have_their_place(run: Run, clean: Path) -> None:
-    """Services that are not there yet are named with the line that asks for them."""
+    """A missing service is reported with the line that refers to it."""
     result = run("apply", "-f", str(clean))
     assert f"{clean}:7: warning: spec.stages[1].transform: no Transform named 'enrich'" in (
         result.stderr
@@ -50,7 +50,7 @@ def test_warnings_of_the_cluster_have_their_place(run: Run, clean: Path) -> None
 
 
 def test_apply_shows_what_changes(run: Run, clean: Path) -> None:
-    """Key by key, stages by their id; a dry run shows the same and changes nothing."""
+    """Changes are listed by key and stage ID. A dry run shows the same and changes nothing."""
     run("apply", "-f", str(clean))
     text = clean.read_text().replace("country: NO", "country: SE, opens: 12:30")
     clean.write_text(text.replace("  sink:", "  enabled: false\n  sink:"))
@@ -64,7 +64,7 @@ def test_apply_shows_what_changes(run: Run, clean: Path) -> None:
 
 
 def test_apply_is_all_or_nothing(run: Run, data: Data, clean: Path) -> None:
-    """A promise that cannot be kept refuses the whole file."""
+    """An unsatisfiable delivery guarantee rejects the whole file."""
     clean.write_text(clean.read_text().replace("spec:", "spec:\n  delivery: effectively-once", 1))
     result = run("apply", "-f", str(clean), code=1)
     assert f"{clean}:6: error: spec.stages[0].source: effectively-once requires the Source" in (
@@ -77,7 +77,7 @@ def test_apply_is_all_or_nothing(run: Run, data: Data, clean: Path) -> None:
 
 
 def test_what_is_too_much_is_told_at_once(run: Run, tmp_path: Path) -> None:
-    """How much it is, how much there may be; nothing is sent."""
+    """The error gives the size and the limit, and nothing is sent."""
     for number in range(50):
         stages = [{"id": "in", "source": "in"}, {"id": "out", "sink": "out"}]
         for step in range(4):
@@ -129,7 +129,7 @@ def test_what_get_prints_can_be_applied(run: Run, clean: Path) -> None:
 def test_a_broken_file_never_reaches_the_cluster(
     run: Run, tmp_path: Path, text: str, problem: str
 ) -> None:
-    """It is refused here, even with no router at all."""
+    """It is rejected locally, even without a router."""
     path = tmp_path / "broken.yaml"
     path.write_text(text and f"apiVersion: conveyor/v1\n{text}\n" if "kind" in text else text)
     result = run("apply", "-f", str(path), code=1, CONVEYOR_ENDPOINT="127.0.0.1:1")
@@ -138,13 +138,13 @@ def test_a_broken_file_never_reaches_the_cluster(
 
 
 def test_an_absent_file_is_named(run: Run, tmp_path: Path) -> None:
-    """With the system's reason."""
+    """The message includes the operating system's error."""
     result = run("apply", "-f", str(tmp_path / "absent.yaml"), code=1)
     assert "absent.yaml: No such file or directory" in result.stderr
 
 
 def test_validate_needs_no_cluster(run: Run, flights: Path) -> None:
-    """It says of each document that it is valid, or everything that is wrong."""
+    """It reports each document as valid, or lists all problems."""
     nowhere = {"CONVEYOR_ENDPOINT": "127.0.0.1:1"}
     assert (
         "Pipeline default/flights is valid" in run("validate", "-f", str(flights), **nowhere).stdout
@@ -159,7 +159,7 @@ def test_validate_needs_no_cluster(run: Run, flights: Path) -> None:
 
 
 def test_a_file_without_documents_is_said(run: Run, tmp_path: Path) -> None:
-    """By `validate` as by `apply`, and with their exit code."""
+    """`validate` and `apply` give the same message and exit code."""
     empty = tmp_path / "empty.yaml"
     empty.write_text("# later\n")
     for command in ("validate", "apply"):
@@ -167,7 +167,7 @@ def test_a_file_without_documents_is_said(run: Run, tmp_path: Path) -> None:
 
 
 def test_variables_are_filled_in(run: Run, clean: Path) -> None:
-    """From the environment of whoever applies; what is shown can be applied without it."""
+    """Values come from the client's environment, and the printed document no longer needs it."""
     text = clean.read_text()
     clean.write_text(text.replace("country: NO", "country: ${COUNTRY}, price: $${COUNTRY}"))
     result = run("apply", "-f", str(clean), code=1)
@@ -181,7 +181,7 @@ def test_variables_are_filled_in(run: Run, clean: Path) -> None:
 
 
 def test_delete(run: Run, data: Data, clean: Path) -> None:
-    """By name or by file; what is absent is an error unless it may be."""
+    """Delete by name or by file. A missing document is an error without --ignore-not-found."""
     run("apply", "-f", str(clean))
     assert "would be deleted" in run("delete", "sink", "warehouse", "--dry-run").stdout
     result = run("delete", "sink", "warehouse")
@@ -201,7 +201,7 @@ def test_delete(run: Run, data: Data, clean: Path) -> None:
     ("used", "said"), [(1010, "1010B"), (1 << 20, "1.0MiB"), (1 << 40, "1024.0GiB")]
 )
 def test_bytes_of_a_namespace_are_told_like_its_quota(used: int, said: str) -> None:
-    """Without an exponent, whatever their number."""
+    """Large numbers have no exponent."""
     resource = wire.Resource(kind="Namespace", name="shop", use={"documents": used})
     assert namespace_row(resource, 0)[-1] == said
 
@@ -228,7 +228,7 @@ def test_a_namespace_has_its_quota_beside_its_use(run: Run, data: Data, tmp_path
 
 @pytest.mark.asyncio
 async def test_routers_of_an_earlier_release_list_the_documents_that_they_know() -> None:
-    """As before an upgrade, when somebody saves them with the new command."""
+    """A user may save the documents with the new command before upgrading the routers."""
 
     class Earlier:
         async def list(self, kind: str, *, namespace: str) -> wire.ListResponse:

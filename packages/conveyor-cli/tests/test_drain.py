@@ -1,4 +1,4 @@
-"""`conveyor drain` against a router whose sidecars only exist on paper."""
+"""`conveyor drain` against a real router with simulated sidecars."""
 
 import asyncio
 from pathlib import Path
@@ -9,7 +9,7 @@ from conveyor_grpc.wire.sidecar_pb2 import RegisterSidecarRequest
 
 
 def test_an_idle_sidecar_is_drained_at_once(run, data, endpoint: str) -> None:
-    """And is told apart from others until the drain is taken back."""
+    """It is listed as draining until the drain is cancelled."""
 
     async def register() -> None:
         async with LeaderChannel([endpoint]) as channel:
@@ -32,7 +32,7 @@ def test_an_idle_sidecar_is_drained_at_once(run, data, endpoint: str) -> None:
 
 
 def test_all_processes_of_a_sidecar_are_drained(run, data, endpoint: str) -> None:
-    """Or the others would get the work of the first one, on the machine that shall be emptied."""
+    """Otherwise the workers would take over the main process's work on the same machine."""
     processes = {"whole": "", "whole-2": "whole", "another": ""}
 
     async def register() -> None:
@@ -56,7 +56,7 @@ def test_all_processes_of_a_sidecar_are_drained(run, data, endpoint: str) -> Non
 
 
 def test_what_nobody_else_can_run_is_named(run, deployed: Path) -> None:
-    """The command tells what it waits for, gives up in time, and says what to do."""
+    """The command names the remaining work, times out, and suggests what to do."""
     result = run("drain", "sidecar-a", "--timeout", "0.5", code=5)
     assert result.stdout == "sidecar sidecar-a is draining\n"
     left = "default/flights/flights[0], default/flights/enrich[0], default/flights/warehouse[0]"
@@ -67,5 +67,5 @@ def test_what_nobody_else_can_run_is_named(run, deployed: Path) -> None:
 
 
 def test_an_unknown_sidecar_is_an_error(run) -> None:
-    """With the code of things that do not exist."""
+    """The exit code is the one for missing resources."""
     assert "no sidecar 'nobody' is registered" in run("drain", "nobody", code=3).stderr

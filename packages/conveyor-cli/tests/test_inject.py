@@ -1,4 +1,4 @@
-"""`conveyor inject`: manifests of Kubernetes in, the same with sidecars out."""
+"""`conveyor inject` adds sidecars to Kubernetes manifests."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DEPLOYMENT = """\
 # The shop's orders
 apiVersion: v1
 kind: Service
-metadata: {name:   orders}   # as somebody wrote it
+metadata: {name:   orders}   # as the user wrote it
 --- # and what stands behind it
 apiVersion: apps/v1
 kind: Deployment
@@ -49,14 +49,14 @@ def run(text: str, *arguments: str, image: str | None = "r.io/conveyor-sidecar:1
 
 
 def injected(text: str, *arguments: str) -> Any:
-    """The last document of what comes out."""
+    """Return the last document of the output."""
     result = run(text, *arguments)
     assert result.exit_code == 0, result.output
     return list(yaml.safe_load_all(result.stdout))[-1]
 
 
 def workload(kind: str, **pod: Any) -> dict[str, Any]:
-    """An object whose pods have one container."""
+    """Return a workload whose pods have one container."""
     spec = {"containers": [{"name": "orders", "image": "orders:1"}], **pod}
     found: dict[str, Any] = {"spec": spec}
     for key in reversed(POD_AT[kind]):
@@ -71,7 +71,7 @@ def pod_of(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def test_a_sidecar_comes_and_goes_and_nothing_else_changes() -> None:
-    """Comments, quotes, indentation and other documents stay; twice is once."""
+    """Comments, quotes, indentation and other documents are kept, and injection is idempotent."""
     once = run(DEPLOYMENT)
     assert once.stderr == "Deployment orders injected\n"
     kept = [line for line in DEPLOYMENT.splitlines() if 'app: "orders"' not in line]
@@ -85,7 +85,7 @@ def test_a_sidecar_comes_and_goes_and_nothing_else_changes() -> None:
 
 @pytest.mark.parametrize("kind", POD_AT)
 def test_every_kind_that_makes_pods_gets_one(kind: str) -> None:
-    """Also as JSON, which stays JSON, and without what was there before."""
+    """JSON input stays JSON."""
     text = json.dumps(workload(kind), indent=2) + "\n"
     result = run(text)
     (sidecar,) = pod_of(json.loads(result.stdout))["initContainers"]
@@ -94,7 +94,7 @@ def test_every_kind_that_makes_pods_gets_one(kind: str) -> None:
 
 
 def test_a_service_may_have_the_image_of_the_sidecar() -> None:
-    """With a command of its own, as in the test that runs in a real cluster."""
+    """Such a service has its own command, as in the test that runs in a real cluster."""
     first = Path(__file__).parents[3] / "deploy" / "tests" / "first.yaml"
     result = run(first.read_text(), "--image", "localhost/conveyor-sidecar:test")
     assert (result.exit_code, result.stderr) == (0, "Deployment first injected\n")
@@ -103,7 +103,7 @@ def test_a_service_may_have_the_image_of_the_sidecar() -> None:
 
 
 def test_a_list_is_looked_through() -> None:
-    """As `kubectl get -o yaml` writes it."""
+    """The input is in the form that `kubectl get -o yaml` prints."""
     items = [workload("Job"), {"kind": "Service", "metadata": {"name": "x"}}, workload("Pod")]
     result = run(yaml.safe_dump({"apiVersion": "v1", "kind": "List", "items": items}))
     assert result.stderr == "Job orders injected\nPod orders injected\n"
@@ -113,7 +113,7 @@ def test_a_list_is_looked_through() -> None:
 
 
 def test_the_sidecar_understands_what_it_is_told() -> None:
-    """Its variables are settings, and lead where its ports and volumes are."""
+    """Its variables are valid settings that match its ports and volumes."""
     document = injected(DEPLOYMENT, "--routers", "r.etl:50051", "--port", "9092", "--env", "X=a=b")
     (sidecar,) = pod_of(document)["initContainers"]
     told = {one["name"]: one.get("value", "a-name") for one in sidecar["env"]}
@@ -129,7 +129,7 @@ def test_the_sidecar_understands_what_it_is_told() -> None:
 
 
 def test_without_certificates_nothing_of_them_is_left() -> None:
-    """And they come back."""
+    """Injecting again without --insecure restores them."""
     secured = injected(json.dumps(workload("Pod")))
     (sidecar,) = pod_of(secured)["initContainers"]
     told = {one["name"]: one.get("value", "a-name") for one in sidecar["env"]}
@@ -146,7 +146,9 @@ def test_without_certificates_nothing_of_them_is_left() -> None:
 
 
 def test_renewing_keeps_what_was_added_by_hand() -> None:
-    """A new image; the variables and resources of others stay, and so does its place."""
+    """The image is updated, but added variables, resources and the container's position are
+    kept.
+    """
     document = injected(json.dumps(workload("Pod")), "--image", "conveyor-sidecar:1")
     pod = pod_of(document)
     pod["initContainers"][0]["env"].append({"name": "OTEL_TRACES_SAMPLER", "value": "always_on"})
@@ -159,7 +161,7 @@ def test_renewing_keeps_what_was_added_by_hand() -> None:
 
 
 def test_the_sidecar_has_one_tmp() -> None:
-    """Its own, or the one that somebody has mounted there."""
+    """It uses its own volume, unless the user has mounted another one there."""
     document = injected(json.dumps(workload("Pod")))
     (sidecar,) = pod_of(document)["initContainers"]
     (tmp,) = (one for one in sidecar["volumeMounts"] if one["mountPath"] == "/tmp")
@@ -170,13 +172,13 @@ def test_the_sidecar_has_one_tmp() -> None:
 
 
 def test_an_image_without_a_registry_is_remarked() -> None:
-    """Whoever has that name at Docker Hub would run in the pod."""
+    """Otherwise an unrelated image from Docker Hub would run in the pod."""
     assert "names no registry" in run(DEPLOYMENT, image=None).stderr
     assert "registry" not in run(DEPLOYMENT, "--remove", image=None).stderr
 
 
 def test_a_pod_has_time_for_its_services_and_then_for_the_sidecar() -> None:
-    """Which ends last; who has said how long, is believed."""
+    """The sidecar stops last. An explicit grace period is kept."""
     key = "terminationGracePeriodSeconds"
     assert pod_of(injected(json.dumps(workload("Pod"))))[key] == 55
     once = injected(json.dumps(workload("Pod", **{key: 30})))
@@ -185,7 +187,7 @@ def test_a_pod_has_time_for_its_services_and_then_for_the_sidecar() -> None:
 
 
 def test_dead_letters_can_outlive_the_pod() -> None:
-    """On a volume that the pod has, or that its StatefulSet claims."""
+    """They are stored on a volume of the pod, or on a claim of its StatefulSet."""
     stateful = workload("StatefulSet")
     assert "has no volume 'data'" in run(json.dumps(stateful), "--data-volume", "data").stderr
     stateful["spec"]["volumeClaimTemplates"] = [{"metadata": {"name": "data"}}]
@@ -196,7 +198,7 @@ def test_dead_letters_can_outlive_the_pod() -> None:
 
 
 def test_manifests_may_name_secrets_of_the_pod() -> None:
-    """Where the sidecar looks for them; renewing it keeps them, and they leave with it."""
+    """Secrets are mounted where the sidecar reads them, kept on update, and removed with it."""
     plain = workload("Pod")
     once = injected(json.dumps(plain), "--secret", "pg", "--secret", "s3")
     assert injected(json.dumps(once)) == once
@@ -213,7 +215,7 @@ def test_manifests_may_name_secrets_of_the_pod() -> None:
 
 
 def test_secrets_from_elsewhere_stay_when_the_sidecar_is_renewed() -> None:
-    """A folder that somebody has mounted himself, and the variable that names it."""
+    """A directory that the user mounted is kept, with the variable that names it."""
     once = injected(json.dumps(workload("Pod")), "--env", "CONVEYOR_SECRETS_DIR=/vault")
     mount = {"name": "vault", "mountPath": "/vault", "readOnly": True}
     pod_of(once)["initContainers"][0]["volumeMounts"].append(mount)
@@ -250,7 +252,7 @@ def test_secrets_from_elsewhere_stay_when_the_sidecar_is_renewed() -> None:
     ],
 )
 def test_what_cannot_be_done_is_said(text: str, said: str) -> None:
-    """And nothing is written that somebody could apply."""
+    """Nothing is printed that could be applied by mistake."""
     result = run(text)
     assert (result.exit_code, result.stdout) == (1, "")
     assert said in result.stderr
@@ -268,12 +270,12 @@ def test_what_cannot_be_done_is_said(text: str, said: str) -> None:
     ],
 )
 def test_what_may_surprise_is_said(pod: dict[str, Any], said: str) -> None:
-    """Beside the outcome."""
+    """The warning appears next to the outcome."""
     assert said in run(json.dumps(workload("Pod", **pod))).stderr
 
 
 def test_files_become_documents_of_one(tmp_path: Path) -> None:
-    """Also those of a folder."""
+    """The files of a directory are concatenated too."""
     for name in ("a", "b"):
         (tmp_path / f"{name}.yaml").write_text(yaml.safe_dump(workload("Pod")).rstrip())
     result = CliRunner().invoke(cli, ["inject", "-f", str(tmp_path)])

@@ -1,4 +1,4 @@
-"""Who gets into a secured cluster by `conveyor login`, and out of it by `conveyor revoke`."""
+"""Access to a secured cluster with `conveyor login` and `conveyor revoke`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from conveyor_grpc.identity.principals import Principal, Role
 def test_a_container_whose_user_has_no_name_has_an_operator(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Python 3.13 says so by another error than those before it."""
+    """Python 3.13 raises a different error for this than earlier versions."""
     (folder := tmp_path / "identity").mkdir()
     authority = Authority.create(time.time())
     (folder / "authorities.pem").write_bytes(authority.pem)
@@ -48,7 +48,7 @@ def test_a_container_whose_user_has_no_name_has_an_operator(
 async def test_whoever_shuts_an_operator_out_hears_of_the_tokens_that_he_has_made(
     tmp_path: Path,
 ) -> None:
-    """They may be how he comes back, or what new sidecars need: that is for people to say."""
+    """The tokens could readmit the operator, or new sidecars may need them, so the user decides."""
     async with issuing_router(tmp_path / "router") as router:
         authority = x509.load_pem_x509_certificate(router.issuer.pem)
         made = {}

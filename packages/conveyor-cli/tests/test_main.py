@@ -17,7 +17,7 @@ def invoke(*arguments: str) -> tuple[int, str]:
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_each_command_helps_by_examples(name: str) -> None:
-    """Help shows what to type, and its first sentence is what the group's help says."""
+    """Each help has examples, and its first sentence matches the summary in the group's help."""
     code, output = invoke(name, "--help")
     assert code == 0
     assert f"  conveyor {name}" in output
@@ -27,7 +27,7 @@ def test_each_command_helps_by_examples(name: str) -> None:
 
 
 def test_the_groups_help_names_commands_and_exit_codes() -> None:
-    """A newcomer sees where to begin, a script's author which codes there are."""
+    """The help tells newcomers where to start, and lists the exit codes for scripts."""
     code, output = invoke("--help")
     assert code == 0
     for word in (*COMMANDS, "Get started:", "Exit codes:", "CONVEYOR_ENDPOINT"):
@@ -57,7 +57,7 @@ def test_the_version_is_the_distributions() -> None:
     ],
 )
 def test_a_wrong_command_line_exits_with_2(arguments: list[str], hint: str) -> None:
-    """And says what would be right."""
+    """The message suggests the correct form."""
     code, output = invoke(*arguments)
     assert code == 2
     assert hint in output
@@ -65,7 +65,7 @@ def test_a_wrong_command_line_exits_with_2(arguments: list[str], hint: str) -> N
 
 @pytest.mark.parametrize("word", ["pipeline", "pipelines", "PIPELINE"])
 def test_kinds_are_singular_or_plural(word: str) -> None:
-    """People write what comes to mind."""
+    """Both forms are accepted."""
     kind = next(p.type for p in get.params if p.name == "kind")
     assert kind.convert(word, None, None) == "pipelines"
 
@@ -80,7 +80,7 @@ def test_completion_scripts(shell: str) -> None:
 
 @pytest.mark.processes
 def test_completion_offers_commands_and_kinds() -> None:
-    """The installed program answers its own completion."""
+    """The installed program responds to completion requests."""
 
     def completed(words: str) -> str:
         environment = {
@@ -99,7 +99,7 @@ def test_completion_offers_commands_and_kinds() -> None:
 
 @pytest.mark.processes
 def test_help_needs_no_grpc() -> None:
-    """--help answers at once: nothing heavy is imported for it."""
+    """--help stays fast because it imports nothing heavy."""
     code = (
         "import sys; from conveyor_cli.main import cli; cli(['--help'], standalone_mode=False);"
         "sys.exit(bool({'grpc', 'pydantic', 'rich'} & set(sys.modules)))"
@@ -113,10 +113,7 @@ def test_help_needs_no_grpc() -> None:
 @pytest.mark.processes
 @pytest.mark.parametrize("command", ["get", "status", "why"])
 def test_a_command_that_shows_imports_little(command: str) -> None:
-    """It answers soon: what only routers and authors of manifests need is not imported for it.
-
-    Nor for somebody who has a certificate.
-    """
+    """It does not import what only routers and manifest parsing need, even with a certificate."""
     code = (
         f"import sys, conveyor_cli.commands.{command}, conveyor_grpc.identity.credentials;"
         "sys.exit(bool({'conveyor_raft.node', 'pydantic'} & set(sys.modules)))"
@@ -125,7 +122,7 @@ def test_a_command_that_shows_imports_little(command: str) -> None:
 
 
 def test_schema_prints_json_schema() -> None:
-    """Any kind in any case; manifests by default."""
+    """The kind is case-insensitive, and the default is the manifest schema."""
     code, output = invoke("schema", "pipeline")
     assert code == 0
     assert '"$schema"' in output
@@ -134,7 +131,7 @@ def test_schema_prints_json_schema() -> None:
 
 @pytest.mark.processes
 def test_only_scan_needs_pyarrow_and_says_how_to_install_it() -> None:
-    """It is an extra, as large as all else together."""
+    """pyarrow is an extra, because it is as large as all other dependencies together."""
 
     def run(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
         code = (
@@ -152,5 +149,5 @@ def test_only_scan_needs_pyarrow_and_says_how_to_install_it() -> None:
     assert "next: install conveyor-cli with its `scan` extra" in refused.stderr
     completed = run(COMP_WORDS="conveyor ", COMP_CWORD="1", _CONVEYOR_COMPLETE="bash_complete")
     assert not completed.stderr
-    assert "plain,backup" in completed.stdout.split()  # every other command can be imported
+    assert "plain,backup" in completed.stdout.split()  # Every other command can be imported.
     assert "plain,scan" not in completed.stdout.split()

@@ -1,4 +1,4 @@
-"""A new project: its own test passes, and nothing that exists is touched."""
+"""`conveyor new`: the project's test passes, and existing files are untouched."""
 
 import subprocess
 import sys
@@ -12,7 +12,7 @@ from conveyor_cli.main import cli
 
 @pytest.mark.processes
 def test_the_test_of_a_new_project_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With what is installed anyway."""
+    """It needs no additional packages."""
     monkeypatch.chdir(tmp_path)
     made = CliRunner().invoke(cli, ["new", "shop"])
     assert made.exit_code == 0, made.output
@@ -23,7 +23,7 @@ def test_the_test_of_a_new_project_passes(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 def test_nothing_is_overwritten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Neither a folder nor a file of that name; a name that no pipeline may have makes neither."""
+    """An existing directory or file is kept, and an invalid pipeline name creates nothing."""
     monkeypatch.chdir(tmp_path)
     Path("shop").mkdir()
     Path("notes").write_text("mine")

@@ -34,12 +34,12 @@ def test_ages_take_the_unit_that_says_most(seconds: float | None, text: str) -> 
     ("number", "text"), [(0, "0"), (0.25, "0.2"), (9.5, "9.5"), (1234567, "1,234,567")]
 )
 def test_counts_have_their_thousands_apart(number: float, text: str) -> None:
-    """Small rates keep a digit behind the point."""
+    """Small rates keep a decimal place."""
     assert count(number) == text
 
 
 def test_texts_of_others_cannot_move_the_cursor() -> None:
-    """Control characters of names, reasons and errors are spelled out."""
+    """Control characters in names, reasons and errors are escaped."""
     assert shown("a\x1b[2Jb\r\x07") == "a\\x1b[2Jb\\x0d\\x07"
     assert cell("a\nb").plain == "a b"
     assert cell(None).plain == "-"
@@ -48,7 +48,7 @@ def test_texts_of_others_cannot_move_the_cursor() -> None:
 
 @pytest.mark.parametrize("odd", ["\x00", "\x1b[2J", "\x9b2J", "\u202e", "\u200f", "\u2067"])
 def test_a_label_cannot_turn_the_line_round(odd: str) -> None:
-    """In no form of output; programs read it as it is."""
+    """Text-direction marks are escaped in every format, and parse back unchanged."""
     data = {"labels": {"owner": f"ann{odd}"}}
     as_json, as_yaml = dumped(data, "json"), dumped(data, "yaml")
     assert odd[0] not in as_json + as_yaml + shown(odd)
@@ -56,14 +56,14 @@ def test_a_label_cannot_turn_the_line_round(odd: str) -> None:
 
 
 def test_states_are_coloured() -> None:
-    """By what they mean."""
+    """The colour reflects the state's meaning."""
     assert cell("Running").style == "green"
     assert cell("Failed").style == "red"
     assert cell("whatever").style == ""
 
 
 def test_a_table_that_fits_looks_like_one_that_is_folded() -> None:
-    """Numbers to the right, states in colour, wide characters counted as such."""
+    """Numbers are right-aligned, states are coloured, and wide characters count double."""
     rows = [("flügel", 1, "Running"), ("航班", 1_000, "Failed"), (None, 22, "")]
     made = table(("NAME", "IN", "PHASE"), rows)
     console = Console(width=60, force_terminal=True, color_system="standard", no_color=False)
@@ -83,7 +83,7 @@ def test_a_table_that_fits_looks_like_one_that_is_folded() -> None:
 
 
 def test_data_is_json_or_yaml() -> None:
-    """Both read back to the same; compact forms follow each other in a stream."""
+    """Both parse to the same data, and the compact forms can be streamed."""
     data = {"country": "NO", "at": "12:30", "n": 1, "none": None}
     assert json.loads(dumped(data, "json")) == data
     assert yaml.safe_load(dumped(data, "yaml")) == data
@@ -111,13 +111,13 @@ def test_data_is_json_or_yaml() -> None:
     ],
 )
 def test_each_error_has_its_exit_code(error: ControlError, code: ExitCode) -> None:
-    """Scripts decide by the code alone."""
+    """Scripts can rely on the exit code alone."""
     failure = failure_of(error)
     assert failure.exit_code == code
     assert "m" in failure.message
 
 
 def test_every_error_of_the_control_plane_is_translated() -> None:
-    """No class of the table falls through without a code."""
+    """Every error class has an exit code."""
     for row in grpc_errors.TABLE:
         assert failure_of(row.exception("m")).exit_code in {1, 3, 4, 5, 70}

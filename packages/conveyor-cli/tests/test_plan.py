@@ -1,4 +1,4 @@
-"""What an apply would do, told by a real router before anybody does it."""
+"""`conveyor plan` against a real router."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -11,12 +11,12 @@ Data = Callable[..., Any]
 
 
 def test_nothing_new_is_exit_code_0(run: Run, deployed: Path) -> None:
-    """Scripts need no text."""
+    """Scripts need not parse the output."""
     assert run("plan", "-f", str(deployed)).stdout == "1 unchanged\n"
 
 
 def test_each_change_is_told_with_what_follows(run: Run, deployed: Path, tmp_path: Path) -> None:
-    """Keys of the document, stages that start and stop, and what is waited for."""
+    """The plan lists changed keys, stages that start and stop, and what the pipeline waits for."""
     path = tmp_path / "changed.yaml"
     path.write_text(deployed.read_text().replace("    - enrich\n", "    - enrich\n    - enrch\n"))
     found = run("plan", "-f", str(path), code=6).stdout
@@ -31,7 +31,7 @@ def test_each_change_is_told_with_what_follows(run: Run, deployed: Path, tmp_pat
 
 
 def test_a_new_pipeline_as_data(data: Data, deployed: Path, tmp_path: Path) -> None:
-    """Who would run it, and where its source begins."""
+    """The data says which sidecars would run it, and where its source starts."""
     path = tmp_path / "new.yaml"
     path.write_text(deployed.read_text().replace("{name: flights}", "{name: again}"))
     found = data("plan", "-f", str(path), code=6)
@@ -46,7 +46,7 @@ def test_a_new_pipeline_as_data(data: Data, deployed: Path, tmp_path: Path) -> N
 
 
 def test_what_would_be_refused_is_exit_code_1(run: Run, deployed: Path, tmp_path: Path) -> None:
-    """With the place and the reason, as an apply says it."""
+    """The position and reason are the same as for an apply."""
     path = tmp_path / "refused.yaml"
     path.write_text(deployed.read_text().replace("spec:", "spec:\n  delivery: effectively-once"))
     result = run("plan", "-f", str(path), code=1)
@@ -55,7 +55,7 @@ def test_what_would_be_refused_is_exit_code_1(run: Run, deployed: Path, tmp_path
 
 
 def test_a_dry_delete_tells_what_stops(run: Run, data: Data, deployed: Path) -> None:
-    """In the same words, and still with exit code 0."""
+    """It uses the wording of `plan`, but exits with 0."""
     found = run("delete", "pipeline", "flights", "--dry-run").stdout
     assert "Pipeline default/flights would be deleted\n  Running -> deleted" in found
     assert "  warehouse  1 -> 0  stops on sidecar-a\n" in found

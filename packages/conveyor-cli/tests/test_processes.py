@@ -33,7 +33,7 @@ STUBBORN = [
 
 @pytest.mark.processes
 def test_children_are_found_while_threads_end() -> None:
-    """As they do in a process that is dying."""
+    """Threads disappear while a process is exiting."""
     done = threading.Event()
 
     def churn() -> None:
@@ -99,7 +99,7 @@ async def test_a_killed_process_starts_again_and_its_log_goes_on(tmp_path: Path)
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_a_process_that_ignores_sigterm_is_killed(tmp_path: Path) -> None:
-    """Stopping insists after its deadline."""
+    """`stop` sends SIGKILL after its timeout."""
     with LocalCluster(tmp_path) as cluster:
         process = cluster.add("stubborn", STUBBORN)
         process.start()
@@ -110,7 +110,7 @@ async def test_a_process_that_ignores_sigterm_is_killed(tmp_path: Path) -> None:
 @pytest.mark.processes
 @pytest.mark.asyncio
 async def test_waiting_names_the_process_that_ended_and_shows_its_log(tmp_path: Path) -> None:
-    """An error says which process failed, how, and what it last said."""
+    """The error names the failed process, its exit code and its last output."""
     with LocalCluster(tmp_path) as cluster:
         process = cluster.add("broken", [sys.executable, "-c", "raise SystemExit('no such disk')"])
         process.start()

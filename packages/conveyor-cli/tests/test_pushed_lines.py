@@ -1,4 +1,4 @@
-"""Lines and rows as people save them, and the records that they become."""
+"""Conversion of text lines and CSV rows into records."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ ROWS = [{"id": "1", "city": "Köln"}, {"id": "2", "city": "a,\r\nb"}]
 
 
 def read(data: bytes, *, as_csv: bool = False) -> list[object]:
-    """What a file holds."""
+    """Return the values in a file."""
     return [value for _, value in values(io.BytesIO(data), as_csv=as_csv)]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
 def test_lines_and_rows_come_as_they_were_meant(encoding: str, end: str) -> None:
-    """Whatever saved the file."""
+    """The result does not depend on the encoding or the line endings."""
     text = end.join(['{"city": "Köln"}', "", "tea", ""])
     assert read(text.encode(encoding)) == ['{"city": "Köln"}', "tea"]
     table = end.join(["id,city", "1,Köln", '2,"a,\r\nb"', ""])
@@ -29,7 +29,7 @@ def test_lines_and_rows_come_as_they_were_meant(encoding: str, end: str) -> None
 
 
 def test_a_field_is_the_key_and_another_the_event_time() -> None:
-    """Of JSON text as of a row; a number is its digits."""
+    """This works for JSON lines and CSV rows, and a numeric key becomes a string."""
     text = '{"id": 17, "at": "2026-01-31T12:00:00"}'
     for value in (text, {"id": "17", "at": "2026-01-31T12:00:00Z"}):
         record = record_of(value, key="id", time="at")
@@ -48,13 +48,13 @@ def test_a_field_is_the_key_and_another_the_event_time() -> None:
     ],
 )
 def test_what_has_no_such_field_is_no_record(value: str, why: str) -> None:
-    """And the words say which."""
+    """The message names the missing field."""
     with pytest.raises(NoRecordError, match=why):
         record_of(value, time="id")
 
 
 def test_what_does_not_fit_is_refused() -> None:
-    """Before anything is guessed."""
+    """Invalid input is rejected instead of guessed at."""
     first, wrong, last = read(b"a\n1\n1,2\n3\n", as_csv=True)
     assert (first, last) == ({"a": "1"}, {"a": "3"})
     assert isinstance(wrong, NoRecordError)

@@ -1,4 +1,4 @@
-"""`conveyor seek` against a real router; that sources obey is shown by the integration tests."""
+"""`conveyor seek` against a real router. Integration tests check that sources follow it."""
 
 from pathlib import Path
 
@@ -8,7 +8,7 @@ pytestmark = pytest.mark.usefixtures("deployed")
 
 
 def test_a_dry_run_changes_nothing(run, data, deployed: Path) -> None:
-    """It says from where to where; done, the position is the source's own bytes."""
+    """The output shows both positions. A real seek stores the source's own bytes."""
     words = ("seek", "flights", "--partition", "2", "--to", "0x00ff")
     said = "default/flights flights 2: from the beginning to 0x00ff"
     moved, warning = run(*words, "--dry-run").stdout.splitlines()
@@ -39,5 +39,5 @@ def test_a_dry_run_changes_nothing(run, data, deployed: Path) -> None:
     ],
 )
 def test_mistakes_are_told(run, words: tuple[str, ...], code: int, text: str) -> None:
-    """With the exit code of their kind."""
+    """Each mistake has the exit code of its kind."""
     assert text in run("seek", *words, code=code).stderr

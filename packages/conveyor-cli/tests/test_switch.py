@@ -1,4 +1,4 @@
-"""`conveyor switch`: what it refuses, and when a new version counts as running."""
+"""`conveyor switch`: what it rejects, and when a new version counts as running."""
 
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -24,7 +24,7 @@ WATCH_S = 20
 def status_of(
     phase: str = "Running", paused_for: str = "", **sink: int
 ) -> wire.PipelineStatusResponse:
-    """Of a pipeline whose sink has counted this."""
+    """Return the status of a pipeline whose sink has these counters."""
     stage = wire.StageStatus(
         stage="out", kind="Sink", instances=[wire.InstanceStatus()], total=StageCounters(**sink)
     )
@@ -53,7 +53,7 @@ def status_of(
     ],
 )
 def test_the_verdict_on_a_new_version(at: Callable[[int], Any], second: int, words: str) -> None:
-    """A backlog, a calm source, a short outage and another checkpoint are no reason to go back."""
+    """A backlog, an idle source, a short outage or another checkpoint causes no rollback."""
     trial = Trial(status_of("Stopped", dead_lettered=7), WATCH_S, dead_letters_max=2)
     verdicts = [trial.verdict(at(passed_s), passed_s) for passed_s in range(second + 1)]
     assert verdicts[:-1] == [None] * second
@@ -63,7 +63,7 @@ def test_the_verdict_on_a_new_version(at: Callable[[int], Any], second: int, wor
 def test_what_cannot_be_switched_is_left_alone(
     run: Callable[..., Result], flights: Path, tmp_path: Path
 ) -> None:
-    """Nothing is applied, and no savepoint is begun."""
+    """Nothing is applied, and no savepoint is started."""
     text = flights.read_text().replace("name: flights", "name: switched")
     paused = text.replace("spec:\n", "spec:\n  enabled: false\n")
 
@@ -98,7 +98,7 @@ def test_what_cannot_be_switched_is_left_alone(
 def test_a_stage_keeps_its_database_with_another_service(
     old: str, new: list[str], keys: dict[str, str], words: str
 ) -> None:
-    """Also without exactly-once, where routers record none."""
+    """This also holds without exactly-once, where the routers record no database."""
     stages = [{"id": "a", "source": "a"}, {"id": "b", "transform": "new", **keys}]
     edges = [{"from": "a", "to": "b"}, {"from": "b", "to": "c"}]
     spec = {"stages": [*stages, {"id": "c", "sink": "c"}], "edges": edges}
@@ -117,7 +117,7 @@ def test_a_stage_keeps_its_database_with_another_service(
 
 
 def test_a_pushed_source_is_known_though_its_pipeline_rests() -> None:
-    """Then it has no instances."""
+    """A paused pipeline has no instances that would reveal it."""
     stage = wire.StageStatus(stage="in", kind="Source", service_name="hook")
     status = wire.PipelineStatusResponse(stages=[stage])
     assert is_pushed(status, [ServiceDescription(name="hook", push=True)])

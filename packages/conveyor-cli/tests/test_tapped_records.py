@@ -1,4 +1,4 @@
-"""Records that pass, as people and programs see them."""
+"""The text and data forms of tapped records."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from conveyor_operations.taps import as_data
 
 
 def tapped(payload: bytes, **fields: object) -> wire.TappedRecord:
-    """A record that the stage `enrich` got at midnight."""
+    """Return a record that the stage `enrich` received at midnight."""
     found = wire.TappedRecord(stage="enrich", attempt=1)
     found.at.FromJsonString("2026-01-01T00:00:00.25Z")
     found.record.payload = payload
@@ -20,7 +20,7 @@ def tapped(payload: bytes, **fields: object) -> wire.TappedRecord:
 
 
 def test_masked_fields_are_hidden_wherever_they_stand() -> None:
-    """In lists, objects and headers; everything else is as it came."""
+    """Fields are hidden in lists, objects and headers, and everything else is unchanged."""
     value = {"email": "a@b", "orders": [{"email": "c@d", "price": 3}]}
     found = tapped(json.dumps(value).encode())
     found.record.headers["email"] = "e@f"
@@ -33,7 +33,7 @@ def test_masked_fields_are_hidden_wherever_they_stand() -> None:
 
 
 def test_what_is_no_json_is_shown_as_it_is() -> None:
-    """Text as text, and bytes in hexadecimal digits; no control character reaches a terminal."""
+    """Binary data is shown in hexadecimal, and no control character reaches the terminal."""
     text = as_line(as_data(tapped(b"tea\x1b[2J", key=b"\xff\x00"), []))
     assert text == "00:00:00.250  enrich  key=ff00  7465611b5b324a"
     timeless = tapped(b"tea")

@@ -28,7 +28,7 @@ Data = Callable[..., Any]
     ],
 )
 def test_each_kind_is_listed(run: Run, deployed: Path, kind: str, first: str) -> None:
-    """One line each under a heading; as data, a list under `items`."""
+    """A table has one line for each resource, and data has a list under `items`."""
     heading, line, *_ = run("get", kind).stdout.splitlines()
     assert heading.split(" ")[0].isupper()
     assert line.startswith(first)
@@ -38,13 +38,13 @@ def test_each_kind_is_listed(run: Run, deployed: Path, kind: str, first: str) ->
 
 
 def test_documents_are_listed_by_kind_too(run: Run, deployed: Path) -> None:
-    """What `describe` and `delete` know as a kind, `get` knows too."""
+    """`get` accepts every kind that `describe` and `delete` accept."""
     assert run("get", "sinks").stderr == "no sinks\n"
     assert run("get", "transform").stderr == "no transforms\n"
 
 
 def test_a_name_keeps_one(run: Run, data: Data, deployed: Path) -> None:
-    """Services by id or by name; an unknown name names the nearest and exits with 3."""
+    """A service matches by ID or name. An unknown name suggests the closest and exits with 3."""
     assert [s["id"] for s in data("get", "services", "enrich")["items"]] == ["enrich-6002"]
     assert len(data("get", "assignments", "flights")["items"]) == 3
     result = run("get", "pipelines", "flight", code=3)
@@ -53,7 +53,7 @@ def test_a_name_keeps_one(run: Run, data: Data, deployed: Path) -> None:
 
 
 def test_describe_a_pipeline(run: Run, data: Data, deployed: Path) -> None:
-    """Document, phase, stages, assignments, positions in one answer."""
+    """The output has the document, phase, stages, assignments and positions."""
     text = run("describe", "pipeline", "flights").stdout
     for part in ("phase: Running", "sidecar-a", "apiVersion: conveyor/v1", "1200"):
         assert part in text
@@ -74,7 +74,7 @@ def test_describe_a_pipeline(run: Run, data: Data, deployed: Path) -> None:
 )
 @pytest.mark.usefixtures("deployed")
 def test_describe_the_others(run: Run, data: Data, kind: str, name: str, key: str) -> None:
-    """All facts as YAML, or as data."""
+    """The default output is YAML."""
     assert f"{key}:" in run("describe", kind, name).stdout
     assert key in data("describe", kind, name)
     assert "there is no" in run("describe", kind, "absent", code=3).stderr
@@ -100,7 +100,7 @@ def test_status(run: Run, data: Data, deployed: Path) -> None:
 def test_status_of_many_pipelines(
     run: Run, deployed: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each has one line; that of one alone still has its stages."""
+    """Each pipeline gets one line, but the status of a single pipeline still shows its stages."""
     monkeypatch.setattr("conveyor_cli.display.cluster_view.IN_FULL_MAX", 0)
     text = run("status").stdout
     assert re.search(r"^PIPELINE +PHASE +SINCE +READ", text, re.MULTILINE)
@@ -117,7 +117,7 @@ def test_colour_is_for_terminals(run: Run, deployed: Path) -> None:
 
 
 def test_nobody_at_the_endpoint(run: Run) -> None:
-    """Exit code 4, the address, and what to do."""
+    """The command exits with 4, names the address and suggests what to do."""
     result = run("--timeout", "1", "-e", "127.0.0.1:1", "get", "pipelines", code=4)
     assert "cannot connect to router 127.0.0.1:1" in result.stderr
     assert "next: " in result.stderr
@@ -125,12 +125,12 @@ def test_nobody_at_the_endpoint(run: Run) -> None:
 
 
 def test_any_of_several_endpoints_will_do(run: Run, endpoint: str) -> None:
-    """A dead address in the list costs nothing but a moment."""
+    """An unreachable address in the list causes only a short delay."""
     assert "ROUTER" in run("-e", f"127.0.0.1:1,{endpoint}", "status").stdout
 
 
 def test_status_of_a_cluster_that_is_not_formed(run: Run, tmp_path: Path) -> None:
-    """It shows who answers and who does not, and exits with 4."""
+    """The command shows which routers respond, and exits with 4."""
     with LocalCluster(tmp_path) as cluster:
         router, *_ = cluster.add_routers(2)
         router.start()
@@ -149,13 +149,13 @@ def test_status_of_a_cluster_that_is_not_formed(run: Run, tmp_path: Path) -> Non
 def test_watch_prints_each_change_until_interrupted(
     run: Run, deployed: Path, endpoint: str
 ) -> None:
-    """Away from a terminal one line of JSON per change; Ctrl-C ends it with 130."""
+    """Without a terminal, each change is one line of JSON. Ctrl-C exits with 130."""
     command = [program("conveyor"), "-e", endpoint, "get", "pipelines", "--watch"]
     watcher = subprocess.Popen(
         [*command, "-o", "json", "--interval", "0.1"],
         stdout=subprocess.PIPE,
         text=True,
-        # Whoever runs the tests in the background may have had it ignored.
+        # SIGINT is ignored if the tests run as a background job.
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.default_int_handler),
     )
     with watcher:

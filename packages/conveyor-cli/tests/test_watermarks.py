@@ -1,4 +1,4 @@
-"""What ``status`` and ``why`` say of watermarks."""
+"""Watermarks in the output of `status` and `why`."""
 
 from typing import Any
 

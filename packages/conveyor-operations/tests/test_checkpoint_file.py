@@ -1,4 +1,4 @@
-"""The file of a checkpoint: whole, or refused."""
+"""A checkpoint file is either intact or rejected."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ VERSION_1 = b"""\
 
 
 def written(path: Path) -> Path:
-    """Write a file."""
+    """Write a checkpoint file."""
     with CheckpointWriter(path, HEADER) as writer:
         for one in ENTRIES:
             writer.add("per-hour", [(one.name, one.key, one.start, one.until, one.value)])
@@ -55,7 +55,7 @@ def written(path: Path) -> Path:
 
 
 def test_what_was_written_is_read(tmp_path: Path) -> None:
-    """And its lines are those of format version 1, which every later release reads."""
+    """The lines are in format version 1, which every later release must read."""
     path = written(tmp_path / "new" / "shop.checkpoint")
     assert [one.name for one in path.parent.iterdir()] == [path.name]
     found = Checkpoint(path)
@@ -71,7 +71,7 @@ def test_what_was_written_is_read(tmp_path: Path) -> None:
 
 
 def test_what_failed_leaves_no_file(tmp_path: Path) -> None:
-    """Nor does it touch the one that was there."""
+    """An existing file is left unchanged."""
     path = written(tmp_path / "shop.checkpoint")
     before = path.read_bytes()
     with pytest.raises(KeyError), CheckpointWriter(path, HEADER):
@@ -114,7 +114,7 @@ def _later(data: bytes) -> bytes:
 def test_a_damaged_file_is_refused(
     tmp_path: Path, harm: Callable[[bytes], bytes], said: str
 ) -> None:
-    """Before anything is restored from it."""
+    """It is rejected before anything is restored."""
     path = written(tmp_path / "shop.checkpoint")
     path.write_bytes(harm(path.read_bytes()))
     with pytest.raises(CheckpointError, match=said):
@@ -122,7 +122,7 @@ def test_a_damaged_file_is_refused(
 
 
 def test_a_folder_names_files_by_their_paths(tmp_path: Path) -> None:
-    """A damaged one is listed, too."""
+    """A corrupt checkpoint is listed too."""
     path = written(tmp_path / "shop.checkpoint")
     (tmp_path / "broken.checkpoint").write_bytes(b"?")
     assert [(one.name, one.pipeline) for one in listed(str(tmp_path))] == [
@@ -136,7 +136,7 @@ def test_a_folder_names_files_by_their_paths(tmp_path: Path) -> None:
 
 
 def test_whole_ones_in_a_bucket_have_numbers(tmp_path: Path) -> None:
-    """As the first release with checkpoints has written them."""
+    """The first release with checkpoints wrote them this way."""
     path, url = written(tmp_path / "shop.checkpoint"), (tmp_path / "bucket").as_uri()
     archive = Archive(open_store(url), "default/shop")
     for _ in range(2):

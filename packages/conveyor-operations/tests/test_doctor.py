@@ -71,7 +71,7 @@ def pod(name: str = "pod-a", **said: Any) -> wire.Resource:
 
 
 def test_a_healthy_cluster_has_no_findings() -> None:
-    """Nor one of an earlier release, which tells less."""
+    """A cluster on an earlier release, which reports less, has none either."""
     assert examined(view()) == []
     old = replace(router(2), answer=wire.ClusterStatusResponse(node_id=2, role="follower"))
     assert examined(view(replace(old, clock_ahead_s=None))) == []
@@ -106,7 +106,7 @@ def test_a_healthy_cluster_has_no_findings() -> None:
     ],
 )
 def test_what_is_wrong_with_a_router_is_found(member: Member, severity: str, words: str) -> None:
-    """Once, with something to do."""
+    """Each problem is reported once, with a remedy."""
     (found,) = examined(view(member))
     assert found.severity == severity
     assert words in found.problem
@@ -115,7 +115,7 @@ def test_what_is_wrong_with_a_router_is_found(member: Member, severity: str, wor
 
 @pytest.mark.asyncio
 async def test_the_clock_of_a_router_whose_address_was_given_counts() -> None:
-    """It is asked once, and the others because it names them."""
+    """That router is queried once, and it names the others."""
 
     class Routers:
         async def cluster_status(self, endpoint: str) -> wire.ClusterStatusResponse:
@@ -143,7 +143,7 @@ def test_what_is_wrong_with_a_sidecar_is_found() -> None:
 
 
 def test_an_even_number_of_routers_is_no_gain() -> None:
-    """And a single one on a network is a risk."""
+    """A single router on a network is also a risk."""
     whole = view()
     two = replace(whole, members=whole.members[:2])
     assert "2 routers tolerate no more failures than 1" in examined(two)[0].problem
@@ -171,7 +171,7 @@ def test_an_even_number_of_routers_is_no_gain() -> None:
     ],
 )
 def test_what_a_sidecar_tells_is_judged(said: dict[str, Any], severity: str, words: str) -> None:
-    """Once, with something to do."""
+    """Each problem is reported once, with a remedy."""
     (found,) = examined(view(sidecar=said))
     assert (found.severity, found.subject) == (severity, "sidecar pod-a")
     assert words in found.problem
@@ -191,18 +191,18 @@ def test_what_a_sidecar_tells_is_judged(said: dict[str, Any], severity: str, wor
     ids=["slow network", "short lives", "no number", "nothing known", "patch", "further process"],
 )
 def test_what_only_looks_wrong_with_a_sidecar_is_no_finding(said: dict[str, Any]) -> None:
-    """Nobody reads on after a few false alarms."""
+    """False alarms teach users to ignore findings."""
     assert examined(view(sidecar=said)) == []
 
 
 def test_a_wrong_clock_of_the_leader_is_not_blamed_on_sidecars() -> None:
-    """Though it is the one by which theirs are measured."""
+    """The sidecars' clocks are measured against the leader's, so they all appear skewed."""
     (found,) = examined(view(router(1, ahead_s=HOUR), sidecar={"clock_ahead_s": -HOUR}))
     assert found.subject == "router 1"
 
 
 def test_an_authority_that_ends_is_one_finding_for_a_thousand_sidecars() -> None:
-    """Their certificates end with it, and no renewal would help."""
+    """Their certificates expire with it, and renewing them would not help."""
     ending = valid(DAY, 3650 * DAY)
     told = vitals(authority=ending, certificate=valid(DAY, 72 * HOUR))
     routers = [router(number, authority=ending) for number in (1, 2, 3)]
@@ -213,7 +213,7 @@ def test_an_authority_that_ends_is_one_finding_for_a_thousand_sidecars() -> None
 
 
 def test_settings_of_sidecars_are_compared_within_their_namespace() -> None:
-    """No edge leads out of one; and how often each sends heartbeats is its own affair."""
+    """No edge crosses namespaces, and heartbeat intervals may differ."""
     other = vitals(settings={HEARTBEAT: "1", MESSAGES: "65536"})
     pods = [pod("a"), pod("b"), pod("c", vitals=other, namespace="mail")]
     assert examined(replace(view(), sidecars=pods)) == []

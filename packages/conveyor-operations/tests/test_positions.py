@@ -1,4 +1,4 @@
-"""Positions as people read and type them, against what conveyor-sdk itself writes."""
+"""The position notation, checked against what conveyor-sdk writes."""
 
 import base64
 
@@ -46,7 +46,7 @@ def of_offset(number: int) -> Position:
     ],
 )
 def test_a_position_is_shown_as_the_source_gave_it(position: Position, text: str) -> None:
-    """Quotes and marks appear only where a text would be taken for something else."""
+    """Quotes and prefixes appear only where a string would be ambiguous."""
     assert position_text(position) == text
 
 
@@ -77,7 +77,7 @@ def test_a_position_is_shown_as_the_source_gave_it(position: Position, text: str
 def test_what_is_typed_means_what_the_source_would_write(
     committed: Position | None, typed: str, meant: int | bytes
 ) -> None:
-    """Judged by its last committed position; a mark at the beginning says it by itself."""
+    """The last committed position determines the encoding, unless the text has a prefix."""
     assert sought(typed, committed) == meant
 
 
@@ -98,7 +98,7 @@ def test_what_is_typed_means_what_the_source_would_write(
 def test_what_the_source_cannot_read_is_refused_with_an_example(
     committed: Position | None, typed: str, said: str
 ) -> None:
-    """Before anything is asked of the routers."""
+    """It is rejected before the seek is sent to the routers."""
     with pytest.raises(PositionError) as refused:
         sought(typed, committed)
     assert said in str(refused.value)
@@ -119,7 +119,7 @@ JSON = st.recursive(
     st.integers(0, 2**63 - 1),
 )
 def test_what_is_shown_can_be_given_back(data: bytes, ordinal: int) -> None:
-    """Whatever the source wrote, to the byte."""
+    """Every position round-trips byte for byte."""
     position = Position(position=data, ordinal=ordinal)
     text = position_text(position)
     check(text)

@@ -1,4 +1,4 @@
-"""Checkpoints that share what has not changed, and what becomes of it when they go."""
+"""Incremental checkpoints, and the pruning of their shared data."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PIPELINE = "default/shop"
 
 
 def run_file(path: Path, lines: Sequence[Line]) -> RunFile:
-    """Write a run; lines without a value say that there is none any more."""
+    """Write a run. A line without a value is a tombstone."""
     with RunFile(path) as file:
         file.add(
             StateEntry(name=name, key=key, start=start, until=rest[0], value=rest[1])
@@ -41,7 +41,7 @@ def entry(key: str, value: str = "1") -> Line:
 
 
 def gone(key: str) -> Line:
-    """Return the line of one that has gone."""
+    """Return the line of a tombstone."""
     return entry(key)[:3]
 
 
@@ -59,7 +59,7 @@ async def write(shelf: CheckpointStore, second: int, made_of: Sequence[Run]) -> 
 
 
 def test_runs_come_to_what_the_last_of_them_has(tmp_path: Path) -> None:
-    """An entry that has gone is in none; until the whole state is among them, that stays noted."""
+    """Deleted entries are omitted, but tombstones are kept unless the whole state is merged."""
     files = [
         run_file(tmp_path / f"{number}", lines).path
         for number, lines in enumerate(
@@ -83,7 +83,7 @@ def test_runs_come_to_what_the_last_of_them_has(tmp_path: Path) -> None:
 
 
 def test_little_is_written_twice() -> None:
-    """A hundred checkpoints that each change a hundredth write less than ten more of these each."""
+    """A hundred checkpoints that each change 1% of the state write less than 10% more each."""
     sizes, written = [100.0], 0.0
     for _ in range(100):
         sizes.append(1)
@@ -99,7 +99,7 @@ def test_little_is_written_twice() -> None:
 def test_what_no_checkpoint_names_goes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_bucket: bool
 ) -> None:
-    """Unless somebody takes a checkpoint, who may need it."""
+    """Runs are kept while another checkpoint is being taken, because it may need them."""
     monkeypatch.setattr(runs, "PART_BYTES", 50)
     place = (tmp_path / "bucket").as_uri() if is_bucket else str(tmp_path / "folder")
     shelf = checkpoint_store(place, PIPELINE)
@@ -129,7 +129,7 @@ def test_what_no_checkpoint_names_goes(
 
 
 def test_a_damaged_part_is_named(tmp_path: Path) -> None:
-    """Before anything is restored; what the checkpoint says of itself can still be read."""
+    """The error comes before anything is restored, and the header is still readable."""
     shelf = checkpoint_store(str(tmp_path), PIPELINE)
 
     async def one() -> str:
@@ -152,7 +152,7 @@ def test_a_damaged_part_is_named(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("run", ["{here}/precious", "../precious", "a/b", "a\0", "a" * 4_096])
 def test_what_a_checkpoint_names_never_leads_out(tmp_path: Path, run: str) -> None:
-    """Whoever can write to a bucket can write no file of those who restore from it."""
+    """Write access to a bucket must not allow writing files on the machine that restores."""
     precious = tmp_path / "precious"
     precious.write_text("mine")
     forged = Run.model_construct(name=run.format(here=tmp_path), entries=0, size=0, parts=[])
@@ -171,7 +171,7 @@ def test_what_a_checkpoint_names_never_leads_out(tmp_path: Path, run: str) -> No
     "key", ["../outside/{key}", "{here}/outside/{key}", "a/../../outside/{key}", "a\0", "a" * 4_096]
 )
 def test_the_name_of_a_checkpoint_never_leads_out_of_its_bucket(tmp_path: Path, key: str) -> None:
-    """Though there is one where it points."""
+    """The name is rejected even though a checkpoint exists at the path that it points to."""
     outside = asyncio.run(write(checkpoint_store((tmp_path / "outside").as_uri(), PIPELINE), 0, []))
     (tmp_path / "bucket" / "a").mkdir(parents=True)
     key = key.format(here=tmp_path, key=outside.partition("#")[2])

@@ -35,7 +35,7 @@ VARIABLE = "CONVEYOR_IDENTITY"
 _log = logging.getLogger(__name__)
 
 
-def folder() -> Path:
+def directory() -> Path:
     """Return the directory for the user's certificate. It may not exist."""
     if given := os.environ.get(VARIABLE):
         return Path(given).expanduser()
@@ -58,7 +58,7 @@ def login() -> Login | None:
     Raises:
         RejectedError: The certificate exists but cannot be used.
     """
-    place = folder()
+    place = directory()
     if not (place / "certificate.pem").is_file():
         return None
     from conveyor_grpc.core_dumps import forbid_core_dumps  # noqa: PLC0415

@@ -1,4 +1,4 @@
-"""The rules of ``conveyor why``: the culprit is named, not its victims."""
+"""The rules of `conveyor why` name the cause, not the stages that wait for it."""
 
 from itertools import pairwise
 from typing import Any
@@ -21,7 +21,7 @@ def status_of(
     rate: float | None = None,
     **summary: str,
 ) -> wire.PipelineStatusResponse:
-    """The status of a line of stages; of an edge its lanes, the open and the starved ones."""
+    """Return the status of a linear pipeline. An edge has total, open and starved lanes."""
     names = line.split()
     kinds = ["Source", *["Transform"] * (len(names) - 2), "Sink"]
     stages = [
@@ -120,7 +120,7 @@ BLOCKED = {"read->parse": (1, 1, 1), "parse->store": (1, 1, 1)}
     ],
 )
 def test_the_culprit_is_named(status: Any, culprit: str, words: str) -> None:
-    """Each rule on a pipeline that is full up to its source."""
+    """Each rule is tested on a pipeline with backpressure up to its source."""
     found = explain(status)
     assert found.culprit == culprit
     assert words in found.sentence
@@ -136,7 +136,7 @@ def test_what_blocks_comes_before_what_slows() -> None:
 
 
 def test_a_stage_that_nobody_runs_is_the_culprit() -> None:
-    """The others go on, and hold what is meant for it; what the routers say of it is evidence."""
+    """The other stages hold its records, and the routers' reason is part of the evidence."""
     reason = "stage 'store' waits: no Sink named 'store-service' is registered"
     status = status_of({"parse": FULL}, {"parse->store": (0, 0, 0)}, reason=reason)
     del status.stages[2].instances[:]
@@ -150,7 +150,7 @@ def test_a_stage_that_nobody_runs_is_the_culprit() -> None:
 
 
 def test_a_source_that_was_read_needs_no_instance() -> None:
-    """Its process may have gone while others are still read."""
+    """Its process may have exited while other sources are still being read."""
     status = status_of({"parse": {}})
     del status.stages[0].instances[:]
     status.positions.add(stage="read", partition="0", finished=True)
@@ -160,7 +160,7 @@ def test_a_source_that_was_read_needs_no_instance() -> None:
 
 
 def test_an_edge_that_loses_records_is_told() -> None:
-    """What the ledger found is a reason, too."""
+    """An imbalance in the ledger is also a cause."""
     status = status_of()
     status.imbalances.add(edge="read->parse", missing=2, reason="5 were sent and 3 received")
     found = explain(status)
@@ -171,7 +171,7 @@ def test_an_edge_that_loses_records_is_told() -> None:
 
 
 def test_an_edge_that_cannot_spill_is_told() -> None:
-    """The disk is full: the slow consumer is the reason, the disk what can be mended at once."""
+    """The slow consumer is the root cause, but the full disk can be fixed immediately."""
     status = status_of({"store": FULL}, BLOCKED)
     status.edges[1].spill_refused = "/data/spill: No space left on device"
     found = explain(status)
@@ -181,7 +181,7 @@ def test_an_edge_that_cannot_spill_is_told() -> None:
 
 
 def test_an_instance_that_fails_alone_is_named() -> None:
-    """The others work, so the stage is not to blame."""
+    """The other instances work, so the stage as a whole is not the cause."""
     status = status_of()
     status.edges[1].set_aside.append("instance 1 on sidecar b: no database")
     found = explain(status)
@@ -192,13 +192,13 @@ def test_an_instance_that_fails_alone_is_named() -> None:
 
 
 def test_a_pipeline_that_does_not_run_has_its_reason() -> None:
-    """What the routers recorded is the answer."""
+    """The explanation is the reason that the routers recorded."""
     found = explain(status_of(phase="Pending", reason="no service offers 'parse'"))
     assert found.sentence == "default/p is pending: no service offers 'parse'"
 
 
 def test_nothing_is_wrong_where_records_flow() -> None:
-    """Then the sources set the pace; what became of records that failed is said."""
+    """The sources set the pace, and the evidence mentions any failed records."""
     status = status_of({"parse": {"dead_lettered": 4}}, rate=120.0)
     status.dead_letters_kept = 3
     found = explain(status)
@@ -220,7 +220,7 @@ def test_nothing_is_wrong_where_records_flow() -> None:
 
 
 def test_routers_without_a_leader_are_the_answer() -> None:
-    """What goes on, what waits, and for how long already."""
+    """The explanation says what continues, what waits, and for how long."""
     told = wire.ToldTable(sidecar_id="a", revision=7, at=Timestamp(seconds=820))
     alone = wire.ClusterStatusResponse(role="follower", told_tables=[told])
     members = [Member("r1:1", 1, answer=alone), Member("r2:1", 2), Member("r3:1", 3)]
@@ -235,7 +235,7 @@ def test_routers_without_a_leader_are_the_answer() -> None:
 
 @pytest.mark.parametrize(("full", "said"), [(1, False), (2, True)])
 def test_full_disks_are_the_answer_when_positions_wait_for_them(full: int, said: bool) -> None:
-    """Of one router in three they are a side note."""
+    """One full disk among three routers is only a secondary cause."""
     status = status_of({"read": {"uncommitted": 1200}, "store": {**FULL, "deserted": 1}}, BLOCKED)
     members = [
         Member(
@@ -263,7 +263,7 @@ def test_full_disks_are_the_answer_when_positions_wait_for_them(full: int, said:
 
 
 def test_of_a_pipeline_that_comes_to_rest_it_says_who_has_not() -> None:
-    """The stage nearest to the sinks that has records, and what is the matter with it."""
+    """It names the stage closest to the sinks that holds records, and that stage's problem."""
     pause = {"paused_for": "checkpoint 1", "phase": "Draining"}
     found = explain(status_of({"read": FULL, "parse": {**FULL, "put_off": 3}}, **pause))
     assert found.sentence == "default/p is draining for a checkpoint, and waits for stage parse"
@@ -285,7 +285,7 @@ def test_of_a_pipeline_that_comes_to_rest_it_says_who_has_not() -> None:
     ],
 )
 def test_checkpoints_are_never_the_culprit(told: dict[str, Any], words: str) -> None:
-    """What is wrong with them is said besides."""
+    """Their problems are listed as secondary causes."""
     status = status_of()
     status.checkpoints.add(place="s3://kept", **told)
     found = explain(status)

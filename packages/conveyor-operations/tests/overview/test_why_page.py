@@ -13,7 +13,7 @@ PAGE = Path(__file__).parents[4] / "docs" / "status.md"
 
 
 def shown(sentence: ast.expr) -> str:
-    """A sentence of the code as the page shows it: `…` for what is filled in."""
+    """Return a message as the page shows it, with `…` for each placeholder."""
     if isinstance(sentence, ast.Constant):
         return str(sentence.value)
     assert isinstance(sentence, ast.JoinedStr)
@@ -23,12 +23,12 @@ def shown(sentence: ast.expr) -> str:
 
 
 def test_the_page_has_every_reason_and_no_other() -> None:
-    """In the words of the command."""
+    """The page uses the command's exact wording."""
     reasons = {
         shown(call.args[1])
         for call in ast.walk(ast.parse(inspect.getsource(why)))
         if isinstance(call, ast.Call) and getattr(call.func, "id", "") == "Cause"
-        # Not a former answer, or a silent sidecar, which has a section of its own.
+        # Skip reused explanations, and silent sidecars, which have their own section.
         if not isinstance(call.args[1], ast.Attribute | ast.Call)
     }
     table = PAGE.read_text().partition("## What `conveyor why` says")[2].partition("\n## ")[0]

@@ -21,7 +21,7 @@ CERTIFICATE, KEY = "ca.pem", "ca-key.pem"
         "conveyor authority ./ca", "conveyor authority ./ca --from-backup s3://backups/prod"
     )
 )
-@click.argument("folder", metavar="DIRECTORY", type=PathParam(file_okay=False))
+@click.argument("directory", type=PathParam(file_okay=False))
 @click.option(
     "--from-backup",
     "source",
@@ -35,7 +35,7 @@ CERTIFICATE, KEY = "ca.pem", "ca-key.pem"
 )
 @passphrase_file_option
 def authority(
-    folder: Path, source: str | None, number: int | None, passphrase_file: Path | None
+    directory: Path, source: str | None, number: int | None, passphrase_file: Path | None
 ) -> None:
     """Create a certificate authority for routers that start together.
 
@@ -44,10 +44,10 @@ def authority(
     router, with CONVEYOR_SECURITY__CA and CONVEYOR_SECURITY__CA_KEY. You do not need this command
     if you start one router and add the others with join tokens.
     """
-    key = folder / KEY
+    key = directory / KEY
     if key.exists():
         raise CommandFailed(
-            f"{folder} already contains a certificate authority",
+            f"{directory} already contains a certificate authority",
             ExitCode.REFUSED,
             "choose another directory",
         )
@@ -58,12 +58,12 @@ def authority(
         made = Authority.create(time.time())
         certificates, key_pem = made.pem, made.key_pem
     try:
-        write_whole(folder / CERTIFICATE, certificates)
+        write_whole(directory / CERTIFICATE, certificates)
         write_whole(key, key_pem, private=True)
     except OSError as error:
-        raise CommandFailed(f"cannot write to {folder}: {error}", ExitCode.REFUSED) from error
+        raise CommandFailed(f"cannot write to {directory}: {error}", ExitCode.REFUSED) from error
     click.echo(
-        f"created {folder / CERTIFICATE} and {key}; give both to every router, and keep the key "
+        f"created {directory / CERTIFICATE} and {key}; give both to every router, and keep the key "
         "secret"
     )
 

@@ -254,8 +254,8 @@ def restore(
 
     async def work(client: RouterAdminClient) -> tuple[Any, _Parts]:
         reach = await _leader(client, context, identity)
-        with tempfile.TemporaryDirectory(prefix="conveyor-restore-") as folder:
-            parts = await _fetched(place, source, Path(folder), number, reach)
+        with tempfile.TemporaryDirectory(prefix="conveyor-restore-") as directory:
+            parts = await _fetched(place, source, Path(directory), number, reach)
             # The restore does not need the passphrase, but a recovery drill should test it.
             if passphrase is not None:
                 backup_authority.decrypted(parts.header, passphrase)
@@ -300,8 +300,8 @@ def _show_restored(
 def offline_backup(source: str, number: int | None) -> Iterator[_Parts]:
     """Provide a backup as a file, without contacting a router."""
     place = _source(source, number)
-    with tempfile.TemporaryDirectory(prefix="conveyor-restore-") as folder:
-        yield run(_told(_fetched(place, source, Path(folder), number, None)))
+    with tempfile.TemporaryDirectory(prefix="conveyor-restore-") as directory:
+        yield run(_told(_fetched(place, source, Path(directory), number, None)))
 
 
 def _source(source: str, number: int | None) -> _BackupLocation | None:
@@ -346,8 +346,8 @@ async def _take_file(
 ) -> BackupFile:
     if not attachments:
         return await take_backup(reach, request)
-    with tempfile.TemporaryDirectory(prefix="conveyor-backup-") as folder:
-        plain = BackupRequest(Path(folder, "state.backup"), request.description)
+    with tempfile.TemporaryDirectory(prefix="conveyor-backup-") as directory:
+        plain = BackupRequest(Path(directory, "state.backup"), request.description)
         taken = await take_backup(reach, plain)
         return await asyncio.to_thread(with_attachments, taken, attachments, request.file)
 
@@ -378,17 +378,21 @@ def _opened(url: str) -> _BackupLocation:
 
 def _check_new_file(name: str) -> None:
     """Reject an existing file or a missing directory before a router does any work."""
-    folder = Path(name).parent
+    directory = Path(name).parent
     if Path(name).exists():
         raise CommandFailed(f"{name} already exists", ExitCode.REFUSED, "choose another name")
-    if not folder.is_dir():
+    if not directory.is_dir():
         raise CommandFailed(
-            f"directory {folder} does not exist", ExitCode.REFUSED, "create it first"
+            f"directory {directory} does not exist", ExitCode.REFUSED, "create it first"
         )
 
 
 async def _fetched(
-    place: _BackupLocation | None, name: str, folder: Path, number: int | None, reach: Reach | None
+    place: _BackupLocation | None,
+    name: str,
+    directory: Path,
+    number: int | None,
+    reach: Reach | None,
 ) -> _Parts:
     """Download a backup to a file. The latest backup also gets any newer documents.
 
@@ -398,7 +402,7 @@ async def _fetched(
     if place is None:
         return _all_of(Path(name), read_header(Path(name)))
     try:
-        backup = await place.backups.fetch(folder / "state.backup", number)
+        backup = await place.backups.fetch(directory / "state.backup", number)
     except LookupError as error:
         move = "run `conveyor backup --list` to see the available backups"
         raise CommandFailed(f"{error} in {name}", ExitCode.NOT_FOUND, move) from error
@@ -411,7 +415,7 @@ async def _fetched(
         if documents is not None and not same_cluster:
             from conveyor_control.backups.document_catalog import with_documents  # noqa: PLC0415
 
-            path = folder / "newest.backup"
+            path = directory / "newest.backup"
             await asyncio.to_thread(with_documents, backup, documents, path)
             parts = _all_of(path, backup.header)
             return parts._replace(documents_ms=documents.updated_at_ms)

@@ -32,7 +32,7 @@ from conveyor_raft.cli.lazy_group import examples
 from conveyor_raft.cli.output import print_table, size_of, time_of
 from conveyor_registry.model import DEFAULT_NAMESPACE
 
-FOLDER = Path("checkpoints")
+DEFAULT_DIRECTORY = Path("checkpoints")
 REPORT_S = 30.0
 """How often to repeat the checkpoint report, so that a new leader receives it too."""
 
@@ -71,7 +71,7 @@ def checkpoint() -> None:
 @click.option(
     "--to",
     "target",
-    default=f"{FOLDER}/",
+    default=f"{DEFAULT_DIRECTORY}/",
     show_default=True,
     metavar="FILE|DIRECTORY/|URL",
     help="A new file, or a directory or s3://BUCKET/PREFIX for incremental checkpoints.",
@@ -176,7 +176,7 @@ def _say(line: str) -> None:
 @checkpoint.command(
     epilog=examples("conveyor checkpoint ls", "conveyor checkpoint ls s3://backups/prod"),
 )
-@click.argument("place", default=f"{FOLDER}", metavar="[DIRECTORY|URL]")
+@click.argument("place", default=f"{DEFAULT_DIRECTORY}", metavar="[DIRECTORY|URL]")
 @connected_command
 def ls(context: CommandContext, *, place: str) -> None:
     """List the checkpoints in a directory or bucket, newest first, without contacting a cluster."""

@@ -50,7 +50,7 @@ def dev(*, path: Path) -> None:
     project = find(path)
     if not project.programs and not project.manifests:
         raise CommandFailed(
-            f"{project.folder} contains no manifests and no Python files that declare services",
+            f"{project.directory} contains no manifests and no Python files that declare services",
             ExitCode.NOT_FOUND,
             "run `conveyor new NAME` to create a project",
         )

@@ -16,7 +16,7 @@ from conveyor_grpc.identity.files import Cluster, IdentityFiles, write_whole
 from conveyor_grpc.identity.join_tokens import JoinToken
 from conveyor_grpc.identity.principals import Principal, Role
 from conveyor_grpc.wire.identity_pb2 import JoinRequest
-from conveyor_operations.identity import folder
+from conveyor_operations.identity import directory
 from conveyor_raft.cli.lazy_group import examples
 from conveyor_raft.cli.options import PathParam
 
@@ -54,7 +54,7 @@ def login(token: str | None, data_dir: Path | None, name: str | None) -> None:
     """
     if (token is None) == (data_dir is None):
         raise click.UsageError("give a token, or the --data-dir of a router on this machine")
-    place = folder()
+    place = directory()
     try:
         principal = (
             _by_data_dir(data_dir, name or _user(), place)
@@ -78,7 +78,7 @@ def login(token: str | None, data_dir: Path | None, name: str | None) -> None:
 @click.command(epilog=examples("conveyor logout"))
 def logout() -> None:
     """Delete the certificate that `conveyor login` stored."""
-    place = folder()
+    place = directory()
     found = [path for path in place.glob("*") if path.suffix in {".pem", ".json"}]
     for path in found:
         path.unlink()

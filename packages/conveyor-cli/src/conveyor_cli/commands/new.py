@@ -28,9 +28,9 @@ def new(*, name: str) -> None:
                 "use up to 63 lower-case letters, digits and hyphens, as in `conveyor new my-shop`"
             ),
         )
-    folder = Path(name)
+    directory = Path(name)
     try:
-        folder.mkdir()
+        directory.mkdir()
     except FileExistsError:
         raise CommandFailed(
             f"{name} already exists; nothing was changed", next_move="choose another name"
@@ -38,7 +38,7 @@ def new(*, name: str) -> None:
     except OSError as error:
         raise CommandFailed(f"cannot create directory {name}: {error.strerror}") from None
     for template in sorted(TEMPLATES.iterdir(), key=lambda one: one.name):
-        written = folder / template.name.removesuffix(".txt")
+        written = directory / template.name.removesuffix(".txt")
         written.write_text(Template(template.read_text("utf-8")).substitute(name=name), "utf-8")
         click.echo(f"{written}")
     click.echo(f"\nRun it: conveyor dev {name}")

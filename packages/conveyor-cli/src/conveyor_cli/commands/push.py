@@ -114,8 +114,7 @@ def push(
                     await pushing.begin(client, number, record)
             except asyncio.CancelledError:  # On Ctrl-C, do not wait.
                 raise
-            # Wait for the in-flight records, so that the summary counts them.
-            except BaseException:
+            except BaseException:  # Wait for in-flight records, so that the summary counts them.
                 await pushing.end()
                 raise
             await pushing.end()

@@ -13,16 +13,16 @@ LOG_BYTES_MAX = 64 << 20
 class LogReader:
     """Follows the logs in a directory. Logs from earlier runs are deleted first."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        for log in folder.glob("*.log"):
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        for log in directory.glob("*.log"):
             log.unlink()
         self._read: dict[Path, int] = {}
 
     def lines(self, names: Iterable[str]) -> Iterator[tuple[str, str]]:
         """Yield the log's name and the text of each new, complete line."""
         for name in names:
-            log = self._folder / f"{name}.log"
+            log = self._directory / f"{name}.log"
             start = self._read.get(log, 0)
             if not log.exists() or log.stat().st_size == start:
                 continue

@@ -25,12 +25,12 @@ class Project:
     """The current contents of a project.
 
     Attributes:
-        folder: The project directory. State is stored in its `.conveyor` subdirectory.
+        directory: The project directory. State is stored in its `.conveyor` subdirectory.
         programs: Python files that declare services.
         manifests: Files that contain Conveyor documents.
     """
 
-    folder: Path
+    directory: Path
     programs: tuple[Path, ...]
     manifests: tuple[Path, ...]
 
@@ -41,15 +41,15 @@ def find(path: Path) -> Project:
     Files are recognized by pattern matching instead of parsing, so that a file with a syntax error
     still belongs to the project.
     """
-    folder = path if path.is_dir() else path.parent
-    entries = sorted(entry for entry in folder.iterdir() if entry.is_file())
+    directory = path if path.is_dir() else path.parent
+    entries = sorted(entry for entry in directory.iterdir() if entry.is_file())
     programs = [entry for entry in entries if entry.suffix == ".py" and _declares(entry)]
     manifests = [entry for entry in entries if entry.suffix in SUFFIXES and _is_manifest(entry)]
     if path.suffix == ".py":
         programs = [path]
     elif path.suffix in SUFFIXES:
         manifests = [path]
-    return Project(folder, tuple(programs), tuple(manifests))
+    return Project(directory, tuple(programs), tuple(manifests))
 
 
 def near(file: Path) -> Path:

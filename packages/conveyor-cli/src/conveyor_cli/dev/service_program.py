@@ -109,8 +109,8 @@ class Program:
         loader.exec_module(module)
 
     def _tell(self, files: Iterable[Path] = (), **what: Any) -> None:
-        folder = self._file.parent
-        own = {path for path in (*files, *_loaded_files()) if path.is_relative_to(folder)}
+        directory = self._file.parent
+        own = {path for path in (*files, *_loaded_files()) if path.is_relative_to(directory)}
         said = {"key": self._key, "files": sorted(map(str, {self._file, *own})), **what}
         self._control.sendall(json.dumps(said).encode() + b"\n")
 

@@ -88,8 +88,8 @@ class DevSession:
         self._path = path
         self._port = port
         self._screen = screen
-        self._folder = find(path).folder
-        self._cluster = LocalCluster(self._folder / STATE_DIRECTORY)
+        self._directory = find(path).directory
+        self._cluster = LocalCluster(self._directory / STATE_DIRECTORY)
         self._stamps: dict[Path, Stamps] = {}
         self._renewing: dict[Path, asyncio.Task[None]] = {}
         self._applied: Stamps | None = None
@@ -107,7 +107,7 @@ class DevSession:
             ProcessFailedError: The router or the sidecar exited.
         """
         with (
-            state_directory(self._folder) as state,
+            state_directory(self._directory) as state,
             # Socket paths are limited to about 100 bytes, which the project's path may exceed.
             tempfile.TemporaryDirectory(prefix="conveyor-") as sockets,
             guard() as self._guard,
@@ -172,7 +172,7 @@ class DevSession:
                 "NAMESPACE": "default",
                 # Another project's sidecar, whose router used this port before, may still
                 # deregister here. A distinct ID keeps it from deregistering this sidecar.
-                "SIDECAR_ID": f"dev-{zlib.crc32(bytes(self._folder)):08x}",
+                "SIDECAR_ID": f"dev-{zlib.crc32(bytes(self._directory)):08x}",
             },
         )
         self._beside = f"127.0.0.1:{port}"
@@ -219,10 +219,10 @@ class DevSession:
         """Reconcile the directory with what is running, now and after each change."""
         while True:
             await self._compare()
-            folders = self._folders()
+            directories = self._directories()
             wanted = PythonFilter(extra_extensions=SUFFIXES)
             events = awatch(
-                *folders,
+                *directories,
                 watch_filter=wanted,
                 recursive=False,
                 rust_timeout=CHANGES_MS,
@@ -231,13 +231,13 @@ class DevSession:
             async with contextlib.aclosing(events):
                 async for _ in events:
                     await self._compare()
-                    if self._folders() != folders:
+                    if self._directories() != directories:
                         break
 
-    def _folders(self) -> set[Path]:
+    def _directories(self) -> set[Path]:
         """Return the directories that contain the services' source files."""
         files = {file for stamps in self._stamps.values() for file, _, _ in stamps}
-        return {self._folder, *(file.parent for file in files if file.exists())}
+        return {self._directory, *(file.parent for file in files if file.exists())}
 
     async def _compare(self) -> None:
         """Restart or apply each file that has changed since it was last started or applied."""
@@ -313,7 +313,7 @@ class DevSession:
 
     def _propose(self, project: Project) -> None:
         """Suggest a manifest that connects the services, once for each set of services."""
-        stem = self._path.stem if self._path.suffix == ".py" else project.folder.absolute().name
+        stem = self._path.stem if self._path.suffix == ".py" else project.directory.absolute().name
         text = proposed(stem, self._services.services)
         if text == self._proposed:
             return
@@ -322,7 +322,7 @@ class DevSession:
             return
         draft = self._cluster.directory / "proposed.yaml"
         draft.write_text(text)
-        kept = project.folder / "pipeline.yaml"
+        kept = project.directory / "pipeline.yaml"
         self._screen.say(
             MANIFESTS, "no manifest found; this one would connect the services:", "yellow"
         )

@@ -19,13 +19,13 @@ def state_directory(project: Path) -> Iterator[Path]:
     Raises:
         ProcessFailedError: The project is already running, or the directory is not writable.
     """
-    folder = project / NAME
+    directory = project / NAME
     try:
-        folder.mkdir(exist_ok=True)
-        (folder / ".gitignore").write_text("*\n")
-        lock = (folder / "lock").open("a")
+        directory.mkdir(exist_ok=True)
+        (directory / ".gitignore").write_text("*\n")
+        lock = (directory / "lock").open("a")
     except OSError as error:
-        raise ProcessFailedError(f"cannot write to {folder}: {error.strerror}") from None
+        raise ProcessFailedError(f"cannot write to {directory}: {error.strerror}") from None
     with lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -33,4 +33,4 @@ def state_directory(project: Path) -> Iterator[Path]:
             raise ProcessFailedError(
                 f"`conveyor dev` is already running in {project}; stop it first"
             ) from None
-        yield folder
+        yield directory

@@ -83,7 +83,7 @@ def listed(place: str) -> Sequence[StoredCheckpoint]:
     """
     if not (is_bucket(place) or Path(place).is_dir()):
         raise MissingError(f"directory {place} does not exist")
-    found = told(_in_bucket(place)) if is_bucket(place) else list(_in_folder(Path(place)))
+    found = told(_in_bucket(place)) if is_bucket(place) else list(_in_directory(Path(place)))
     return sorted(found, key=lambda one: one.taken_ms, reverse=True)
 
 
@@ -162,12 +162,12 @@ def _store(place: str) -> ControlStore:
         raise RejectedError(str(error)) from error
 
 
-def _opened(path: Path, folder: Path) -> AnyCheckpoint:
-    """Open a local checkpoint. An incremental one copies its state into `folder` on demand."""
+def _opened(path: Path, directory: Path) -> AnyCheckpoint:
+    """Open a local checkpoint. An incremental one copies its state into `directory` on demand."""
     if not _is_shared(path):
         return Checkpoint(path)
     found = SharedCheckpoint(f"{path}", header_of(f"{path}", path.read_bytes()))
-    return found.fetched_from(CheckpointStore(_store(f"{path.parent}"), "", "").runs, folder)
+    return found.fetched_from(CheckpointStore(_store(f"{path.parent}"), "", "").runs, directory)
 
 
 def _is_shared(path: Path) -> bool:
@@ -180,7 +180,7 @@ def _is_shared(path: Path) -> bool:
     return isinstance(header, dict) and header.get("conveyor_checkpoint") == FORMAT
 
 
-async def _fetched(name: str, folder: Path) -> AnyCheckpoint:
+async def _fetched(name: str, directory: Path) -> AnyCheckpoint:
     url, _, place = name.partition("#")
     pipeline, _, moment = place.rpartition("/")
     if not moment:
@@ -190,13 +190,13 @@ async def _fetched(name: str, folder: Path) -> AnyCheckpoint:
     except ValueError as error:
         raise UnreadableObject(f"{name!r:.200} is not a valid checkpoint name: {error}") from None
     if pipeline and moment.isdecimal():
-        return await _numbered(name, Archive(_store(url), pipeline), moment, folder)
+        return await _numbered(name, Archive(_store(url), pipeline), moment, directory)
     shelf = checkpoint_store(url, pipeline)
-    return (await shelf.read(moment)).fetched_from(shelf.runs, folder)
+    return (await shelf.read(moment)).fetched_from(shelf.runs, directory)
 
 
-async def _numbered(name: str, archive: Archive, number: str, folder: Path) -> Checkpoint:
-    copy = folder / f"copy{SUFFIX}"
+async def _numbered(name: str, archive: Archive, number: str, directory: Path) -> Checkpoint:
+    copy = directory / f"copy{SUFFIX}"
     for one in await archive.versions():
         if f"{one.number}" == number:
             await archive.fetch(one, copy)
@@ -204,8 +204,8 @@ async def _numbered(name: str, archive: Archive, number: str, folder: Path) -> C
     raise UnreadableObject(f"checkpoint {name} does not exist")
 
 
-def _in_folder(folder: Path) -> Iterator[StoredCheckpoint]:
-    for path in folder.rglob(f"*{SUFFIX}"):
+def _in_directory(directory: Path) -> Iterator[StoredCheckpoint]:
+    for path in directory.rglob(f"*{SUFFIX}"):
         size = path.stat().st_size
         try:
             yield _kept(f"{path}", _opened(path, path.parent))

@@ -72,8 +72,7 @@ async def restore(
     document, say = _document(checkpoint, ref) if with_document else None, progress.say
     changing = False
     added: list[StageState] = []
-    # Download everything first, because the document changes before the needed state is known.
-    if with_document:
+    if with_document:  # Download it all: the document changes before the needed state is known.
         with store_failures():
             await checkpoint.fetch(checkpoint.stages)
     began_s = time.monotonic()
@@ -97,8 +96,7 @@ async def restore(
             say(f"pipeline {ref.name} stays paused until the restore is complete")
             await pause.stay()
             changing = True
-            # Clear these now: all checks have passed, and a retry would no longer know these
-            # stages.
+            # Clear these now: all checks have passed, and a retry would not know these stages.
             await _clear(added, states, progress)
             added = []
             for name, stage in states.items():

@@ -99,9 +99,9 @@ class SharedCheckpoint:
         """Return the mark under which a stage's service knows this checkpoint."""
         return next((one.mark for one in self.header.stages if one.stage == stage), "")
 
-    def fetched_from(self, runs: StoredRuns, folder: Path) -> Self:
+    def fetched_from(self, runs: StoredRuns, directory: Path) -> Self:
         """Set where the runs are stored and where to download them, and return this checkpoint."""
-        self._origin = runs, folder
+        self._origin = runs, directory
         return self
 
     async def fetch(self, stages: Collection[str]) -> None:
@@ -111,12 +111,12 @@ class SharedCheckpoint:
             StoreError: A run is unreadable or incomplete.
         """
         assert self._origin is not None
-        runs, folder = self._origin
+        runs, directory = self._origin
         for stage in self.header.stages:
             if stage.stage in stages and stage.stage not in self._files:
                 for run in stage.runs:
-                    await runs.fetch(run, folder / run.name)
-                self._files[stage.stage] = [folder / run.name for run in stage.runs]
+                    await runs.fetch(run, directory / run.name)
+                self._files[stage.stage] = [directory / run.name for run in stage.runs]
 
     def of_stage(self, stage: str) -> Iterator[Entry]:
         """Yield the entries of a stage that was fetched."""

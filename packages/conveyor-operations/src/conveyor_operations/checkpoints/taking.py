@@ -81,7 +81,7 @@ class ReadState:
 
     async def read(
         self,
-        folder: Path,
+        directory: Path,
         progress: Progress,
         known: Sequence[str] = (),
         reached: Sequence[bytes] | None = None,
@@ -89,7 +89,7 @@ class ReadState:
         """Read the changes since the previous read.
 
         Args:
-            folder: The directory for the run file.
+            directory: The directory for the run file.
             progress: Receives progress messages.
             known: The marks of earlier checkpoints, which the first read may use as its base.
             reached: The record IDs at which the sources resume, if the pipeline is paused.
@@ -110,7 +110,7 @@ class ReadState:
             self.since = ""
             self.files.clear()
         number = len(self.passed)
-        with RunFile(folder / f"{self.stage}.{number}") as file:
+        with RunFile(directory / f"{self.stage}.{number}") as file:
             async for some in self.state.entries(since or ""):
                 await asyncio.to_thread(file.add, some)
                 progress.tell(f"{self.stage}: {file.entries:,} entries read")
@@ -154,8 +154,8 @@ async def take_whole(
         OperationError: The pipeline did not drain, or a transform's state cannot be read.
         OSError: The file cannot be written.
     """
-    with tempfile.TemporaryDirectory() as folder:
-        async with _take(client, ref, drain_timeout_s, Path(folder), progress) as taken:
+    with tempfile.TemporaryDirectory() as directory:
+        async with _take(client, ref, drain_timeout_s, Path(directory), progress) as taken:
             pass
         await asyncio.to_thread(_pack, taken, path)
     for one in taken.states:
@@ -198,13 +198,15 @@ async def take_shared(
     async with shelf.writing():
         known = await shelf.newest(MOMENTS_MAX)
         with tempfile.TemporaryDirectory() as name:
-            folder = Path(name)
-            async with _take(client, ref, drain_timeout_s, folder, progress, known=known) as taken:
+            directory = Path(name)
+            async with _take(
+                client, ref, drain_timeout_s, directory, progress, known=known
+            ) as taken:
                 if then is not None:
-                    written = await _store(shelf, known, taken, folder, progress)
+                    written = await _store(shelf, known, taken, directory, progress)
                     await then(written, taken.pause)
             if then is None:
-                written = await _store(shelf, known, taken, folder, progress)
+                written = await _store(shelf, known, taken, directory, progress)
     for one in taken.states:
         await one.forget()
     return written, taken
@@ -214,14 +216,14 @@ async def _store(
     shelf: CheckpointStore,
     known: Sequence[SharedCheckpoint],
     taken: Taken,
-    folder: Path,
+    directory: Path,
     progress: Progress,
 ) -> SharedCheckpoint:
     before = {(stage.stage, stage.mark): stage for one in known for stage in one.header.stages}
     stages, new_bytes = [], 0
     for one in taken.states:
         runs = before[one.stage, one.since].runs if one.since else ()
-        added = await _add(shelf, runs, one, folder, progress)
+        added = await _add(shelf, runs, one, directory, progress)
         new_bytes += sum(run.size for run in added if run not in runs)
         changed = sum(file.entries for file in one.files)
         told = one.state.stage.model_dump()
@@ -231,13 +233,17 @@ async def _store(
 
 
 async def _add(
-    shelf: CheckpointStore, runs: Sequence[Run], read: ReadState, folder: Path, progress: Progress
+    shelf: CheckpointStore,
+    runs: Sequence[Run],
+    read: ReadState,
+    directory: Path,
+    progress: Progress,
 ) -> Sequence[Run]:
     """Store the new runs, merging where due, and return all runs that now make up the state."""
     whole = [] if runs else read.files[:1]
     changes = read.files[len(whole) :]
     if len(changes) > 1:
-        path = folder / f"{read.stage}.changes"
+        path = directory / f"{read.stage}.changes"
         paths = [one.path for one in changes]
         changes = [await asyncio.to_thread(merge, paths, path, is_whole=False)]
     new = [one for one in (*whole, *changes) if one.entries]
@@ -249,10 +255,10 @@ async def _add(
         paths = []
         for run in runs[left:]:
             progress.tell("merging earlier changes")
-            await shelf.runs.fetch(run, folder / run.name)
-            paths.append(folder / run.name)
+            await shelf.runs.fetch(run, directory / run.name)
+            paths.append(directory / run.name)
         paths += [one.path for one in new[max(0, left - len(runs)) :]]
-        path = folder / f"{read.stage}.together"
+        path = directory / f"{read.stage}.together"
         together = await asyncio.to_thread(merge, paths, path, is_whole=not left)
         new = [*new[: max(0, left - len(runs))], together]
     progress.tell("storing the changes")
@@ -264,7 +270,7 @@ async def _take(
     client: RouterAdminClient,
     ref: PipelineRef,
     drain_timeout_s: float,
-    folder: Path,
+    directory: Path,
     progress: Progress,
     *,
     known: Sequence[SharedCheckpoint] = (),
@@ -278,7 +284,7 @@ async def _take(
         client: The client for the routers.
         ref: The pipeline.
         drain_timeout_s: How long the pipeline may take to drain.
-        folder: The directory for the run files.
+        directory: The directory for the run files.
         progress: Receives progress messages.
         known: Earlier checkpoints, newest first.
     """
@@ -288,7 +294,7 @@ async def _take(
     for _ in range(READS_MAX):
         began_s = time.monotonic()
         for one in states:
-            await one.read(folder, progress, [*filter(None, marks[one.stage])])
+            await one.read(directory, progress, [*filter(None, marks[one.stage])])
         if time.monotonic() - began_s < QUICK_READ_S:
             break
     end_s = time.monotonic() + drain_timeout_s
@@ -299,7 +305,7 @@ async def _take(
             _check_states(ref, header, before)
             try:
                 for one in states:
-                    await one.read(folder, progress, reached=stages[one.stage])
+                    await one.read(directory, progress, reached=stages[one.stage])
             except NotCaughtUpError:
                 if not pause.resumes or time.monotonic() > end_s:
                     raise
