@@ -1,14 +1,13 @@
-"""What a wheel has beside the Python sources: the `.proto` files, and compiled loops.
+"""Adds the `.proto` files and the compiled loops to the wheel.
 
-**Protocols.** They stand beside the modules generated from them, for services in other languages:
-with the wheel's folder on protoc's path (`-I site-packages`), `import
-"conveyor_sdk/wire/record.proto"` works. In the repository they are in `proto/` at the root; in a
-source distribution in its own `proto/`.
+The `.proto` files are installed beside the generated modules, for services in other languages. With
+`-I site-packages`, protoc resolves `import "conveyor_sdk/wire/record.proto"`. The files come from
+`proto/` at the root of the repository or of the source distribution.
 
-**Loops.** The modules `COMPILED` are compiled where there is a C compiler with Python's headers;
-the wheel is then for this platform, and for every CPython from 3.11 on. Without one, the wheel is
-for any platform, and does the same in plain Python. `CONVEYOR_NATIVE=false` builds that one on
-purpose (as do `0`, `no` and `off`); `true` makes it an error if the loops cannot be compiled.
+The modules in `COMPILED` are compiled if a C compiler and Python's headers are available. The wheel
+is then specific to this platform, and works with every CPython from 3.11 on. Otherwise it is a
+pure-Python wheel with the same behavior. `CONVEYOR_NATIVE=false` (or `0`, `no`, `off`) forces the
+pure wheel, and `true` makes a failed compilation an error.
 """
 
 from __future__ import annotations
@@ -24,10 +23,10 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 WIRE = Path("conveyor_sdk") / "wire"
 CARRIER = Path("conveyor_sdk") / "carrier"
 COMPILED = ("loops", "payloads", "record_run")
-"""Of the carrier: each `NAME.py` becomes `_NAME`, with the C types that stand in `_NAME.pxd`."""
+"""Modules of `carrier`. Each `NAME.py` is compiled as `_NAME`, with the C types in `_NAME.pxd`."""
 NATIVE = os.environ.get("CONVEYOR_NATIVE", "").lower()
 PURE = NATIVE in {"false", "0", "no", "off"}
-# The `.pxd` files have the types, annotations have none; every place is checked by the modules.
+# Types come from the `.pxd` files, not from annotations. The modules check their own bounds.
 DIRECTIVES = {
     "language_level": 3,
     "annotation_typing": False,
@@ -40,19 +39,21 @@ class WheelContents(BuildHookInterface):
     """The hook that hatchling finds in this file."""
 
     def dependencies(self) -> list[str]:
-        """Return what building needs; nothing of it is installed with the wheel."""
+        """Return the build-time dependencies."""
         compiles = self.target_name == "wheel" and not PURE
         return ["cython>=3.1,<4", "setuptools>=77"] if compiles else []
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Add the files to what is built; an editable install reads them in the repository."""
+        """Add the files to the build. An editable install reads the protocols from the
+        repository.
+        """
         if version != "editable":
             self._add_protocols(build_data)
         if self.target_name == "wheel":
             self._add_loops(version, build_data)
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
-        """Remove what was compiled; the wheel has it."""
+        """Remove the temporary build directory."""
         if compiled := build_data.get("compiled"):
             shutil.rmtree(compiled)
 
@@ -68,7 +69,7 @@ class WheelContents(BuildHookInterface):
 
     def _add_loops(self, version: str, build_data: dict[str, Any]) -> None:
         sources = Path(self.root) / "src"
-        if version == "editable":  # what is imported is what stands beside the sources
+        if version == "editable":  # An editable install imports the modules beside the sources.
             for name in COMPILED:
                 for old in (sources / CARRIER).glob(f"_{name}.*.*"):
                     old.unlink()
@@ -90,8 +91,8 @@ class WheelContents(BuildHookInterface):
             build_data["force_include"][str(module)] = str(CARRIER / module.name)
 
     def _compile(self, sources: Path, folder: Path) -> list[Path] | None:
-        """Return the compiled modules; None without a compiler, or where it finds no headers."""
-        # Only who compiles has them; see `dependencies`.
+        """Return the compiled modules, or None if the compiler or the headers are missing."""
+        # These are installed only when compiling; see `dependencies`.
         from Cython.Build import cythonize  # noqa: PLC0415
         from setuptools import Distribution, Extension  # noqa: PLC0415
         from setuptools.errors import BaseError, CCompilerError  # noqa: PLC0415
@@ -116,6 +117,6 @@ class WheelContents(BuildHookInterface):
         except (BaseError, CCompilerError, OSError) as error:
             if NATIVE == "true":
                 raise
-            self.app.display_warning(f"the loops stay plain Python: {error}")
+            self.app.display_warning(f"using the pure-Python loops: {error}")
             return None
         return [Path(built) for built in command.get_outputs()]

@@ -1,4 +1,4 @@
-"""Lines for a reader that reads, one that hangs, and one that is gone; on real pipes."""
+"""Logging to real pipes whose reader is reading, stuck or gone."""
 
 from __future__ import annotations
 

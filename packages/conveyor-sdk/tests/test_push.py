@@ -1,4 +1,4 @@
-"""Pushing without a sidecar: what a client says and keeps. With one: conveyor-sidecar's tests."""
+"""`PushClient` without a sidecar. conveyor-sidecar's tests cover it with one."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NOBODY = "127.0.0.1:1"
 
 @pytest.mark.asyncio
 async def test_push_gives_up_with_the_reason() -> None:
-    """Nobody listens: after its patience, not before, and the block ends at once."""
+    """Without a listener, the push fails at its timeout and the block then exits at once."""
     async with PushClient("orders", sidecar=NOBODY, patience=1) as orders:
         with pytest.raises(PushError, match="was not acknowledged within 1 s: UNAVAILABLE"):
             await orders.push(1)
@@ -42,7 +42,7 @@ async def test_what_can_never_be_pushed_is_refused_at_once() -> None:
 
 @pytest.mark.asyncio
 async def test_an_exception_ends_the_block_for_everybody() -> None:
-    """Whoever still waits is told that the end of the record is not known."""
+    """A caller that is still waiting learns that the record's outcome is unknown."""
     with contextlib.suppress(ZeroDivisionError):
         async with PushClient("orders", sidecar=NOBODY) as orders:
             waiting = asyncio.create_task(orders.push(1))

@@ -1,4 +1,4 @@
-"""What stands beside a value: taken as people give it, or refused where they give it."""
+"""Record metadata is accepted in its natural forms, or rejected where it is supplied."""
 
 from __future__ import annotations
 
@@ -45,7 +45,10 @@ REFUSED = [
     ({"key": "\ud800"}, r"key: '\\ud800' is not valid Unicode"),
     ({"type": 3}, "type: 3 is an int; give text"),
     ({"headers": ["a"]}, r"headers: \['a'\] is a list; expected a mapping"),
-    ({"headers": {"size": 3}}, r"headers\['size'\]: 3 is an int; expected a string, for example str"),
+    (
+        {"headers": {"size": 3}},
+        r"headers\['size'\]: 3 is an int; expected a string, for example str",
+    ),
     ({"headers": {3: "size"}}, "the name of a header: 3 is an int; give text"),
     ({"headers": {"a": "\ud800"}}, r"headers\['a'\]: '\\ud800' is not valid Unicode"),
     ({"event_time": datetime(2024, 5, 1)}, "event_time: 2024-05-01 00:00:00 has no time zone"),

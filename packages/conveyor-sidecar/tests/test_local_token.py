@@ -288,5 +288,5 @@ async def test_a_push_source_and_a_checkpoint_show_the_token(router, sidecar, co
 @pytest.mark.asyncio
 async def test_a_sidecar_does_not_start_with_an_empty_token(sidecar, free_port: int) -> None:
     running = await sidecar("a", free_port, **{VARIABLE: ""})
-    with pytest.raises(LocalTokenError, match=f"{VARIABLE} has no token"):
+    with pytest.raises(LocalTokenError, match=f"{VARIABLE} does not contain a valid token"):
         await running.task

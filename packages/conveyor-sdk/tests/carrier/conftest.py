@@ -1,4 +1,4 @@
-"""What runs loops over records is tested with each kind of them."""
+"""Runs the tests of the record loops with each of their implementations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Messages come out of a stream of bytes as they went in, however it was cut on the way."""
+"""Framing returns the messages that were sent, however the byte stream is split."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_a_message_that_was_begun_is_missing(size: int, given: int, missing: str
 
 
 def test_small_messages_come_in_small_portions_and_large_ones_as_before() -> None:
-    """So that whoever reads thousands of them is never busy with all at once."""
+    """A reader of thousands of messages must not handle all of them in one step."""
     reader = MessageReader(1_000)
     whole = len(reader.room())
 

@@ -106,7 +106,7 @@ def without_loops(function, *arguments):
 @example(b"\x12\x02\x1a\x00\x12\x80\x00", True)
 @example(b"\x12\xff\xff\xff\xff\x7f", False)
 def test_a_damaged_answer_is_the_same_to_all(data, opened):
-    """The same answer, or the same error, whoever takes it apart."""
+    """Every parser gives the same result or the same error."""
 
     def split(data):
         return split_transform_response(data, opened=opened)

@@ -1,4 +1,4 @@
-"""Pieces arrive in their order and whole, however little the socket takes at a time."""
+"""Pieces arrive complete and in order, however little the socket accepts at a time."""
 
 import asyncio
 import random
@@ -64,7 +64,7 @@ def test_pieces_arrive_in_their_order(
 
 
 def test_a_piece_that_changes_later_arrives_as_it_was() -> None:
-    """Whoever sends may use its buffer again."""
+    """The sender may reuse its buffer."""
 
     async def exchange() -> bytes:
         near, far = socket.socketpair()

@@ -1,4 +1,4 @@
-"""Records on their way into a message and out of one, against protobuf; compiled and not."""
+"""Building and splitting runs of records, compared with protobuf, compiled and interpreted."""
 
 from __future__ import annotations
 

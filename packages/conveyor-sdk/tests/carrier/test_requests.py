@@ -1,4 +1,4 @@
-"""Messages of services taken apart and put together, against protobuf's own parser."""
+"""Splitting and building service messages, compared with protobuf's parser."""
 
 from __future__ import annotations
 

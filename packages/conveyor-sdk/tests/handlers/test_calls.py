@@ -142,7 +142,7 @@ async def test_exceptions_are_answers_for_their_record_alone():
 
 @pytest.mark.asyncio
 async def test_a_failed_generator_sends_none_of_its_outputs():
-    """All outputs of an input or none: half of them would be lost when it is tried again."""
+    """An input emits all its outputs or none, because a retry would lose a partial set."""
 
     @transform(name="halfway")
     def halfway(value):
@@ -222,7 +222,7 @@ async def test_a_batch_that_went_wrong_loses_nothing(result, reason):
 
 @pytest.mark.asyncio
 async def test_outputs_that_are_no_records_fail_their_input():
-    """No later attempt would mend it: the field is named, and it is a dead letter at once."""
+    """A retry cannot fix it, so it is dead-lettered at once and the field is named."""
 
     @transform(name="odd")
     def odd(value):

@@ -1,4 +1,4 @@
-"""What decorators accept, what they say of it, and what they refuse, at once and by name."""
+"""What the decorators accept, how they describe it, and what they reject."""
 
 from __future__ import annotations
 
@@ -146,7 +146,9 @@ def test_refusals_say_where_the_function_is():
 
 def test_hints_without_a_codec_are_refused():
     """A type that no codec makes is refused at once, not at the first record."""
-    with pytest.raises(DefinitionError, match="cannot decode a payload to <class 'complex'> for parameter value"):
+    with pytest.raises(
+        DefinitionError, match="cannot decode a payload to <class 'complex'> for parameter value"
+    ):
 
         @transform(name="x")
         def handler(value: complex):
@@ -228,7 +230,9 @@ def test_sources_are_async_generators_that_can_resume():
     async def forgetful():
         yield 1, 1
 
-    with pytest.raises(DefinitionError, match="is a generator, but a source must be an async generator"):
+    with pytest.raises(
+        DefinitionError, match="is a generator, but a source must be an async generator"
+    ):
         source(plain)
     with pytest.raises(DefinitionError, match="takes colour"):
         source(strange)

@@ -1,4 +1,4 @@
-"""Whatever user code raises is an answer about its record, its partition or its call."""
+"""Any exception from user code becomes an outcome for its record, partition or call."""
 
 from __future__ import annotations
 
@@ -26,9 +26,7 @@ from conveyor_sdk.wire import lookup_pb2, record_pb2, sink_pb2, transform_pb2
 RETRY = record_pb2.FAILURE_KIND_RETRY
 REJECT = record_pb2.FAILURE_KIND_REJECT
 BUSY = record_pb2.FAILURE_KIND_BUSY
-CANCELLED = (
-    "CancelledError: an awaited operation was cancelled, for example by a client that lost its connection"
-)
+CANCELLED = "CancelledError: an awaited operation was cancelled, for example by a client that lost its connection"
 Answer = transform_pb2.TransformResponse | sink_pb2.SinkResponse | lookup_pb2.LookupResponse
 
 

@@ -46,7 +46,9 @@ def test_bytes_stay_bytes_and_a_key_that_is_no_text_is_named() -> None:
 
 
 def test_what_is_raised_is_said_of_the_keys_that_it_concerns() -> None:
-    """One key's is its own; that of a list is everybody's, like a list of the wrong length."""
+    """An exception fails its own key, or every key of a batch, as does a result of the wrong
+    length.
+    """
 
     @lookup
     def one(key: str) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""The bugs planted into the exactly-once code: all can be planted, and one is hunted here."""
+"""Every mutant of the exactly-once code applies, and the simulator finds one of them."""
 
 from pathlib import Path
 

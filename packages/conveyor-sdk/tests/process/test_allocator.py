@@ -1,4 +1,4 @@
-"""The memory of one batch serves the next one."""
+"""The memory of one batch is reused for the next."""
 
 import platform
 import subprocess

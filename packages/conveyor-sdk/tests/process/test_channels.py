@@ -1,4 +1,4 @@
-"""A channel leads to the process that was named, whatever stands around this one."""
+"""A channel reaches the named process, regardless of proxies and DNS caching."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A service that wants a token, called over both carriers."""
+"""A service that requires a token, called over both transports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""CSV files as people save them, read bit by bit."""
+"""Reading real-world CSV files incrementally."""
 
 from __future__ import annotations
 

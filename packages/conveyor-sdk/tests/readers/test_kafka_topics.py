@@ -63,7 +63,7 @@ def test_a_source_reads_all_partitions(broker: str) -> None:
 
 @pytest.mark.asyncio
 async def test_reading_goes_on_where_it_was_and_waits_for_more(broker: str) -> None:
-    """Also after more messages than are kept for somebody who does not take them."""
+    """This also holds after a reader's buffer has filled up."""
     name = make_topic(broker, unique("growing"))
     total = COUNT_MAX * 3
     produce(broker, name, range(total))

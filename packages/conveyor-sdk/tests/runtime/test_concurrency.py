@@ -1,4 +1,4 @@
-"""Handlers side by side, and calls that end in time: with a real server and real calls."""
+"""Concurrent handlers and call deadlines, with a real server and real calls."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""Who gets the next place: not always the one who calls most, and nobody twice."""
+"""Handler slots are shared fairly among callers and never granted twice."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Handlers that take longer than their call: what is done is done once."""
+"""A handler that outlasts its call does not process its records twice."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A source with thousands of partitions: none of them costs more for the sake of the others."""
+"""A source with thousands of partitions has no per-partition cost that grows with their number."""
 
 from __future__ import annotations
 

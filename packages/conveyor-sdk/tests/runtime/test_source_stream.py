@@ -334,7 +334,7 @@ async def test_a_source_resumes_where_it_is_told():
 
 @pytest.mark.asyncio
 async def test_a_position_of_another_kind_is_a_failure_not_a_fresh_start():
-    """Starting anew in silence would repeat every record."""
+    """Silently restarting from the beginning would repeat every record."""
     async with Sidecar(counter(3)) as sidecar:
         await sidecar.grant()
         await sidecar.open(resume=b"j[1]")

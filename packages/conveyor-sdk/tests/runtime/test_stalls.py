@@ -1,4 +1,4 @@
-"""An event loop that user code keeps from running is named with the place."""
+"""User code that blocks the event loop is reported with its location."""
 
 import asyncio
 import logging

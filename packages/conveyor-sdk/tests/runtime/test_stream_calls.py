@@ -1,4 +1,4 @@
-"""Services over the stream carrier answer as they do over gRPC, and say where records begin."""
+"""Services respond the same over the stream transport as over gRPC, and index their records."""
 
 from __future__ import annotations
 
@@ -289,7 +289,7 @@ async def test_a_handler_that_cancels_its_own_task_fails_one_record(
 async def test_a_call_that_nobody_wants_begins_no_further_record(
     client: Client, monkeypatch, by: str
 ) -> None:
-    """Nor is the record under way answered as failed, which would cost it an attempt."""
+    """The record in flight is not reported as failed either, which would cost it an attempt."""
     entered: asyncio.Queue[int] = asyncio.Queue()
 
     async def endless(value: int, ctx) -> None:

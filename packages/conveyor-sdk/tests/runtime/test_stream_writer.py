@@ -1,4 +1,4 @@
-"""A write that has begun is never abandoned: gRPC could not end the call otherwise."""
+"""A started write is never abandoned, because gRPC could then not end the call."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from conveyor_sdk.wire import record_pb2, source_pb2, transform_pb2
 
 
 class Transport:
-    """A context as strict as gRPC: one write at a time, and no end while one is under way."""
+    """A context as strict as gRPC's: one write at a time, and no status during a write."""
 
     def __init__(self):
         self.release = asyncio.Event()

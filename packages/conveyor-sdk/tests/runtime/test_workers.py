@@ -1,4 +1,4 @@
-"""Calls that are dropped before their handler begins."""
+"""Calls that are dropped before their handler starts."""
 
 import asyncio
 import gc

@@ -1,4 +1,4 @@
-"""The simulation of the exactly-once code: its laws hold, and its worlds have what they claim."""
+"""The exactly-once simulation: its invariants hold, and it injects the faults that it claims."""
 
 from __future__ import annotations
 

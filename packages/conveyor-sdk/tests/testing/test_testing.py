@@ -1,4 +1,4 @@
-"""run_pipeline: what a user's own tests rest on."""
+"""`run_pipeline`, on which users' own tests depend."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whichever library writes or reads JSON, a program sees the same."""
+"""A program sees the same JSON, whichever library writes or reads it."""
 
 from __future__ import annotations
 

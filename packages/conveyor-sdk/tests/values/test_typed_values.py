@@ -1,4 +1,4 @@
-"""What a handler asks for comes back as it was yielded."""
+"""A handler receives a typed value as it was yielded."""
 
 from __future__ import annotations
 

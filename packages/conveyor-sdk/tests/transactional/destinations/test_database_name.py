@@ -1,4 +1,4 @@
-"""A service says which database it has, and handles no call that is for another one."""
+"""A service reports which database it has, and rejects calls for another one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Delta tables that sinks add rows to: each once, on a disk and in a bucket, whoever dies."""
+"""Sinks write each row to a Delta table exactly once, on disk and in a bucket, despite crashes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Lake:
         return DeltaDatabase(self.location, options=self.options, **options)
 
     def table(self) -> DeltaTable:
-        """Return the table, as everybody reads it."""
+        """Return the table as an external reader sees it."""
         return DeltaTable(self.location, storage_options=dict(self.options))
 
     def rows(self) -> list[dict[str, Any]]:
@@ -237,7 +237,7 @@ def test_a_table_of_many_calls_has_few_objects(
 
 
 def test_what_cannot_work_is_said_at_once(tmp_path: Path) -> None:
-    """A place that is none, a transform; and a store that is away has records wait."""
+    """An invalid location and a transform are rejected. An unavailable store makes records wait."""
     with pytest.raises(DefinitionError, match="not a valid location for a Delta table"):
         DeltaDatabase("nowhere://at/all")
     with pytest.raises(DefinitionError, match="DeltaDestination can only be used by sinks"):

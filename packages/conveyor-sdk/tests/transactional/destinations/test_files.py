@@ -1,4 +1,4 @@
-"""Files that handlers write rows into: each once, whenever the process dies."""
+"""Handlers write each row to a file exactly once, wherever the process crashes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def by_city(folder: Path) -> Sink:
 
 
 def texts(folder: Path) -> dict[str, str]:
-    """Return what everybody can read in a folder."""
+    """Return what an external reader sees in a directory."""
     found = [path for path in folder.rglob("*") if path.is_file() and path.name[0] != "."]
     return {str(path.relative_to(folder)): path.read_text() for path in found}
 
@@ -140,7 +140,9 @@ async def test_a_process_may_die_at_every_step(
 
 
 def test_notes_that_were_deleted_say_nothing_of_the_files(tmp_path: Path) -> None:
-    """Somebody began anew while a sink ran: no row of others is cut off, and none comes twice."""
+    """After a reset while a sink is running, no foreign row is truncated and no row is
+    duplicated.
+    """
 
     @sink(database=FileDatabase(tmp_path))
     def save(value: int, db: Files) -> None:

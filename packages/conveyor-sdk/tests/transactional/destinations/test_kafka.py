@@ -1,4 +1,4 @@
-"""Messages that sinks write to Kafka: each once, for whoever reads committed ones."""
+"""A `read_committed` consumer sees each message of a Kafka sink exactly once."""
 
 from __future__ import annotations
 
@@ -205,7 +205,9 @@ def test_notes_that_would_be_forgotten_are_refused(broker: str, topic: str) -> N
 
 
 def test_what_cannot_work_is_said_at_once(broker: str) -> None:
-    """A setting that there is not, a transform; and a cluster that is away has records wait."""
+    """An unknown property and a transform are rejected. An unavailable cluster makes records
+    wait.
+    """
     with pytest.raises(DefinitionError, match='KafkaDatabase: No such configuration property: "a"'):
         KafkaDatabase(broker, config={"a": "b"})
     with pytest.raises(DefinitionError, match="KafkaDestination can only be used by sinks"):

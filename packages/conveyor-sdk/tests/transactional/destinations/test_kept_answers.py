@@ -1,4 +1,4 @@
-"""What a transform has made of records is found again, whichever calls they were in."""
+"""A transform's stored outputs are found again, whichever calls they were in."""
 
 import random
 from typing import Any

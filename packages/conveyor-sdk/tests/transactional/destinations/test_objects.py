@@ -1,4 +1,4 @@
-"""Objects by manifest: no reader sees a row that is taken back, in a folder and in a bucket."""
+"""Readers of a directory or a bucket never see a row that is rolled back."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ CallOf = Callable[..., bytes]
 
 
 class Folder:
-    """A place for objects, read as anybody would who knows nothing of Conveyor."""
+    """A location for objects, read by a tool that knows nothing of Conveyor."""
 
     def __init__(self, path: Path) -> None:
         self.location, self._path = str(path), path
@@ -102,7 +102,7 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Folder]:
 
 
 def saving(database: ObjectDatabase, meanwhile: Callable[[], object] = lambda: None) -> Sink:
-    """Return a sink that writes even and odd numbers into two folders."""
+    """Return a sink that writes even and odd numbers to two directories."""
 
     @sink(database=database)
     def save(numbers: list[int], db: Objects) -> None:
@@ -198,7 +198,9 @@ def dying(database: ObjectDatabase, step: int) -> Iterator[None]:
 def test_a_death_at_any_step_shows_nothing_that_is_taken_back(
     place: Folder, call_of: CallOf, restarts: bool
 ) -> None:
-    """Nor does a store that fails there; the records come again with others. No orphan stays."""
+    """A store that fails there loses nothing: records are redelivered with others, and no orphan
+    stays.
+    """
     database = ObjectDatabase(place.location)
     save = saving(database)
     for step in range(12):  # two objects are staged, one manifest is replaced, two are moved
@@ -246,7 +248,7 @@ def test_a_zombie_adds_nothing(place: Folder, call_of: CallOf, before: int, unti
 def test_a_put_that_is_repeated_and_finds_itself_loses_nothing(
     place: Folder, call_of: CallOf
 ) -> None:
-    """Its first answer was lost, and the second one says that somebody else has committed."""
+    """The first response was lost, and the second says that another process has committed."""
     database = ObjectDatabase(place.location)
     save, replace = saving(database), database._store.replace
     database._store.replace = lambda *arguments: replace(*arguments) and replace(*arguments)
@@ -289,7 +291,7 @@ def test_a_place_has_a_name_and_another_one_gets_no_rows(
 
 
 def test_objects_that_a_reader_has_taken_away_stay_away(tmp_path: Path, call_of: CallOf) -> None:
-    """With their folders."""
+    """Their directories are included."""
     assert not failures(saving(ObjectDatabase(tmp_path)), call_of([0]))
     (taken,) = tmp_path.glob("0/*")
     taken.unlink()

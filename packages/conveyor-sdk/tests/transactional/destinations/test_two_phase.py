@@ -233,7 +233,9 @@ def test_tokens_of_others_are_left_alone(
 def test_one_that_has_lost_its_lock_harms_nobody(
     step: str, server: str, tmp_path: Path, call_of: Any, opened: list[Any]
 ) -> None:
-    """It stands still at a step, PostgreSQL drops it, another one decides, and then it goes on."""
+    """One process stalls at a step and loses its connection. Another decides, and the first
+    resumes.
+    """
     opened += [PostgresDatabase(server), PostgresDatabase(server)]
     files = StagedFiles(tmp_path, once_at("decided", raising(Killed())))
     successor = exporting(files, opened[0])
@@ -295,7 +297,9 @@ def test_what_cannot_work_is_refused_at_once(files: StagedFiles, tmp_path: Path)
     with pytest.raises(DefinitionError, match="not a FileDestination"):
         TwoPhaseDatabase("files", files, FileDatabase(tmp_path / "folder"))
     for wrong in ("soon", 60):
-        with pytest.raises(DefinitionError, match="prepared_timeout of files must be a positive duration"):
+        with pytest.raises(
+            DefinitionError, match="prepared_timeout of files must be a positive duration"
+        ):
             TwoPhaseDatabase("files", files, decisions, prepared_timeout=wrong)
     declare = transform(name="count", database=TwoPhaseDatabase("files", files, decisions))
     with pytest.raises(DefinitionError, match="sinks"):

@@ -1,4 +1,4 @@
-"""The account of written records, held against a set that remembers each of them."""
+"""The runs of written records, compared with a set that holds every ID."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ def seen_so_far(word: str, state: State) -> int:
 async def test_the_next_process_finds_the_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call_of: Any, named: str
 ) -> None:
-    """In the working directory, or the folder of the variable."""
+    """The state is in the working directory, or in the directory that the variable names."""
     (tmp_path / named).mkdir(exist_ok=True)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("CONVEYOR_STATE", named)
@@ -47,7 +47,9 @@ def test_the_variable_names_a_folder_or_postgresql(tmp_path: Path) -> None:
     found = default_database("count", {"CONVEYOR_STATE": " Postgres://me@127.0.0.1/shop\n"})
     assert isinstance(found, PostgresDatabase)
     for place in (str(tmp_path / "missing"), "mysql://me:secret@127.0.0.1/shop"):
-        with pytest.raises(DefinitionError, match=r"is not a directory; set CONVEYOR_STATE") as refused:
+        with pytest.raises(
+            DefinitionError, match=r"is not a directory; set CONVEYOR_STATE"
+        ) as refused:
             default_database("count", {"CONVEYOR_STATE": place})
         assert "secret" not in str(refused.value)
 

@@ -1,4 +1,4 @@
-"""What a transform gives out when all its sources have ended: `at_end`."""
+"""`at_end`: what a transform emits at the end of input."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ FIRST = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 def counting(target: Any, size: str, most: int = 1_000) -> Transform:
-    """Return a transform that adds up `n` in windows; what it gives out is as old as they are."""
+    """Return a transform that sums `n` in windows. Its outputs have the windows' event times."""
 
     @transform(database=target.database, name=f"per-{size}")
     def count(record: Record[dict[str, Any]], state: State) -> Iterator[Record[object]]:
@@ -170,7 +170,7 @@ async def test_what_is_left_is_as_old_as_its_windows(target: Any) -> None:
 async def test_windows_that_give_out_nothing_may_take_several_calls(
     target: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One call would go on beyond its time-out, and all that it did would be done anew."""
+    """A single call would exceed its timeout, and all its work would be repeated."""
     clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
     monkeypatch.setattr("conveyor_sdk.handlers.calls.call_time.time", clock)
 
@@ -226,7 +226,9 @@ def test_functions_that_cannot_be_called_are_refused(tmp_path: Path) -> None:
 
     with pytest.raises(DefinitionError, match="a transform with a database"):
         forgets.at_end(lambda state: None)
-    with pytest.raises(DefinitionError, match=r"a function of state and optionally db, but .* \(record"):
+    with pytest.raises(
+        DefinitionError, match=r"a function of state and optionally db, but .* \(record"
+    ):
         remembers.at_end(lambda record, state: None)
 
     async def waits(state: State) -> None: ...

@@ -46,7 +46,7 @@ def told(pair: Pair) -> list[object]:
 def joining(
     target: Any, most: int = 1_000, watermarks: dict[int, int] | None = None, **options: Any
 ) -> Transform:
-    """Return a transform that gives out pairs and who is late, and notes the watermarks."""
+    """Return a transform that emits pairs and late records, and records the watermarks."""
 
     @transform(name=f"t{token_hex(8)}", database=target.database)
     def paid(record: Record[int], state: State) -> Iterator[object]:

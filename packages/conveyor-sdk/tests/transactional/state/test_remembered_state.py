@@ -1,4 +1,4 @@
-"""What a process remembers of its states: entries that its last transactions have left."""
+"""A process's cache of the state entries that its transactions have committed."""
 
 import pytest
 

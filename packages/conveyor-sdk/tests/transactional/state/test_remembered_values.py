@@ -1,4 +1,4 @@
-"""What a stage remembers is what plain dictionaries would have, whoever is killed."""
+"""Cached state behaves like plain dictionaries, whichever process is killed."""
 
 from __future__ import annotations
 
@@ -162,7 +162,7 @@ def _text(item: tuple[Any, Any]) -> str:
 
 
 def test_what_others_change_by_sql_is_seen(another: Callable[[], Database]) -> None:
-    """By the next call, whoever they are."""
+    """The next call sees the changes, whichever process made them."""
     database = another()
 
     def counted(*statement: object) -> object:
@@ -185,7 +185,7 @@ def test_what_others_change_by_sql_is_seen(another: Callable[[], Database]) -> N
 
 
 def test_stages_of_former_pipelines_are_forgotten(postgresql: str) -> None:
-    """Each pipeline that is applied anew has a stage of its own; what it counts stays right."""
+    """Each reapplied pipeline has its own stage, and its counts stay correct."""
     database = PostgresDatabase(postgresql)
     for _ in range(2):
         for number in range(STAGES_MAX + 3):

@@ -1,4 +1,4 @@
-"""What checkpoints read of a stage's state, and put in its place."""
+"""Reading and replacing a stage's state for checkpoints."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_long_values_come_one_at_a_time(target: Any, monkeypatch: pytest.MonkeyP
 
 @pytest.mark.asyncio
 async def test_a_process_gives_and_takes_the_state_of_its_transforms(target: Any) -> None:
-    """By gRPC; whoever shares the database says so, and who has no state, too."""
+    """Over gRPC, including services that share a database or have no state."""
 
     @transform(database=target.database)
     def count(word: str, state: State) -> int:

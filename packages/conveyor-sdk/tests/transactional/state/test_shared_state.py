@@ -1,4 +1,4 @@
-"""Instances that share a PostgreSQL database work at the same time, and as if one after another."""
+"""Instances that share a PostgreSQL database run concurrently, with serializable results."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ class Instance(PostgresDatabase):
             return handler(event, state)
 
         self.service: Any = transform(database=self)(handle)
-        self.service.at_end(lambda state: None)  # so that it says what is given out
+        self.service.at_end(lambda state: None)  # This makes it report how far it has emitted.
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
@@ -176,7 +176,7 @@ def meanwhile(handler: Handler, others: dict[int, Callable[[], object]]) -> Hand
 
 
 def test_calls_with_different_keys_overlap(stage: Stage) -> None:
-    """Each handler waits until all three are under way; none is asked twice."""
+    """Each handler waits until all three are running, and none is called twice."""
     all_there = threading.Barrier(3, timeout=20)
 
     def handle(event: Event, state: State) -> list[int]:
@@ -296,7 +296,7 @@ def test_others_do_not_wait_for_the_rest_of_a_call_that_closes_windows(stage: St
 
 
 def test_a_record_is_late_if_another_instance_has_passed_its_window_meanwhile(stage: Stage) -> None:
-    """That one has said that all is given out until then."""
+    """The other instance has reported that everything up to that time is emitted."""
 
     def handle(event: Event, state: State) -> list[bool]:
         found = state.windows(tumbling("10s")).of(event["key"], at(event["time"]))

@@ -1,4 +1,4 @@
-"""What a transform remembers: values by key and windows of event time, in both databases."""
+"""Keyed values and event-time windows, in both databases."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def run(records: Sequence[Record], *stages: Transform) -> PipelineRun:
 
 
 def summing(database: Any, windows: Any) -> Transform:
-    """Return a transform that adds up `n` in windows, and gives out those that are complete."""
+    """Return a transform that sums `n` in windows and emits the closed ones."""
 
     @transform(database=database)
     def sums(record: Record[dict[str, Any]], state: State) -> Iterator[object]:

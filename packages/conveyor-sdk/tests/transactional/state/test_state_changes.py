@@ -1,4 +1,4 @@
-"""What has changed in a state since a moment: no more is read for a checkpoint, and no less."""
+"""An incremental checkpoint reads exactly the state changes since its mark."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changes of states are committed at once, and come into their table later."""
+"""State changes are committed to the log at once, and reach their table later."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a transform gives out when a clock ticks."""
+"""What a transform emits when a clock ticks."""
 
 from __future__ import annotations
 

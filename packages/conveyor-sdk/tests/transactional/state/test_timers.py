@@ -1,4 +1,4 @@
-"""Timers of event time: an order that nobody has paid is reminded of once, in both databases."""
+"""Event-time timers: an unpaid order gets exactly one reminder, in both databases."""
 
 from __future__ import annotations
 
