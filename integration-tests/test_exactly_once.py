@@ -119,7 +119,7 @@ async def test_sums_are_right_whoever_is_killed(tmp_path: Path) -> None:
         assert all(one["value"]["label"] == "seen" for one in seen)
 
         refused = await running.apply(WITHOUT_LABEL, expect=1)
-        assert "stages and edges change only while no record is under way" in refused
+        assert "stages and edges can change only while no record is in flight" in refused
         await running.conveyor("pause", "sums")
         await running.wait_for_phase("sums", "Stopped", timeout_seconds=60)
         positions = await running.checkpoints.get_positions("default/sums")

@@ -23,7 +23,7 @@ def _elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         (["backup", ""], 2, "name a file, a folder or a URL"),
         (["backup", "away/tonight.backup"], 1, "there is no folder away"),
         (["backup", "s3:/backups/prod"], 1, "s3://BUCKET/PREFIX"),
-        (["backup", "s4://backups/prod"], 1, "names no store"),
+        (["backup", "s4://backups/prod"], 1, "is not a valid store URL"),
         (["backup", "x" * 300], 1, "File name too long"),
         (["restore", "away.backup"], 3, "there is no away.backup"),
         (["restore", "away/"], 3, "there is no backup in away/"),

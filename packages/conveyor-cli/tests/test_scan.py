@@ -64,9 +64,12 @@ def test_rows_are_written_in_every_form() -> None:
         (["positions", "--where", "finished ="], "at character 11 of the filter, the end"),
         (
             ["positions", "--where", "stage = 'a"],
-            "the quote at character 9 of the filter has no end",
+            "the quote at character 9 of the filter is not closed",
         ),
-        (["positions", "--where", "stage = 'it's'"], "Within quotes a ' is written twice"),
+        (
+            ["positions", "--where", "stage = 'it's'"],
+            "to include a ' inside quotes, write it twice",
+        ),
         (
             ["positions", "--where", "nothing = 1"],
             "there is no column 'nothing'; there are pipeline",

@@ -77,7 +77,7 @@ async def test_a_writer_that_slept_while_others_cleaned_up_overwrites_nothing() 
         assert await store.inner.read(key) is None, "nobody has cleaned up"
 
     store.before = sleep_before_writing
-    with pytest.raises(CatalogManifestError, match="others went on"):
+    with pytest.raises(CatalogManifestError, match="newer objects exist"):
         await slow.put(CatalogManifestEntry("table", "of yesterday"))
     manifest = await CatalogManifestStore(store, clock=clock).load()
     assert manifest is not None
@@ -196,13 +196,13 @@ def test_a_hand_over_to_a_node_that_dies_is_given_up_and_another_one_follows() -
 async def test_no_older_checkpoint_is_restored_because_a_newer_one_cannot_be_read() -> None:
     """https://github.com/apache/flink/pull/16652: who begins to lead reads all, or fails."""
     store = FaultyStore(MemoryStore())
-    decisions = CheckpointDecisionStore(store, patience=0)
+    decisions = CheckpointDecisionStore(store, timeout=0)
     leader = EpochAllocator(store, decisions)
     await leader.take_over(1)
     for _ in range(5):
         epoch = await leader.allocate()
         leader.decided(await decisions.decide(Decision(epoch, Verdict.Commit)))
-    successor = EpochAllocator(store, CheckpointDecisionStore(store, patience=0))
+    successor = EpochAllocator(store, CheckpointDecisionStore(store, timeout=0))
     failing = {"read": 0}
 
     async def fail_now_and_then(call: str, key: str) -> None:

@@ -164,7 +164,7 @@ def wait_until(test: Callable[[], bool], what: str) -> None:
 
 async def check(processes: Processes) -> int:
     """Compare what all were told with the store; return how many epochs were committed."""
-    decisions = CheckpointDecisionStore(processes.store, patience=0)
+    decisions = CheckpointDecisionStore(processes.store, timeout=0)
 
     async def is_committed(epoch: int) -> bool:
         return (await decisions.wait(epoch, abort=Decision(epoch, Verdict.Abort))).committed

@@ -1,4 +1,4 @@
-"""The README's programs, as they stand, on three processes of which some die."""
+"""The programs in the README and in the guide run as they are printed."""
 
 from __future__ import annotations
 
@@ -18,7 +18,43 @@ import conveyor_control
 from conveyor_control import NotTheLeader, RemoteStore
 
 README = Path(__file__).parent.parent / "README.md"
-SAMPLES = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
+GUIDE = (Path(__file__).parents[3] / "docs" / "control.md").read_text()
+SAMPLES = re.findall(r"```python\n(.*?)```\n(?:\n```text\n(.*?)```)?", GUIDE, re.DOTALL)
+"""Each program of the guide, and the output that is printed below it."""
+OBJECTS, SCHEDULER = (sample for sample, output in SAMPLES if not output)
+
+
+def run(sample: str, directory: Path) -> str:
+    command = [sys.executable, "-c", sample]
+    return subprocess.run(
+        command, cwd=directory, stdout=subprocess.PIPE, text=True, timeout=60, check=True
+    ).stdout
+
+
+@pytest.mark.processes
+def test_the_readme_example_counts_its_runs(tmp_path: Path) -> None:
+    (sample,) = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
+    assert run(sample, tmp_path) == "run 1, fencing token 1\n"
+    assert run(sample, tmp_path) == "run 2, fencing token 2\n"
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("sample", "output"),
+    [pytest.param(*one, id=str(number)) for number, one in enumerate(SAMPLES) if one[1]],
+)
+def test_an_example_of_the_guide_prints_its_output(
+    sample: str, output: str, tmp_path: Path
+) -> None:
+    assert run(with_free_gossip_ports(sample), tmp_path) == output
+
+
+def with_free_gossip_ports(sample: str) -> str:
+    with socket.socket(type=socket.SOCK_DGRAM) as one, socket.socket(type=socket.SOCK_DGRAM) as two:
+        for free, port in ((one, "7946"), (two, "7947")):
+            free.bind(("127.0.0.1", 0))
+            sample = sample.replace(f':{port}"', f':{free.getsockname()[1]}"')
+    return sample
 
 
 def started(log: Path) -> list[str]:
@@ -38,7 +74,7 @@ def wait_for_jobs(logs: list[Path], count: int) -> None:
 def test_jobs_go_on_when_the_leader_dies_or_freezes_and_none_is_started_twice(
     tmp_path: Path,
 ) -> None:
-    sample = SAMPLES[0]
+    sample = SCHEDULER
     assert sample.count("\n") <= 62
     script = tmp_path / "scheduler.py"
     script.write_text(sample)
@@ -79,7 +115,7 @@ async def leader(address: str) -> int:
 @pytest.mark.processes
 @pytest.mark.slow
 def test_any_two_processes_keep_the_objects(tmp_path: Path) -> None:
-    sample = SAMPLES[1]
+    sample = OBJECTS
     with ExitStack() as stack:
         free = [stack.enter_context(socket.socket()) for _ in range(6)]
         for listening, port in zip(free, re.findall(r"127\.0\.0\.1:(\d+)", sample), strict=True):
@@ -106,9 +142,8 @@ def test_any_two_processes_keep_the_objects(tmp_path: Path) -> None:
             node.wait()
 
 
-def test_every_name_of_the_table_is_there() -> None:
-    table = README.read_text().partition("## What there is")[2].partition("\n## ")[0]
-    rows = [row.split("|")[2] for row in table.splitlines() if row.startswith("|")]
-    names = [name for row in rows for name in re.findall(r"`([A-Za-z_]+)`", row)]
+def test_every_class_that_the_guide_names_is_there() -> None:
+    prose = re.sub(r"```.*?```", "", GUIDE, flags=re.DOTALL)
+    names = set(re.findall(r"`([A-Z][a-z]+[A-Z][A-Za-z]+)[`.(]", prose)) - {"CountingNode"}
     assert len(names) > 20
     assert not [name for name in names if not hasattr(conveyor_control, name)]

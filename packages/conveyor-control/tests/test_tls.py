@@ -162,7 +162,7 @@ GOOD = AUTHORITY.issue_node(1)
     [
         ({"key": b""}, "needs cert, key, ca and server_name; key is missing"),
         ({"server_name": "  "}, "server_name is missing"),
-        ({"server_name": "no name"}, "'no name' is no cluster's name"),
+        ({"server_name": "no name"}, "'no name' is not a valid cluster name"),
         ({"server_name": "other"}, "issue one with the URI spiffe://other/raft/node/ID"),
         ({"cert": b"garbage"}, "cert holds no certificates in PEM form"),
         ({"ca": b"garbage"}, "ca holds no certificates in PEM form"),
@@ -199,7 +199,7 @@ def test_a_process_has_one_identity(monkeypatch: pytest.MonkeyPatch) -> None:
     set_cluster_tls(first)
     set_cluster_tls(ClusterTls.from_pem(*_pem(first), NAME))
     assert cluster_tls() is first
-    with pytest.raises(ClusterTlsError, match="speaks as node 1 with other TLS files"):
+    with pytest.raises(ClusterTlsError, match="other TLS credentials, for node 1"):
         set_cluster_tls(identity(1))
 
 
@@ -215,5 +215,7 @@ def test_who_speaks_in_the_clear_cannot_hide_it_later(monkeypatch: pytest.Monkey
         await open_cluster_channel("127.0.0.1:1", NodeId(1)).close()
 
     asyncio.run(call())
-    with pytest.raises(ClusterTlsError, match="already serves or calls other nodes without TLS"):
+    with pytest.raises(
+        ClusterTlsError, match="already has a cluster server or channel without TLS"
+    ):
         set_cluster_tls(identity(1))

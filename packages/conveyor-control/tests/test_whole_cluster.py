@@ -101,7 +101,7 @@ class Cluster:
 
     async def check(self) -> int:
         """Return how many inputs were counted, each once."""
-        decisions = CheckpointDecisionStore(self.store, clock=LoopClock(), patience=0)
+        decisions = CheckpointDecisionStore(self.store, clock=LoopClock(), timeout=0)
 
         async def is_committed(epoch: int) -> bool:
             return (await decisions.wait(epoch, abort=Decision(epoch, Verdict.Abort))).committed

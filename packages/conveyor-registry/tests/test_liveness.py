@@ -148,7 +148,10 @@ def test_those_who_are_overdue_count_before_their_leases_end(world):
     for now in range(15_000, 30_000, 500):
         assert leader.at(now, beat=living) == []
     assert [one.sidecar_id for one in leader.liveness.held] == names[:6]
-    assert "6 of 7 sidecars stopped sending heartbeats within one lease" in leader.liveness.held[0].reason
+    assert (
+        "6 of 7 sidecars stopped sending heartbeats within one lease"
+        in leader.liveness.held[0].reason
+    )
     recorded = [kind for now in range(30_000, 46_000, 500) for kind in leader.at(now, beat=living)]
     assert recorded == ["update_sidecar_health"] * 6
 

@@ -1,4 +1,4 @@
-"""The README's example runs as it stands."""
+"""The programs in the README and in the guide run as they are printed."""
 
 from __future__ import annotations
 
@@ -10,19 +10,27 @@ from pathlib import Path
 import pytest
 
 README = Path(__file__).parent.parent / "README.md"
+GUIDE = (Path(__file__).parents[3] / "docs" / "registry.md").read_text()
+SAMPLES = re.findall(r"```python\n(.*?)```\n(?:\n```text\n(.*?)```)?", GUIDE, re.DOTALL)
+"""Each program of the guide, and the output that is printed below it."""
+
+
+def run(sample: str, directory: Path) -> str:
+    command = [sys.executable, "-c", sample]
+    return subprocess.run(
+        command, cwd=directory, stdout=subprocess.PIPE, text=True, timeout=60, check=True
+    ).stdout
 
 
 @pytest.mark.processes
 def test_the_example_runs(tmp_path: Path) -> None:
-    """As a script in an empty directory, with the answers that it promises."""
     (sample,) = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
-    done = subprocess.run(
-        [sys.executable, "-c", sample],
-        cwd=tmp_path,
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=True,
-    )
-    assert "0:00:30 10.0.0.1:50051" in done.stdout
-    assert "assigned_partitions=[2, 3]" in done.stdout
+    assert run(sample, tmp_path) == "0:00:30 10.0.0.1:50051\n"
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(("sample", "output"), SAMPLES, ids=range(len(SAMPLES)))
+def test_an_example_of_the_guide_prints_its_output(
+    sample: str, output: str, tmp_path: Path
+) -> None:
+    assert run(sample, tmp_path) == output

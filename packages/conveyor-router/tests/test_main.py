@@ -90,5 +90,7 @@ def test_peers_are_addresses() -> None:
 def test_a_place_for_backups_that_is_none_is_a_wrong_setting(tmp_path: Path) -> None:
     """It is said before the router opens anything."""
     output = refused("-n", "1", env={"CONVEYOR_BACKUP__URL": "s4://backups/prod"})
-    assert "backup.url (CONVEYOR_BACKUP__URL): 's4://backups/prod' names no store" in output
+    assert (
+        "backup.url (CONVEYOR_BACKUP__URL): 's4://backups/prod' is not a valid store URL" in output
+    )
     assert not list(tmp_path.iterdir())

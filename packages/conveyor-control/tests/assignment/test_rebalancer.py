@@ -164,7 +164,7 @@ async def test_a_vnode_whose_state_cannot_be_read_is_not_served_until_it_can() -
         node.unreadable = {3}
         (served,) = await cluster.shares(7)
         assert served == set(range(VNODES)) - {3}
-        await node.rebalancer.status.wait_for(lambda why: "bring back state" in why, 20)
+        await node.rebalancer.status.wait_for(lambda why: "restore state" in why, 20)
         node.unreadable.clear()
         await cluster.shares(8)
 

@@ -25,7 +25,7 @@ class World:
 
     def look(self) -> CheckpointDecisionStore:
         """Another process that looks at the same decisions."""
-        return CheckpointDecisionStore(self.store, clock=self.clock, patience=0)
+        return CheckpointDecisionStore(self.store, clock=self.clock, timeout=0)
 
     async def put_away(self, before: int) -> int:
         decisions = self.look()
@@ -118,7 +118,7 @@ def test_of_commit_and_abort_one_wins_and_all_follow_it() -> None:
 @pytest.mark.parametrize("lost", [1, 2])
 async def test_a_write_whose_answer_is_lost_is_read_again(lost: int) -> None:
     world = World()
-    decisions = CheckpointDecisionStore(world.store, clock=world.clock, patience=1)
+    decisions = CheckpointDecisionStore(world.store, clock=world.clock, timeout=1)
     world.store.answers_lost = lost
     assert (await decisions.decide(commit(5))).committed
     assert not (await world.look().decide(abort(5)))._replace(verdict=Verdict.Abort).committed
@@ -134,7 +134,7 @@ def test_a_store_that_cannot_be_read_is_waited_for_and_is_no_abort() -> None:
         asyncio.get_running_loop().call_later(20, setattr, store, "reads_fail", False)
         assert await decisions.is_committed(5)
         store.reads_fail = True
-        with pytest.raises(DecisionError.Io, match="ask again later"):
+        with pytest.raises(DecisionError.Io, match="retry later"):
             await decisions.is_committed(5)
         asyncio.get_running_loop().call_later(3_600, setattr, store, "reads_fail", False)
         assert (await decisions.wait(5, abort=abort(5))).committed
@@ -144,7 +144,7 @@ def test_a_store_that_cannot_be_read_is_waited_for_and_is_no_abort() -> None:
 
 def test_who_waits_long_enough_writes_abort_and_obeys_the_cell() -> None:
     async def slow_leader(_: random.Random) -> None:
-        decisions = CheckpointDecisionStore(MemoryStore(), clock=LoopClock(), patience=10)
+        decisions = CheckpointDecisionStore(MemoryStore(), clock=LoopClock(), timeout=10)
         asyncio.get_running_loop().call_later(
             9, lambda: asyncio.ensure_future(decisions.decide(commit(1)))
         )
@@ -232,7 +232,7 @@ async def test_a_list_that_is_behind_loses_no_commit() -> None:
     await decisions.prune_before(3)
     world.clock.advance(300)
     assert await decisions.prune_before(3) == 0
-    with pytest.raises(DecisionError.Io, match="being put away"):
+    with pytest.raises(DecisionError.Io, match="being pruned"):
         await world.look().read(2)
     world.store.listed = None
     world.clock.advance(300)
@@ -275,5 +275,17 @@ async def test_a_cell_that_nobody_understands_is_neither(body: bytes) -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("epoch", "attempt"), [(-1, 1), (10**16, 1), (1, 0), (1, 10_000)])
 async def test_numbers_out_of_range_are_refused(epoch: int, attempt: int) -> None:
-    with pytest.raises(ValueError, match="epochs go from 0"):
+    with pytest.raises(ValueError, match="the epoch must be 0"):
         await World().look().decide(abort(epoch, attempt))
+
+
+def test_patience_is_an_alias_of_timeout() -> None:
+    async def outage(_: random.Random) -> None:
+        store = FaultyStore(MemoryStore())
+        store.reads_fail = True
+        asyncio.get_running_loop().call_later(5, setattr, store, "reads_fail", False)
+        with pytest.raises(DecisionError.Io):
+            await CheckpointDecisionStore(store, clock=LoopClock(), patience=1).read(5)
+        assert await CheckpointDecisionStore(store, clock=LoopClock(), patience=10).read(5) is None
+
+    run_simulated(outage, 1)

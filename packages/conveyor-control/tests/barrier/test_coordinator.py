@@ -315,7 +315,7 @@ async def test_a_node_speaks_for_itself_only() -> None:
     follower = BarrierCoordinator(kv, tls=identity(BEN))
     follower.set_leader_election(BEN, Watch([NodeInfo(ANN), NodeInfo(CAT)]))
     kv.seed(BEN, ADDRESS_KEY, await follower.start_server("127.0.0.1:0"))
-    for node, refusal in ((ANN, None), (CAT, "the certificate is node 3's")):
+    for node, refusal in ((ANN, None), (CAT, "its certificate belongs to node 3")):
         channels = PeerChannels(identity(node))
         link = GrpcBarrierLink(ANN, kv, channels)
         with nullcontext() if refusal is None else pytest.raises(BarrierRefused, match=refusal):
@@ -331,7 +331,7 @@ async def test_a_deposed_leader_is_told_so() -> None:
         await cluster.leader.announce(said(5, term=1))
         await cluster.nodes[CAT].barriers.hear(BEN, said(6, term=2))
         assert isinstance(await cluster.leader.wait_for_quorum(5, [CAT], 5), Failed | Reached)
-        with pytest.raises(Fenced, match="node 2 leads in term 2"):
+        with pytest.raises(Fenced, match="node 2 is the leader in term 2"):
             await cluster.leader.announce(said(7, Phase.Commit, term=1))
         assert await new.announce(said(8, Phase.Aligned, term=2)) == ()
         with pytest.raises(Fenced):
@@ -347,7 +347,7 @@ async def test_a_term_that_nobody_was_granted_is_refused() -> None:
         return ANN if term == 3 else None
 
     follower.set_leader_election(BEN, Watch([NodeInfo(ANN), NodeInfo(CAT)]), holder)
-    with pytest.raises(Fenced, match="nobody may speak in term 999"):
+    with pytest.raises(Fenced, match="the leader of term 999 is unknown"):
         await follower.hear(CAT, said(5, term=999))
     for epoch in (1, 2, 3):
         await follower.hear(ANN, said(epoch, term=3))
@@ -386,12 +386,12 @@ async def test_after_a_call_in_vain_the_next_one_connects_anew(
 
 async def test_a_server_needs_a_name_and_an_address() -> None:
     nameless = BarrierCoordinator(InMemoryKv(ANN))
-    with pytest.raises(ValueError, match="set_leader_election comes first"):
+    with pytest.raises(ValueError, match="call set_leader_election before start_server"):
         await nameless.start_server("127.0.0.1:0")
     nameless.set_leader_election(ANN, Watch([]))
     with pytest.raises(ValueError, match="must be host:port"):
         await nameless.start_server("127.0.0.1")
     await nameless.start_server("127.0.0.1:0")
-    with pytest.raises(ValueError, match="answers already"):
+    with pytest.raises(ValueError, match="is already running"):
         await nameless.start_server("127.0.0.1:0")
     await nameless.close()

@@ -62,7 +62,7 @@ async def test_what_all_have_prepared_is_not_restored_without_its_decision() -> 
     """All state is there, and then the decision cannot be written."""
     store = FaultyStore(MemoryStore())
     world = World(store)
-    world.decisions = CheckpointDecisionStore(store, patience=0)
+    world.decisions = CheckpointDecisionStore(store, timeout=0)
     leader, _ = await world.leader(1)
     committed, prepared = await leader.allocate(), await leader.allocate()
     assert await world.commit(leader, committed)
@@ -131,7 +131,7 @@ async def test_who_waits_for_a_dead_leader_is_told_by_its_successor_at_once() ->
     world = World()
     dead, _ = await world.leader(1)
     epoch = await dead.allocate()
-    patient = CheckpointDecisionStore(world.store, patience=3_600)
+    patient = CheckpointDecisionStore(world.store, timeout=3_600)
     waiting = asyncio.ensure_future(patient.wait(epoch, abort=Decision(epoch, Verdict.Abort)))
     await asyncio.sleep(0)
     await world.leader(2)
@@ -141,7 +141,7 @@ async def test_who_waits_for_a_dead_leader_is_told_by_its_successor_at_once() ->
 
 async def test_nobody_allocates_without_taking_over() -> None:
     world = World()
-    with pytest.raises(Fenced, match="take_over comes first"):
+    with pytest.raises(Fenced, match="call take_over first"):
         await EpochAllocator(world.store, world.decisions).allocate()
 
 

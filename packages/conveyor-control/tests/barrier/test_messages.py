@@ -60,12 +60,12 @@ def test_what_older_releases_wrote_is_read() -> None:
     [
         ("", "no JSON"),
         ("[" * 100_000, "no JSON"),
-        ("[]", "no JSON object"),
-        ('{"epoch":-1,"checkpoint_id":1,"phase":"Prepare"}', "'epoch' is no whole number"),
-        ('{"epoch":true,"checkpoint_id":1,"phase":"Prepare"}', "'epoch' is no whole number"),
+        ("[]", "not a JSON object"),
+        ('{"epoch":-1,"checkpoint_id":1,"phase":"Prepare"}', "'epoch' is not an integer"),
+        ('{"epoch":true,"checkpoint_id":1,"phase":"Prepare"}', "'epoch' is not an integer"),
         ('{"epoch":1,"phase":"Prepare"}', "'checkpoint_id' is missing"),
-        ('{"epoch":1,"checkpoint_id":1,"phase":"Perhaps"}', "is no phase"),
-        ('{"epoch":1,"checkpoint_id":1,"phase":"Abort","earlier":7}', "'earlier' is no list"),
+        ('{"epoch":1,"checkpoint_id":1,"phase":"Perhaps"}', "is not a valid phase"),
+        ('{"epoch":1,"checkpoint_id":1,"phase":"Abort","earlier":7}', "'earlier' is not a list"),
     ],
 )
 def test_what_is_no_announcement_says_why(text: str, reason: str) -> None:

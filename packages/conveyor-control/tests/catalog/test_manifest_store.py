@@ -100,7 +100,7 @@ async def test_a_changed_definition_wins_and_the_older_one_is_told(store: Faulty
     await one.put(entry("daily", "create view daily as select 1"))
     (conflict,) = await CatalogManifestStore(store).declare([DAILY])
     assert conflict.present == "create view daily as select 1"
-    with pytest.raises(CatalogConflictError, match="daily: changed by others") as raised:
+    with pytest.raises(CatalogConflictError, match="daily: changed by another node") as raised:
         await two.put(entry("daily", "create view daily as select 2"), REPORT)
     assert raised.value.conflicts[0].present == conflict.present
     assert await names(store) == ["orders", "daily"], "all or none"
@@ -200,7 +200,7 @@ async def test_a_node_that_was_away_for_a_thousand_changes_catches_up() -> None:
 
 BAD: dict[str, tuple[Callable[[bytes], bytes], str]] = {
     "cut off": (lambda good: good[:-9], ""),
-    "another's object": (lambda good: b'{"version":1,"entries":[]}', "no change of a catalog"),
+    "another's object": (lambda good: b'{"version":1,"entries":[]}', "not a catalog change"),
     "numbers for texts": (lambda good: good.replace(b'"create e"', b"7"), "`changes`"),
     "a damaged whole": (lambda good: good[:-1] + b',"catalog":{}}', "`ddl`"),
     "cut off where it was compressed": (lambda good: zlib.compress(good)[:-9], "cut off"),

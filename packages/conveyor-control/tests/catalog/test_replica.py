@@ -73,7 +73,7 @@ async def test_what_names_a_broken_object_is_told_even_if_it_can_be_created() ->
     await node.catalog.put(*entries("bad:", "lazy: # reads bad later", "badger:"))
     node.objects |= {"#": "", "reads": "", "bad": "", "later": ""}
     problems = dict((await node.replica.look()).problems)
-    assert problems["lazy"] == "names bad, which does not work here"
+    assert problems["lazy"] == "references bad, which failed on this node"
     assert "badger" not in problems
 
 

@@ -121,7 +121,7 @@ def test_an_older_term_is_refused_whatever_it_announces() -> None:
     assert heard.hear(BEN, said(6, term=2)).news
     old = heard.hear(ANN, said(90, term=1))
     assert old.refusal is Refusal.OLD_TERM
-    assert old.reason == "term 1 is over: node 2 leads in term 2"
+    assert old.reason == "term 1 is stale: node 2 is the leader in term 2"
     assert heard.hear(CAT, said(7, term=2)).refusal is Refusal.OTHER_LEADER
     assert heard.newest_first()[0] == said(6, term=2)
 

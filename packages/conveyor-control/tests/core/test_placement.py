@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from conveyor_control.core.placement import Place, place
+from conveyor_control.core.placement import NodeCapacity, place
 from conveyor_control.members import NodeId
 
 
@@ -22,13 +22,15 @@ def moved(before: Mapping[int, NodeId], after: Mapping[int, NodeId]) -> dict[int
     return {vnode: before[vnode] for vnode in after if after[vnode] != before[vnode]}
 
 
-def nodes(count: int, domains: int = 1) -> list[Place]:
-    return [Place(NodeId(n), failure_domain=f"zone {n % domains}") for n in range(1, count + 1)]
+def nodes(count: int, domains: int = 1) -> list[NodeCapacity]:
+    return [
+        NodeCapacity(NodeId(n), failure_domain=f"zone {n % domains}") for n in range(1, count + 1)
+    ]
 
 
 clusters = st.lists(
     st.builds(
-        Place,
+        NodeCapacity,
         st.integers(1, 30).map(NodeId),
         st.sampled_from([1.0, 1.0, 1.0, 2.0, 0.5]),
         st.sampled_from(["", "a", "b", "c"]),
@@ -40,7 +42,7 @@ clusters = st.lists(
 
 
 @given(clusters, st.integers(1, 200))
-def test_what_is_placed_stays_where_it_is(cluster: list[Place], count: int) -> None:
+def test_what_is_placed_stays_where_it_is(cluster: list[NodeCapacity], count: int) -> None:
     owners = place(count, cluster)
     assert sorted(owners) == list(range(count))
     assert place(count, cluster[::-1], owners) == owners
@@ -57,7 +59,7 @@ def test_a_newcomer_takes_its_share_and_nothing_else_moves(size: int, count: int
 
 @given(clusters, st.integers(1, 300))
 def test_what_a_lost_node_had_goes_to_the_others_and_nothing_else_moves(
-    cluster: list[Place], count: int
+    cluster: list[NodeCapacity], count: int
 ) -> None:
     cluster = [node._replace(failure_domain="") for node in cluster]
     before = place(count, cluster)
@@ -85,21 +87,26 @@ def test_few_vnodes_are_spread_over_failure_domains() -> None:
 
 
 def test_a_new_failure_domain_gets_its_part_of_few_vnodes() -> None:
-    one_zone = [Place(NodeId(n), failure_domain="a") for n in (1, 2, 3)]
+    one_zone = [NodeCapacity(NodeId(n), failure_domain="a") for n in (1, 2, 3)]
     before = place(3, one_zone)
-    after = place(3, [*one_zone, Place(NodeId(9), failure_domain="b")], before)
+    after = place(3, [*one_zone, NodeCapacity(NodeId(9), failure_domain="b")], before)
     assert list(after.values()).count(NodeId(9)) == 1
     assert len(moved(before, after)) == 1
 
 
 def test_shares_follow_capacities() -> None:
-    cluster = [Place(NodeId(1), 1), Place(NodeId(2), 2), Place(NodeId(3), 5), Place(NodeId(4), 0)]
+    cluster = [
+        NodeCapacity(NodeId(1), 1),
+        NodeCapacity(NodeId(2), 2),
+        NodeCapacity(NodeId(3), 5),
+        NodeCapacity(NodeId(4), 0),
+    ]
     assert Counter(place(800, cluster).values()) == {1: 100, 2: 200, 3: 500}
 
 
 def test_nobody_to_own_anything_is_an_error() -> None:
     with pytest.raises(ValueError, match="nobody"):
-        place(8, [Place(NodeId(1), capacity=0)])
+        place(8, [NodeCapacity(NodeId(1), capacity=0)])
 
 
 def test_a_large_cluster_is_placed_at_once() -> None:
@@ -115,9 +122,9 @@ def test_a_large_cluster_is_placed_at_once() -> None:
 def test_another_process_places_the_same() -> None:
     """No `hash()`: it differs from process to process."""
     program = (
-        "from conveyor_control.core.placement import Place, place;"
-        "old = place(64, [Place(n, failure_domain='ab'[n % 2]) for n in (1, 2, 3)]);"
-        "print(place(64, [Place(n, failure_domain='ab'[n % 2]) for n in (1, 2, 3, 4)], old))"
+        "from conveyor_control.core.placement import NodeCapacity, place;"
+        "old = place(64, [NodeCapacity(n, failure_domain='ab'[n % 2]) for n in (1, 2, 3)]);"
+        "print(place(64, [NodeCapacity(n, failure_domain='ab'[n % 2]) for n in (1, 2, 3, 4)], old))"
     )
     command = [sys.executable, "-c", program]
     outputs = {subprocess.run(command, capture_output=True, check=True).stdout for _ in range(2)}

@@ -159,7 +159,7 @@ def test_a_node_that_does_not_pause_has_the_hand_over_cancelled() -> None:
     drains = [snapshot for snapshot in written if snapshot.draining]
     assert 3 <= len(drains) <= 5, "again, and less and less often"
     assert all(snapshot.owners == before for snapshot in written)
-    assert "no pause from node 2" in world.written[1].why
+    assert "node 2 did not pause in time" in world.written[1].why
     world.deaf.clear()
     world.run(200)
     assert len(world.shares()) == 4
@@ -230,7 +230,7 @@ def test_new_owners_bring_back_their_state_before_more_is_moved() -> None:
     world.run(1)
     world.members[NodeId(4)] = ACTIVE
     assert not world.run(60)
-    assert world.look().why.startswith("waiting for node 1 to bring back")
+    assert world.look().why.startswith("waiting for node 1 to restore")
     world.deaf.clear()
     assert len(world.run(20)) == 2
 

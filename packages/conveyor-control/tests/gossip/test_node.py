@@ -133,7 +133,7 @@ async def test_writing_to_a_node_that_does_not_run_is_an_error() -> None:
 @pytest.mark.asyncio
 async def test_without_a_key_a_node_listens_on_loopback_only() -> None:
     anywhere = config(listen="0.0.0.0:0", advertise="me:1")
-    with pytest.raises(ValueError, match="give a cluster key, or say insecure=True"):
+    with pytest.raises(ValueError, match="set a cluster key in `keys`, or pass insecure=True"):
         await GossipNode(NodeInfo(NodeId(1)), anywhere).start()
 
 

@@ -90,7 +90,7 @@ async def test_a_token_from_the_future_is_overcome_by_leases_that_begin_above_it
 
 @pytest.mark.parametrize("token", [0, -1, 2**63])
 async def test_what_is_no_token_is_refused(token: int) -> None:
-    with pytest.raises(ValueError, match="no fencing token"):
+    with pytest.raises(ValueError, match="not a valid fencing token"):
         await FencedRegister(MemoryStore(), "register").write(token, b"")
 
 

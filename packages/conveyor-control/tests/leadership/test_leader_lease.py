@@ -126,7 +126,7 @@ def lease(**changes: object) -> bytes:
     ("body", "problem"),
     [
         (b"", "no JSON"),
-        (b"[1]", "no JSON object"),
+        (b"[1]", "not a JSON object"),
         (b'{"seq": 1}', "format"),
         (lease(format=2), "newer release"),
         (lease(seq=7), "seq"),

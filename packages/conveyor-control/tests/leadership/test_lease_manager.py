@@ -337,7 +337,7 @@ def test_a_second_process_with_the_same_id_waits_and_warns(caplog) -> None:
 
     with caplog.at_level("WARNING"):
         run_simulated(run, 1)
-    assert caplog.text.count("Another process leads as node 5") == 1
+    assert caplog.text.count("another process is the leader as node 5") == 1
 
 
 @simulated

@@ -94,14 +94,14 @@ def test_rows_are_left_for_which_it_is_true(text: str, left: list[int]) -> None:
         ('s = "Bo"', "no column 'Bo'; there are n, big.* single quotes"),
         ("m.__class__", "at character 2"),
         ("len(s) = 1", "at character 4"),
-        ("n = NULL", "say IS NULL"),
+        ("n = NULL", "use IS NULL"),
         ("n = '1'", "'1' cannot be compared with a column of type int8"),
         ("s = 1", "1 cannot be compared with a column of type string"),
         ("n = true", "True cannot be compared"),
         ("at > 'soon'", "'soon' is no timestamp.*write it like"),
-        ("n", "the filter is a int8"),
-        ("n AND ok", "does not fit the table"),
-        ("n LIKE 'a'", "does not fit the table"),
+        ("n", "the filter has type int8"),
+        ("n AND ok", "does not match the table"),
+        ("n LIKE 'a'", "does not match the table"),
         ("(" * 51 + "ok" + ")" * 51, "at most 50 parentheses"),
         ("n = " + "1" * 41, "expected a column, a number"),
         ("x" * 70_000, "at most 65536 characters"),
@@ -114,7 +114,7 @@ def test_what_cannot_be_meant_is_refused_before_any_row(text: str, match: str) -
 
 def test_a_name_that_two_columns_have_is_refused() -> None:
     twice = pa.schema([("a", pa.int8()), ("a", pa.int8())])
-    with pytest.raises(FilterError, match="2 columns are called 'a'"):
+    with pytest.raises(FilterError, match="2 columns are named 'a'"):
         ArrowFilter("a = 1", twice)
 
 

@@ -120,7 +120,7 @@ async def test_a_node_that_is_away_is_an_error_or_a_label(cluster: Cluster) -> N
     """Without an address as well as without a process."""
     away = NodeId(2)
     await cluster.servers[away].stop(None)
-    for reason in ("node 2 at 127.0.0.1:", "node 2 does not say where it can be reached"):
+    for reason in ("node 2 at 127.0.0.1:", "node 2 has published no address"):
         with pytest.raises(ScanError, match=f"1 of 4 nodes cannot be read: {reason}"):
             await cluster.scan()
         scan = await cluster.scan(partial=True)
@@ -142,5 +142,5 @@ async def test_nodes_that_never_agree_are_told(cluster: Cluster) -> None:
 
 
 async def test_nobody_to_ask_is_no_empty_table(cluster: Cluster) -> None:
-    with pytest.raises(ScanError, match="there is no node that could be read"):
+    with pytest.raises(ScanError, match="there are no nodes to scan"):
         await cluster_scan(cluster.pool, cluster.kv, list, ScanRequest("t"), partial=True)

@@ -153,7 +153,7 @@ async def test_a_mistake_is_the_askers(node: Node) -> None:
 
 async def test_a_node_that_is_not_ready_is_asked_again(node: Node) -> None:
     handler, node.slot.handler = node.slot.handler, None
-    with pytest.raises(ScanError, match="this node answers no scans yet"):
+    with pytest.raises(ScanError, match="this node does not serve scans yet"):
         await node.scan()
     asyncio.get_running_loop().call_later(0.05, setattr, node.slot, "handler", handler)
     assert (await node.rows()).equals(ROWS)
@@ -197,7 +197,7 @@ async def test_a_silent_node_costs_the_idle_limit(node: Node) -> None:
     node.slot.handler = handler = Endless(stops_after=1, rows=10)
     stream = await node.scan(idle_seconds=2)
     assert (await anext(stream)).num_rows == 10
-    with pytest.raises(ScanError, match=r"node 7 at .* was silent for 2 s"):
+    with pytest.raises(ScanError, match=r"node 7 at .* sent nothing for 2 s"):
         await anext(stream)
     with pytest.raises(StopAsyncIteration):
         await anext(stream)
@@ -216,7 +216,7 @@ async def test_after_a_silence_the_next_scan_connects_anew(
     stream = await node.scan(idle_seconds=2)
     await anext(stream)
     swallowing_proxy.swallow()
-    with pytest.raises(ScanError, match="was silent"):
+    with pytest.raises(ScanError, match="sent nothing"):
         while True:
             await anext(stream)
     node.slot.handler = ArrowTables({"t": lambda: table})
@@ -257,11 +257,11 @@ async def test_a_reader_that_takes_nothing_is_given_up() -> None:
     node.slot.handler = handler = Endless()
     await node.start()
     stream = await node.scan()
-    with pytest.raises(ScanError, match="answers many scans already"):
+    with pytest.raises(ScanError, match="its limit of concurrent scans"):
         await node.scan()
     async with asyncio.timeout(5):
         await handler.closed.wait()
-    with pytest.raises(ScanError, match="the reader took nothing"):
+    with pytest.raises(ScanError, match="the reader consumed nothing"):
         async for _ in stream:
             pass
     await node.stop()
@@ -399,8 +399,10 @@ async def said_by(says: Callable[[Any], Awaitable[None]]) -> str:
 
 
 async def test_a_node_that_sends_no_rows_is_named() -> None:
-    assert "sends no rows" in await said_by(lambda context: moved(context, b"what are rows?"))
-    assert "sends no rows" in await said_by(lambda context: moved(context, b""))
+    assert "sent invalid row data" in await said_by(
+        lambda context: moved(context, b"what are rows?")
+    )
+    assert "sent invalid row data" in await said_by(lambda context: moved(context, b""))
 
 
 async def test_a_node_that_leaves_out_rows_is_found_out() -> None:
@@ -410,14 +412,14 @@ async def test_a_node_that_leaves_out_rows_is_found_out() -> None:
         await moved(context)
         await context.write(wire.ScanPiece(end=wire.ScanEnd(rows=1)))
 
-    assert "broke off after 0 rows" in await said_by(ends_early)
+    assert "was interrupted after 0 rows" in await said_by(ends_early)
 
 
 async def test_rows_that_move_without_an_offer_are_none() -> None:
     async def moves(context: Any) -> None:
         await context.write(wire.ScanPiece(moved=wire.RowsMoved()))
 
-    assert "broke off after 0 rows" in await said_by(moves)
+    assert "was interrupted after 0 rows" in await said_by(moves)
 
 
 async def test_an_offer_that_leads_nowhere_costs_nothing() -> None:
@@ -427,7 +429,7 @@ async def test_an_offer_that_leads_nowhere_costs_nothing() -> None:
         await context.write(wire.ScanPiece(offer=offer))
         await context.write(wire.ScanPiece(moved=wire.RowsMoved()))
 
-    assert "the connection for the rows" in await said_by(offers)
+    assert "the data connection" in await said_by(offers)
 
 
 @pytest.mark.processes
@@ -525,7 +527,7 @@ async def test_a_sleeping_reader_of_many_rows_is_given_up(meetings: list[Meeting
     await until_moved(stream, meetings)
     async with asyncio.timeout(5):
         await handler.closed.wait()
-    with pytest.raises(ScanError, match=r"the reader took nothing for 1 s"):
+    with pytest.raises(ScanError, match=r"the reader consumed nothing for 1 s"):
         async for _ in stream:
             pass
     await node.pool.close()
@@ -539,7 +541,7 @@ async def test_a_node_that_is_silent_in_many_rows_costs_the_idle_limit(
     stream = await node.scan(idle_seconds=2)
     await until_moved(stream, meetings)
     handler.stops_after = handler.given + 1
-    with pytest.raises(ScanError, match=r"node 7 at .* was silent for 2 s"):
+    with pytest.raises(ScanError, match=r"node 7 at .* sent nothing for 2 s"):
         async for _ in stream:
             pass
     async with asyncio.timeout(5):

@@ -82,7 +82,7 @@ async def test_memory_is_taken_for_what_comes_and_not_for_what_is_announced(pair
 async def test_a_message_above_the_bound_is_not_begun(pair: Pair) -> None:
     connection, peer = pair
     peer.sendall(b"GET / HTTP/1.1\r\n\r\n")
-    with pytest.raises(ValueError, match="bytes are announced, and at most 1073741824 taken"):
+    with pytest.raises(ValueError, match="bytes exceeds the limit of 1073741824"):
         await connection.receive()
 
 

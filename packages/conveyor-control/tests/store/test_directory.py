@@ -109,7 +109,7 @@ async def test_a_link_that_a_file_server_may_have_made_is_unknown(
 async def test_a_disk_that_hangs_is_not_waited_for(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     store = DirectoryStore(tmp_path, timeout=0.05)
-    with pytest.raises(StoreUnavailable, match="did not answer"):
+    with pytest.raises(StoreUnavailable, match="did not respond"):
         await store.read("pipe")
     writer = await asyncio.to_thread((tmp_path / "pipe").open, "wb")  # lets the thread end
     writer.close()

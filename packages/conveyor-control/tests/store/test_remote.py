@@ -149,7 +149,7 @@ async def test_what_surely_changed_nothing_is_tried_elsewhere(
         with pytest.raises(StoreUnavailable, match="refuses to create"):
             await store.create("b", b"x")
         nodes.stores[1].calls = nodes.stores[2].calls = 0
-        with pytest.raises(StoreUnavailable, match="may still be there"):
+        with pytest.raises(StoreUnavailable, match="may not have been deleted"):
             await store.delete(["a"])
         assert nodes.stores[1].calls + nodes.stores[2].calls == 1
 

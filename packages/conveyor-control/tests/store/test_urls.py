@@ -50,12 +50,12 @@ def test_an_endpoint_without_credentials_is_refused(monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize(
     ("url", "problem"),
     [
-        ("", "names no store"),
-        ("gs://bucket/x", "known are"),
+        ("", "is not a valid store URL"),
+        ("gs://bucket/x", "use a directory"),
         ("memory", None),
-        ("redis://localhost", "known are"),
-        ("file://host/path", "no directory of this machine"),
-        ("file:", "no directory of this machine"),
+        ("redis://localhost", "use a directory"),
+        ("file://host/path", "not a local directory"),
+        ("file:", "not a local directory"),
         ("s3://", "s3://BUCKET/PREFIX"),
         ("s3:///prefix", "s3://BUCKET/PREFIX"),
         ("s3://key:secret@bucket", "no part of it"),

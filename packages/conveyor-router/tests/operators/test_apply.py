@@ -270,4 +270,4 @@ async def test_stages_change_under_records_only_for_who_sets_a_stopped_pipeline_
         for dry_run in (True, False):
             answer = await cluster.admin.apply([other], dry_run=dry_run, nothing_under_way=True)
             told = " ".join(one.message for one in answer.documents[0].problems)
-            assert ("no record is under way" in told) != dry_run
+            assert ("no record is in flight" in told) != dry_run

@@ -32,7 +32,7 @@ async def test_pipelines_above_the_quota_are_refused_and_those_there_stay(cluste
     said = await refusal_of(cluster, first, second, quota(pipelines=1))
     assert (
         "pipelines in the namespace default: 1 of at most 1, so there is no room for 1 more; delete"
-        " some, or ask an operator of the whole cluster for a larger quota"
+        " some, or ask a cluster operator for a larger quota"
     ) in said
     assert not (await cluster.leader.state()).pipelines
     await cluster.admin.apply([first, second])

@@ -73,7 +73,7 @@ class _World:
     def decisions(self, host: SimulatedHost) -> CheckpointDecisionStore:
         clock = LoopClock()
         return CheckpointDecisionStore(
-            host, clock=clock, patience=4, keep_seconds=12, write_seconds=5
+            host, clock=clock, timeout=4, keep_seconds=12, write_seconds=5
         )
 
     def told(self, epoch: int, committed: bool) -> None:

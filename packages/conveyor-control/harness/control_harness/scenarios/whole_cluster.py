@@ -152,7 +152,7 @@ class _Cluster:
         decisions = CheckpointDecisionStore(
             self.store,
             clock=LoopClock(),
-            patience=0,
+            timeout=0,
             keep_seconds=_SETTINGS.keep_seconds,
             write_seconds=_SETTINGS.write_seconds,
         )

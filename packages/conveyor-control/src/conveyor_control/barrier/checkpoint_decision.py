@@ -30,6 +30,7 @@ from enum import StrEnum
 from typing import NamedTuple, TypeVar
 
 from conveyor_control.clock import SYSTEM_CLOCK, Clock
+from conveyor_control.core.backoff import backoff_delays
 from conveyor_control.core.json_object import JsonObject
 from conveyor_control.core.low_water_mark import LowWaterMark
 from conveyor_control.errors import (
@@ -138,9 +139,10 @@ class CheckpointDecisionStore:
         *,
         prefix: str = "checkpoint-decisions",
         clock: Clock = SYSTEM_CLOCK,
-        patience: float = 30.0,
+        timeout: float = 30.0,
         keep_seconds: float = 600.0,
         write_seconds: float = 30.0,
+        patience: float | None = None,
     ) -> None:
         """Open the decisions under `prefix` in `store`.
 
@@ -156,7 +158,7 @@ class CheckpointDecisionStore:
         """
         self._store = store
         self._clock = clock
-        self._patience = patience
+        self._timeout = timeout if patience is None else patience
         self._keep_seconds = keep_seconds
         self._write_seconds = write_seconds
         self._cells = f"{prefix}/epochs/"
@@ -225,8 +227,8 @@ class CheckpointDecisionStore:
             DecisionError.Json: This release cannot read the decision.
         """
         changed = self._store.watch(self._cells)
-        deadline = self._clock.elapsed() + self._patience
-        pause = _PAUSE_SECONDS
+        deadline = self._clock.elapsed() + self._timeout
+        delays = backoff_delays(_PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
         while True:
             if changed is not None:
                 changed.clear()
@@ -237,9 +239,8 @@ class CheckpointDecisionStore:
                 if found is not None:
                     return found
             with suppress(TimeoutError):
-                async with asyncio.timeout(pause):
+                async with asyncio.timeout(next(delays)):
                     await (changed or asyncio.Event()).wait()
-            pause = min(pause * 2, _PAUSE_SECONDS_MAX)
 
     async def record_committed(self, epoch: int) -> bool:
         """Commit an epoch. Return True if this call committed it, False if it already was.
@@ -442,18 +443,18 @@ class CheckpointDecisionStore:
 
     async def _ask(self, what: str, call: Callable[[], Awaitable[T]]) -> T:
         """Call the store, retrying with backoff for up to `timeout` seconds."""
-        deadline = self._clock.elapsed() + self._patience
-        pause = _PAUSE_SECONDS
+        deadline = self._clock.elapsed() + self._timeout
+        delays = backoff_delays(_PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
         while True:
             try:
                 return await call()
             except UnreadableObject as error:
                 raise DecisionError.Json(str(error)) from error
             except (StoreUnavailable, UnknownOutcome) as error:
+                pause = next(delays)
                 if self._clock.elapsed() + pause > deadline:
                     raise DecisionError.Io(f"cannot {what}; retry later: {error}") from error
             await asyncio.sleep(pause)
-            pause = min(pause * 2, _PAUSE_SECONDS_MAX)
 
     def _key(self, epoch: int, attempt: int) -> str:
         if not (0 <= epoch <= EPOCH_MAX and 1 <= attempt <= ATTEMPT_MAX):

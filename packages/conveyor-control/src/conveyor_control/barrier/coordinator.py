@@ -40,6 +40,7 @@ from conveyor_control.barrier.messages import (
     encode_slot,
 )
 from conveyor_control.cluster_server import ClusterServer
+from conveyor_control.core.backoff import backoff_delays
 from conveyor_control.core.barrier_rounds import Heard, HeardRounds, Quorum, Refusal
 from conveyor_control.errors import BarrierRefused, Fenced, StoreError, UnreadableObject
 from conveyor_control.kv.base import ClusterKv
@@ -398,7 +399,7 @@ class BarrierCoordinator:
 
     async def _ask(self, node: NodeId, said: BarrierAnnouncement) -> BarrierAck | None:
         """Retry Prepare until the node responds. Return None after the capture timeout."""
-        link, pause = self._link, _PAUSE_SECONDS
+        link, delays = self._link, backoff_delays(_PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
         assert link is not None
         with suppress(TimeoutError):
             async with asyncio.timeout(self._limits.capture):
@@ -409,8 +410,7 @@ class BarrierCoordinator:
                         return BarrierAck.to(said, str(error))
                     except ConnectionError as error:
                         _logger.debug("Prepare of epoch %d: %s", said.epoch, error)
-                    await asyncio.sleep(pause)
-                    pause = min(pause * 2, _PAUSE_SECONDS_MAX)
+                    await asyncio.sleep(next(delays))
         return None
 
     async def _count_answer(

@@ -26,7 +26,7 @@ from typing import NamedTuple
 from conveyor_control.members import NodeId
 
 
-class Place(NamedTuple):
+class NodeCapacity(NamedTuple):
     """A node that can own vnodes."""
 
     node_id: NodeId
@@ -36,7 +36,7 @@ class Place(NamedTuple):
 
 
 def place(
-    count: int, nodes: Iterable[Place], present: Mapping[int, NodeId] | None = None
+    count: int, nodes: Iterable[NodeCapacity], present: Mapping[int, NodeId] | None = None
 ) -> dict[int, NodeId]:
     """Return an owner for each of `count` vnodes, with minimal moves from `present`.
 
@@ -68,7 +68,9 @@ def place(
     return dict(sorted(owners.items()))
 
 
-def _deal(count: int, places: Mapping[NodeId, Place], held: Mapping[NodeId, int]) -> list[NodeId]:
+def _deal(
+    count: int, places: Mapping[NodeId, NodeCapacity], held: Mapping[NodeId, int]
+) -> list[NodeId]:
     """Return the sequence of `count` nodes that are dealt one vnode each."""
     sizes: defaultdict[str, float] = defaultdict(float)
     inside: defaultdict[str, list[_Turn]] = defaultdict(list)
@@ -112,7 +114,7 @@ class _DomainTurn(NamedTuple):
     name: str
 
 
-def _turn(place: Place, has: int, held: Mapping[NodeId, int]) -> _Turn:
+def _turn(place: NodeCapacity, has: int, held: Mapping[NodeId, int]) -> _Turn:
     had = held.get(place.node_id, 0)
     return _Turn((2 * has + 1) / place.capacity, has >= had, had, place.node_id)
 

@@ -26,7 +26,7 @@ from math import inf
 from typing import NamedTuple
 
 from conveyor_control.core.assignment import AssignmentSnapshot
-from conveyor_control.core.placement import Place, place
+from conveyor_control.core.placement import NodeCapacity, place
 from conveyor_control.members import UNASSIGNED, NodeId, NodeInfo, NodeState
 
 _RETRY_SECONDS_MAX = 300.0
@@ -77,7 +77,7 @@ class Rotation:
         self._count = vnodes
         self._limits = limits or RotationLimits()
         self._capacity = capacity
-        self._placed: tuple[list[Place], int, Mapping[int, NodeId]] = [], 0, {}
+        self._placed: tuple[list[NodeCapacity], int, Mapping[int, NodeId]] = [], 0, {}
         self._looked_at = float("-inf")
         self._silent_since: dict[NodeId, float] = {}
         self._wanted: Mapping[int, NodeId] = {}
@@ -113,7 +113,7 @@ class Rotation:
         known = {member.node_id: member for member in members}
         silent, gone = self._missing(now, assignment, known)
         active = [
-            Place(member.node_id, self._capacity(member), member.failure_domain)
+            NodeCapacity(member.node_id, self._capacity(member), member.failure_domain)
             for member in known.values()
             if member.state is NodeState.ACTIVE and member.node_id != UNASSIGNED
         ]
@@ -144,7 +144,9 @@ class Rotation:
             return Step("the assignment is balanced")
         return self._begin(now, assignment.next(wanted, draining=True, token=token))
 
-    def _place(self, active: list[Place], assignment: AssignmentSnapshot) -> Mapping[int, NodeId]:
+    def _place(
+        self, active: list[NodeCapacity], assignment: AssignmentSnapshot
+    ) -> Mapping[int, NodeId]:
         """Return the desired placement, cached because its inputs rarely change."""
         if self._placed[:2] != (active, assignment.version):
             owners = assignment.owners

@@ -26,7 +26,7 @@ from conveyor_control.tls import ClusterTls
 from conveyor_control.wire import scan_pb2 as wire
 
 _TICKET_BYTES = 16
-_PATIENCE_SECONDS = 5.0
+_HANDSHAKE_TIMEOUT_SECONDS = 5.0
 """The timeout of each handshake step."""
 
 
@@ -111,7 +111,7 @@ async def _wait_for(
     listener: socket.socket, ticket: bytes, node: NodeId, tls: ClusterTls | None
 ) -> RowConnection:
     while True:
-        connection = RowConnection(await _accepted(listener), _PATIENCE_SECONDS)
+        connection = RowConnection(await _accepted(listener), _HANDSHAKE_TIMEOUT_SECONDS)
         try:
             if await _is_reader(connection, ticket, node, tls):
                 return connection
@@ -151,9 +151,9 @@ async def _go_to(
     offer: wire.RowsOffer, address: str, node: NodeId, tls: ClusterTls | None, idle_seconds: float
 ) -> RowConnection:
     host = address.rpartition(":")[0].strip("[]")
-    async with asyncio.timeout(_PATIENCE_SECONDS):
+    async with asyncio.timeout(_HANDSHAKE_TIMEOUT_SECONDS):
         connected = await _connected(host, offer.port)
-    connection = RowConnection(connected, _PATIENCE_SECONDS)
+    connection = RowConnection(connected, _HANDSHAKE_TIMEOUT_SECONDS)
     try:
         if tls is not None:
             context = tls.socket_context(ssl.Purpose.SERVER_AUTH)

@@ -98,7 +98,7 @@ class CountingNode:
         self.decisions = CheckpointDecisionStore(
             store,
             clock=clock,
-            patience=settings.patience,
+            timeout=settings.patience,
             keep_seconds=settings.keep_seconds,
             write_seconds=settings.write_seconds,
         )

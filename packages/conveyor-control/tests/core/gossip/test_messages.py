@@ -40,7 +40,7 @@ def test_a_message_comes_back_as_it_was(message: Message) -> None:
         (b"", "empty"),
         (b"\x07", "kind 7"),
         (encode(MESSAGES[0])[:-1], "cut"),
-        (encode(MESSAGES[2])[:-1], "as many nodes"),
+        (encode(MESSAGES[2])[:-1], "does not match its node count"),
         (encode(MESSAGES[3])[:-1], "cut"),
         (encode(Digest(0, 9, [Progress(0, 1)], answer=True)), "no node has the id 0"),
         (encode(Digest(5, 9, [Progress(1, 1)], answer=True)), "outside"),
@@ -48,8 +48,8 @@ def test_a_message_comes_back_as_it_was(message: Message) -> None:
         (encode(Summary([IdRange(9, 1, 0, ())], answer=True)), "before it begins"),
         (encode(Delta([Update(1, 1, 1, 0, 9, 0, [Entry("k" * 200, "v", 3)])])), "too large"),
         (encode(Delta([Update(1, 1, 1, 0, 9, 0, [Entry("k", "v" * 2_000, 3)])])), "too large"),
-        (encode(Delta([Update(1, 1, 1, 5, 9, 0, [Entry("k", "v", 3)])])), "do not rise"),
-        (encode(Delta([Update(1, 1, 1, 0, 2, 0, [Entry("k", "v", 3)])])), "do not rise"),
+        (encode(Delta([Update(1, 1, 1, 5, 9, 0, [Entry("k", "v", 3)])])), "are not increasing"),
+        (encode(Delta([Update(1, 1, 1, 0, 2, 0, [Entry("k", "v", 3)])])), "are not increasing"),
     ],
 )
 def test_what_no_node_says_is_refused_with_the_reason(data: bytes, why: str) -> None:
