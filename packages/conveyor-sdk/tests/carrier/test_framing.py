@@ -65,7 +65,9 @@ def test_a_buffer_that_was_given_back_is_used_again(rows) -> None:
 def test_a_message_above_the_bound_is_not_begun(announced: int) -> None:
     """The length alone is enough to refuse it; the reader still lends room to be emptied."""
     reader = MessageReader(100)
-    with pytest.raises(MalformedStream, match=f"{announced} bytes is announced; at most 100"):
+    with pytest.raises(
+        MalformedStream, match=f"{announced} bytes is announced; the maximum is 100"
+    ):
         feed(reader, message_head(announced), [4])
     assert reader.room()
 

@@ -163,7 +163,7 @@ async def test_connections_above_the_limit_are_refused_and_the_others_go_on(tmp_
 @pytest.mark.parametrize(
     ("sent", "reason"),
     [
-        (b"GET / HTTP/1.1\r\n\r\n", "is announced; at most 4096"),
+        (b"GET / HTTP/1.1\r\n\r\n", "is announced; the maximum is 4096"),
         (message_head(5) + b"hello", "does not support the stream transport"),
         (message_head(9) + MAGIC + b"\x07", "uses version 7"),
         (message_head(12) + MAGIC + b"\x01\xff\xff\xff", "introduction cannot be parsed"),
@@ -192,7 +192,7 @@ async def test_corrupt_and_truncated_input_ends_the_connection(tmp_path) -> None
     there = End()
     async with listening("tcp", tmp_path, there) as (offer, _):
         for data, reason in (
-            (b"\x7f\xff\xff\xff", "2147483647 bytes is announced; at most 300000"),
+            (b"\x7f\xff\xff\xff", "2147483647 bytes is announced; the maximum is 300000"),
             (message_head(100) + b"half", "ended in the middle of a message"),
             (message_head(8) + b"nonsense", "this makes no sense"),
         ):

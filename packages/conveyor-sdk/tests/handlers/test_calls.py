@@ -302,7 +302,7 @@ async def test_context_tells_what_the_call_carries():
     @sink(name="both")
     def both(values: list, ctx):
         seen.append(ctx.lineages)
-        with pytest.raises(AttributeError, match=r"use ctx.lineages"):
+        with pytest.raises(AttributeError, match=r"use ctx.record_ids"):
             ctx.lineage.hex()
         ctx.log.info("hello")
 
@@ -378,7 +378,7 @@ async def test_a_sink_that_only_seems_to_write_fails():
 
     answer = await write(wild, numbers(1, 2))
     assert [f.kind for f in answer.failures] == [RETRY, RETRY]
-    assert "places [7] of a batch of 2" in answer.failures[0].reason
+    assert "[7], which are out of range for a batch of 2" in answer.failures[0].reason
 
 
 def test_plain_handlers_need_no_event_loop():

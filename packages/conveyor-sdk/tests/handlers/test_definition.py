@@ -56,10 +56,10 @@ def test_a_declared_service_is_still_the_function():
 def test_names_have_a_grammar(name):
     """Names that manifests could not refer to are refused."""
     if name:
-        with pytest.raises(DefinitionError, match="is not a name"):
+        with pytest.raises(DefinitionError, match="is not a valid name"):
             transform(name=name)(lambda value: value)
     else:
-        with pytest.raises(DefinitionError, match="'<lambda>' is not a name"):
+        with pytest.raises(DefinitionError, match="'<lambda>' is not a valid name"):
             transform(lambda value: value)
 
 
@@ -205,7 +205,7 @@ def test_decorating_something_else_is_refused():
         ({"partitions": "abc"}, "expected a list of names"),
         ({"partitions": ["x" * 64]}, "1 to 63 characters"),
         ({"partitions": [1]}, "1 to 63 characters"),
-        ({"partitions": map(str, range(10_001))}, "at most 10000"),
+        ({"partitions": map(str, range(10_001))}, "the maximum is 10000"),
     ],
 )
 def test_partitions_are_checked(options, why):

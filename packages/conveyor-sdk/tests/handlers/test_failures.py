@@ -26,7 +26,10 @@ from conveyor_sdk.wire import lookup_pb2, record_pb2, sink_pb2, transform_pb2
 RETRY = record_pb2.FAILURE_KIND_RETRY
 REJECT = record_pb2.FAILURE_KIND_REJECT
 BUSY = record_pb2.FAILURE_KIND_BUSY
-CANCELLED = "CancelledError: an awaited operation was cancelled, for example by a client that lost its connection"
+CANCELLED = (
+    "CancelledError: an awaited operation was cancelled, "
+    "for example by a client that lost its connection"
+)
 Answer = transform_pb2.TransformResponse | sink_pb2.SinkResponse | lookup_pb2.LookupResponse
 
 
@@ -341,7 +344,7 @@ async def test_a_push_source_that_loses_its_connection_is_run_again(
             await asyncio.sleep(0.001)
     await pushing.stop(5)
     assert len(begun) == 2
-    assert "source orders failed; again in" in caplog.text
+    assert "source orders failed; restarting in" in caplog.text
     assert "source orders failed while stopping" in caplog.text
 
 

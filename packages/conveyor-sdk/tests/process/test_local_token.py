@@ -16,7 +16,7 @@ from conveyor_sdk.process.local_token import VARIABLE, bearer, read_local_token,
 from conveyor_sdk.wire import info_pb2, info_pb2_grpc, record_pb2, sink_pb2
 
 TOKEN = "the-token-of-this-pod"
-WRONG = {"": "has none", TOKEN[:-1]: "has another", f"{TOKEN}x": "has another"}
+WRONG = {"": "has none", TOKEN[:-1]: "has a different one", f"{TOKEN}x": "has a different one"}
 
 
 def served(written: list[object]) -> Server:

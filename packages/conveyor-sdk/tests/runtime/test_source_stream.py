@@ -451,7 +451,7 @@ async def test_a_generator_that_raises_fails_after_what_it_yielded(error, kind, 
         (False, [(1, {1})], "has no JSON form"),
         (True, [(1, 5), (2, 5)], "offset 5 after 5"),
         (True, [(1, 5), (2, 4)], "offset 4 after 5"),
-        (True, [(1, "5")], "an integer from 0 on"),
+        (True, [(1, "5")], "an integer from 0 to"),
     ],
 )
 @pytest.mark.asyncio

@@ -37,7 +37,7 @@ class Transport:
         self.written.append(message)
 
     async def abort(self, code, text):
-        assert not self.writing, "ended while a write was under way"
+        assert not self.writing, "ended while a write was in progress"
         self.status = (code.name, text)
         raise RuntimeError("aborted")
 

@@ -201,7 +201,7 @@ def test_a_stable_offset_travels_as_the_next_one(offset):
 @pytest.mark.parametrize("position", [-1, OFFSET_MAX + 1, 1.0, "1", True, None, b"1"])
 def test_offsets_are_integers(position):
     """Anything else with stable_offsets is refused."""
-    with pytest.raises(CodecError, match="an integer from 0 on"):
+    with pytest.raises(CodecError, match="an integer from 0 to"):
         StableOffsets().encode(position)
 
 

@@ -169,7 +169,7 @@ async def test_who_was_held_up_writes_nothing_twice(
     for numbers in ([0, 1], [2, 3]):
         request = SinkRequest.parse(call_of(numbers))
         meanwhile.append(partial(asyncio.run, other.answer(request)))
-        for expected in ("has started writing for", "writes for .*, too"):
+        for expected in ("has started writing for", "is also writing for"):
             refused = sink_pb2.SinkResponse.FromString(await held_up.answer(request))
             assert re.search(expected, refused.failures[0].reason)
         await asyncio.sleep(0.3)

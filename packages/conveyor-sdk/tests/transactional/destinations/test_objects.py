@@ -390,7 +390,7 @@ def test_what_cannot_work_is_refused_at_once(
         "gs://shop": "unsupported location gs://",
         "s3://me:secret@shop": "without credentials",
         "s3://shop?password=secret": "not 'password'",
-        "s3://shop?endpoint=nowhere": "no http:// or https:// address",
+        "s3://shop?endpoint=nowhere": "not an http:// or https:// address",
         "s3://shop?endpoint=http://127.0.0.1:1": "needs credentials",
     }.items():
         with pytest.raises(DefinitionError, match=said) as refused:

@@ -140,11 +140,11 @@ def test_records_wait_until_what_was_decided_is_committed(
     """Their note is there, and still they are not said to be written; nor do they lose attempts."""
     export = exporting(files, target.database)
     for _ in range(2):
-        files.reach = once_at("decided", raising(OSError("the warehouse is away")))
+        files.reach = once_at("decided", raising(OSError("the warehouse is unavailable")))
         failures = failures_of(export, call_of(range(2)))
         assert [one.kind for one in failures] == [record_pb2.FAILURE_KIND_BUSY] * 2
         assert "target files: its prepared transactions cannot be completed" in failures[0].reason
-        assert "the warehouse is away" in failures[0].reason
+        assert "the warehouse is unavailable" in failures[0].reason
         assert not files.rows()
     assert not failures_of(export, call_of(range(2)))
     assert sorted(files.rows()) == numbers(2)

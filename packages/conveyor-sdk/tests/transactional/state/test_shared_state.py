@@ -454,7 +454,7 @@ def test_a_handler_with_a_connection_takes_turns(stage: Stage) -> None:
 
 
 def test_the_list_of_commits_is_short_and_not_needed_alone(stage: Stage) -> None:
-    """An instance that has missed more than it has reads anew."""
+    """An instance that has missed more commits than are listed reads the state again."""
     rows = f"SELECT count(*) FROM {COMMITS} WHERE stage = %s"
     (alone,) = stage.instances(1, counted)
     alone.outputs(key="tea")
