@@ -164,11 +164,11 @@ GOOD = AUTHORITY.issue_node(1)
         ({"server_name": "  "}, "server_name is missing"),
         ({"server_name": "no name"}, "'no name' is not a valid cluster name"),
         ({"server_name": "other"}, "issue one with the URI spiffe://other/raft/node/ID"),
-        ({"cert": b"garbage"}, "cert holds no certificates in PEM form"),
-        ({"ca": b"garbage"}, "ca holds no certificates in PEM form"),
+        ({"cert": b"garbage"}, "cert contains no PEM certificates"),
+        ({"ca": b"garbage"}, "ca contains no PEM certificates"),
         ({"key": b"garbage"}, "the key key cannot be read"),
         ({"key": AUTHORITY.issue_node(1).key}, "does not belong to the certificate"),
-        ({"ca": Authority().pem}, "none of the authorities has issued it"),
+        ({"ca": Authority().pem}, "not issued by a trusted CA"),
     ],
 )
 def test_what_cannot_be_used_is_refused_at_once(given: dict[str, Any], match: str) -> None:
@@ -187,7 +187,7 @@ def test_a_missing_file_is_named(tmp_path: Path) -> None:
 def test_another_nodes_certificate_is_no_renewal() -> None:
     tls = identity(1)
     other: Issued = AUTHORITY.issue_node(2)
-    with pytest.raises(ClusterTlsError, match="node 2's, and this is node 1"):
+    with pytest.raises(ClusterTlsError, match="belongs to node 2, but this is node 1"):
         tls.renew(other.certificate, other.key, AUTHORITY.pem)
     assert tls.node_id == 1
     assert b"PRIVATE" not in repr(tls.identity()).encode()

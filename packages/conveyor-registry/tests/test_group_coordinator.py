@@ -98,7 +98,7 @@ async def test_a_race_is_tried_again(world):
     assert sorted(number for numbers in everybody for number in numbers) == [0, 1, 2, 3]
     raced = Raced()
     raced.races = 100
-    with pytest.raises(Contended, match="16 times"):
+    with pytest.raises(Contended, match="16 attempts"):
         await join(GroupCoordinator(raced), "c")
 
 

@@ -236,7 +236,7 @@ async def test_acknowledgements_go_with_their_versions() -> None:
 
 
 BAD = {
-    "no JSON": (lambda good: good[:-20], "Unterminated|Expecting|delimiter"),
+    "not valid JSON": (lambda good: good[:-20], "Unterminated|Expecting|delimiter"),
     "a list": (lambda good: b"[]", "not a JSON object"),
     "another's object": (lambda good: b'{"kind":"Pod"}', "`vnodes`"),
     "another version": (lambda good: good.replace(b'"version":2', b'"version":5'), "version 5"),

@@ -58,8 +58,8 @@ def test_what_older_releases_wrote_is_read() -> None:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("", "no JSON"),
-        ("[" * 100_000, "no JSON"),
+        ("", "not valid JSON"),
+        ("[" * 100_000, "not valid JSON"),
         ("[]", "not a JSON object"),
         ('{"epoch":-1,"checkpoint_id":1,"phase":"Prepare"}', "'epoch' is not an integer"),
         ('{"epoch":true,"checkpoint_id":1,"phase":"Prepare"}', "'epoch' is not an integer"),

@@ -203,7 +203,7 @@ BAD: dict[str, tuple[Callable[[bytes], bytes], str]] = {
     "another's object": (lambda good: b'{"version":1,"entries":[]}', "not a catalog change"),
     "numbers for texts": (lambda good: good.replace(b'"create e"', b"7"), "`changes`"),
     "a damaged whole": (lambda good: good[:-1] + b',"catalog":{}}', "`ddl`"),
-    "cut off where it was compressed": (lambda good: zlib.compress(good)[:-9], "cut off"),
+    "cut off where it was compressed": (lambda good: zlib.compress(good)[:-9], "truncated"),
     "damaged where it was compressed": (lambda good: b"x" + good, "damaged"),
     "no UTF-8": (lambda good: b"\xff" + good, "decode"),
 }

@@ -105,7 +105,7 @@ def test_shares_follow_capacities() -> None:
 
 
 def test_nobody_to_own_anything_is_an_error() -> None:
-    with pytest.raises(ValueError, match="nobody"):
+    with pytest.raises(ValueError, match="no node has capacity"):
         place(8, [NodeCapacity(NodeId(1), capacity=0)])
 
 

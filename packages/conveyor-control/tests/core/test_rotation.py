@@ -257,7 +257,7 @@ def test_no_checkpoint_is_begun_while_an_owner_is_silent() -> None:
     world.until_draining()
     world.members[NodeId(2)] = NodeState.SUSPECTED
     assert not world.run(5)
-    assert "for a checkpoint" in world.look().why
+    assert "before a checkpoint" in world.look().why
     world.members[NodeId(2)] = ACTIVE
     assert len(world.run(5)) == 1
 

@@ -145,4 +145,4 @@ async def test_a_failed_prune_does_not_fail_the_write(monkeypatch, caplog) -> No
     monkeypatch.setattr(store, "delete", delete)
     await write_often(FencedRegister(store, "jobs", clock=clock), clock, 20, 60)
     assert len(await store.list("jobs/")) == 20
-    assert "Cannot delete old objects in jobs" in caplog.text
+    assert "cannot delete old objects in jobs" in caplog.text

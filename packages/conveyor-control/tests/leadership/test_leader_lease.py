@@ -125,7 +125,7 @@ def lease(**changes: object) -> bytes:
 @pytest.mark.parametrize(
     ("body", "problem"),
     [
-        (b"", "no JSON"),
+        (b"", "not valid JSON"),
         (b"[1]", "not a JSON object"),
         (b'{"seq": 1}', "format"),
         (lease(format=2), "newer release"),
@@ -167,5 +167,5 @@ async def test_what_makes_no_lease_is_refused() -> None:
     for ttl_ms in (0, -5, 10**9):
         with pytest.raises(ValueError, match="ms"):
             LeaderLeaseStore(MemoryStore(), ttl_ms)
-    with pytest.raises(ValueError, match="no node"):
+    with pytest.raises(ValueError, match="not a valid node ID"):
         await LeaderLeaseStore(MemoryStore(), 1_000).try_acquire(NodeId(0), 0)

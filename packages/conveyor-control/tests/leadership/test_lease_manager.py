@@ -519,7 +519,7 @@ async def test_a_rhythm_that_cannot_work_is_refused() -> None:
         LeaderLeaseConfig(clock_error=0.5),
         LeaderLeaseConfig(ttl=6),
     ):
-        with pytest.raises(ValueError, match=r"renew|clock_error|last 5000 ms"):
+        with pytest.raises(ValueError, match=r"renew|clock_error|ttl_ms .5000 ms"):
             LeaderLeaseManager(leases, NodeId(1), config)
 
 

@@ -147,7 +147,9 @@ async def test_a_mistake_is_the_askers(node: Node) -> None:
     ):
         with pytest.raises(FilterError, match=match):
             await node.scan(*wanted)
-    with pytest.raises(ScanError, match=r"node 7 at .*: there is no table 'u'; there are: none, t"):
+    with pytest.raises(
+        ScanError, match=r"node 7 at .*: there is no table 'u'; available tables: none, t"
+    ):
         await node.scan("u")
 
 

@@ -142,7 +142,7 @@ async def bare(offer: wire.RowsOffer, said: bytes) -> bytes:
 async def test_only_the_ticket_is_let_in_and_strangers_hinder_nobody(
     no_threads_left: NoThreadsLeft, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("conveyor_control.scan.row_offer._PATIENCE_SECONDS", 60.0)
+    monkeypatch.setattr("conveyor_control.scan.row_offer._HANDSHAKE_TIMEOUT_SECONDS", 60.0)
     offer, meeting = offer_rows(HERE, READER, None)
     async with asyncio.timeout(30):
         assert await bare(offer, b"\0" * 16) == b""

@@ -105,7 +105,7 @@ async def test_a_conflict_without_an_object_is_tried_again_later() -> None:
         await status(line)(request, writer)
 
     async with server(answer) as store:
-        with pytest.raises(StoreUnavailable, match="busy"):
+        with pytest.raises(StoreUnavailable, match="concurrent writes"):
             await store.create("a/b", b"")
 
 

@@ -108,9 +108,9 @@ async def test_a_store_that_shows_an_empty_row_does_not_begin_it_anew() -> None:
     row = Row()
     await row.grow(20)
     row.store.listed = []
-    with pytest.raises(StoreUnavailable, match="behind"):
+    with pytest.raises(StoreUnavailable, match="is stale"):
         await row.look().newest()
-    with pytest.raises(StoreUnavailable, match="behind"):
+    with pytest.raises(StoreUnavailable, match="is stale"):
         await row.look().append(1, b"anew")
 
 

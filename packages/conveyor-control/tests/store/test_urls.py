@@ -58,9 +58,9 @@ def test_an_endpoint_without_credentials_is_refused(monkeypatch: pytest.MonkeyPa
         ("file:", "not a local directory"),
         ("s3://", "s3://BUCKET/PREFIX"),
         ("s3:///prefix", "s3://BUCKET/PREFIX"),
-        ("s3://key:secret@bucket", "no part of it"),
+        ("s3://key:secret@bucket", "without credentials"),
         ("s3://bucket?endpont=http://127.0.0.1:9", "not 'endpont'"),
-        ("s3://bucket?endpoint=127.0.0.1:9", "no http"),
+        ("s3://bucket?endpoint=127.0.0.1:9", "is not an http"),
     ],
 )
 def test_what_is_wrong_is_said(url: str, problem: str | None) -> None:

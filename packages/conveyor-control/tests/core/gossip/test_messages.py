@@ -39,10 +39,10 @@ def test_a_message_comes_back_as_it_was(message: Message) -> None:
     [
         (b"", "empty"),
         (b"\x07", "kind 7"),
-        (encode(MESSAGES[0])[:-1], "cut"),
+        (encode(MESSAGES[0])[:-1], "truncated"),
         (encode(MESSAGES[2])[:-1], "does not match its node count"),
-        (encode(MESSAGES[3])[:-1], "cut"),
-        (encode(Digest(0, 9, [Progress(0, 1)], answer=True)), "no node has the id 0"),
+        (encode(MESSAGES[3])[:-1], "truncated"),
+        (encode(Digest(0, 9, [Progress(0, 1)], answer=True)), "invalid node ID 0"),
         (encode(Digest(5, 9, [Progress(1, 1)], answer=True)), "outside"),
         (encode(Digest(0, 9, [Progress(1, 2**64 - 1)], answer=True)), "generation"),
         (encode(Summary([IdRange(9, 1, 0, ())], answer=True)), "before it begins"),
