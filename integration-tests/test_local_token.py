@@ -94,7 +94,7 @@ async def test_each_token_goes_its_own_way_and_is_told_nowhere(tmp_path: Path) -
             said += await running.conveyor("set", "sidecar/append-sidecar")
             running.cluster.environment[VARIABLE] = "another-token-entirely"
             said += await running.conveyor("set", "sidecar/append-sidecar", expect=1)
-            assert "the call has another; give the sidecar and the processes" in said
+            assert "the call has a different one; give the sidecar and the processes" in said
     finally:
         await prices.stop(None)
     assert len(set(written.read_text().splitlines())) == 50

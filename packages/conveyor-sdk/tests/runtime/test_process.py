@@ -151,7 +151,7 @@ def test_the_first_free_port_of_the_range_is_taken(program):
         with program(PROGRAM.format(drain=1), **environ) as process:
             _, err = process.communicate(timeout=30)
         assert process.returncode == 1
-        assert err.startswith(f"error: port {start} of 127.0.0.1 is taken")
+        assert err.startswith(f"error: port {start} of 127.0.0.1 is in use")
         environ["DISCOVERY_END_PORT"] = start + 20
         deadline = time.monotonic() + 30
         with program(PROGRAM.format(drain=1), **environ) as process:

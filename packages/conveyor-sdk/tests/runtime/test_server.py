@@ -313,7 +313,7 @@ async def test_a_taken_port_is_an_error_with_a_remedy():
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         assert not is_free("127.0.0.1", port)
-        with pytest.raises(ServeError, match=f"port {port} of 127.0.0.1 is taken.*set PORT"):
+        with pytest.raises(ServeError, match=f"port {port} of 127.0.0.1 is in use.*set PORT"):
             async with Server([named("sink")], ports=[port]):
                 pass
         async with Server([named("sink")], ports=[port, 0]) as server:
