@@ -42,6 +42,8 @@ PYTHON_PROSE = re.compile(
     r'''(""".*?"""|\#[^\n]*|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*')''', re.DOTALL
 )
 CODE_SPAN = re.compile(r"`[\w.=()-]+`")
+# The label of an entry under `Args:` is an identifier, and released ones cannot be renamed.
+ARGUMENT_LABEL = re.compile(r"^ {8,}\w+:", re.MULTILINE)
 # A phrase must stand between spaces or punctuation, so that identifiers such as `folder.name`,
 # `patience=` and `in_custody` do not match.
 PATTERN = re.compile(
@@ -55,7 +57,7 @@ PATTERN = re.compile(
 def find(text: str) -> Iterator[tuple[int, str]]:
     """Yield the line number and a message for each listed phrase in prose."""
     text = GLOSSARY.sub(lambda found: "\n" * found[0].count("\n"), text)
-    text = CODE_SPAN.sub("", text)
+    text = ARGUMENT_LABEL.sub("", CODE_SPAN.sub("", text))
     advice = list(REPLACEMENTS.values())
     for found in PATTERN.finditer(text):
         phrase, line = " ".join(found[0].split()), text.count("\n", 0, found.start()) + 1
