@@ -1,4 +1,4 @@
-"""A complete Raft library for asyncio: sans-I/O core, durable SQLite log, gRPC transport."""
+"""A Raft library for asyncio: sans-I/O core, durable SQLite log, gRPC transport."""
 
 from .backup.service import BackupServiceImpl
 from .client_session import ClientSession, SessionToken

@@ -6,7 +6,7 @@ A session makes `propose` safe to retry. Each command gets a sequence number, an
 Invariants:
 
 * A rejected attempt never hides an earlier attempt whose outcome is unknown, even one made by
-another process (see `told`).
+  another process (see `told`).
 * A number is acknowledged once the caller has its result or can no longer ask for it.
 * The number of unacknowledged commands is bounded.
 """

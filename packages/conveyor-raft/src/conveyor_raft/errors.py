@@ -5,9 +5,9 @@ three outcomes:
 
 * A result: the command was committed and applied.
 * `RejectedError`: the command had no effect and never will, so retrying is safe. `NotLeader`
-carries the address to retry at.
+  carries the address to retry at.
 * `UnknownOutcome`: the command was appended to the log, but this node does not know whether it will
-be committed. Retrying may apply it twice, so retry only idempotent commands or use a session.
+  be committed. Retrying may apply it twice, so retry only idempotent commands or use a session.
 
 `CommandRejected` is a deterministic rejection by the state machine. The command is committed on
 every node but does not change the state.

@@ -5,14 +5,14 @@ A node opens its storage, binds its port, finds its cluster and runs the driver.
 Invariants:
 
 * Every pending call completes when the node stops, whether the cause is a shutdown, a disk failure
-or an exception in the state machine.
+  or an exception in the state machine.
 * A fatal error stops the node but not the process. `wait_stopped` reports the cause.
 * `start` returns once the storage is open and the port is bound. The cluster forms in the
-background, because peers may start much later. `wait_for_leader` waits for it.
+  background, because peers may start much later. `wait_for_leader` waits for it.
 * A membership change returns once it is committed. If it fails, the exception says whether it can
-still take effect.
+  still take effect.
 * Maintenance calls (`snapshot`, `compact`, `reconfigure`) work on any node and never change the
-replicated state. Settings that must survive a restart belong in `RaftConfig`.
+  replicated state. Settings that must survive a restart belong in `RaftConfig`.
 
 See Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (2014).
 """
@@ -376,9 +376,9 @@ class RaftNode(Generic[C, R, S]):
         Any node can serve reads. There are three consistency levels:
 
         * `linearizable`: the state includes every command acknowledged by any node before the call.
-        This costs one round of heartbeats, which concurrent reads share.
+          This costs one round of heartbeats, which concurrent reads share.
         * `lease`: the same guarantee without messages, provided that clock drift is bounded. It
-        works only on the leader and requires `RaftConfig.lease_reads`.
+          works only on the leader and requires `RaftConfig.lease_reads`.
         * `local`: this node's state, which may be stale.
 
         Args:

@@ -6,12 +6,12 @@ directly: `await Backups(node, directory).create()`.
 Invariants:
 
 * A backup contains every command acknowledged before the request, because the node first performs a
-linearizable read. The backup is a copy of the node's snapshot, so it does not pause the node or
-hold the state in memory.
+  linearizable read. The backup is a copy of the node's snapshot, so it does not pause the node or
+  hold the state in memory.
 * A restore goes through the log (`machines.generations`) and changes nothing before its last entry.
-Only the leader starts restores, one at a time.
+  Only the leader starts restores, one at a time.
 * Detectable problems are rejected before anything is proposed: a corrupt file, another state
-machine, a newer format, or a state too large for the log.
+  machine, a newer format, or a state too large for the log.
 """
 
 from __future__ import annotations

@@ -7,18 +7,18 @@ and all nodes must write an identical first entry.
 The protocol:
 
 * A node identifies itself by ID, incarnation and addresses (`Member`). The incarnation is random
-per data directory, so a node that lost its disk is not mistaken for its former self.
+  per data directory, so a node that lost its disk is not mistaken for its former self.
 * An empty node polls every listed address until all report that they are empty, and then *proposes*
-the roster of all of them. It forms the cluster only when every other node proposes the same roster,
-in response to a request sent after this node's proposal. Nodes with different peer lists therefore
-wait, and report the difference.
+  the roster of all of them. It forms the cluster only when every other node proposes the same
+  roster, in response to a request sent after this node's proposal. Nodes with different peer lists
+  therefore wait, and report the difference.
 * If a peer already has a cluster, its roster decides. A node listed with its own incarnation joins.
-A node listed with another incarnation has a wiped disk and is rejected. An unlisted node is
-rejected once all peers have responded.
+  A node listed with another incarnation has a wiped disk and is rejected. An unlisted node is
+  rejected once all peers have responded.
 * The cluster ID is the SHA-256 digest of the sorted (ID, incarnation) pairs.
 * An address that leads back to this process (same boot ID) is ignored. If no other address is left,
-formation fails, because a DNS name shared by all nodes would otherwise turn each into its own
-cluster.
+  formation fails, because a DNS name shared by all nodes would otherwise turn each into its own
+  cluster.
 
 There is no I/O and no clock here: call `on_answer` and `on_silence`, and read `verdict`.
 """

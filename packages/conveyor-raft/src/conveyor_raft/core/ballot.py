@@ -3,11 +3,11 @@
 Invariants:
 
 * A node casts one vote per term, and the vote is durable before the reply is sent. A repeated
-request gets the same reply.
+  request gets the same reply.
 * It never votes for a candidate whose log is less up to date than its own.
 * A candidate that is not a voter in the local configuration gets a vote only if its log is strictly
-more up to date, because an entry that is missing here may have made it a voter. A removed node gets
-none.
+  more up to date, because an entry that is missing here may have made it a voter. A removed node
+  gets none.
 * A learner votes if it is asked, because the candidate may know of its promotion.
 * A node that may have lost acknowledged data does not vote (`suspicion`).
 

@@ -3,15 +3,15 @@
 Invariants:
 
 * A leader steps down if it has not heard from a quorum for the maximum election timeout (Ongaro's
-thesis, §6.2).
+  thesis, §6.2).
 * Replies are tracked per peer, never counted per message. A heartbeat reply proves that its sender
-followed this leader after the heartbeat was sent.
+  followed this leader after the heartbeat was sent.
 * The lease (§6.4.1) starts when a heartbeat that a quorum acknowledged was sent, not when the
-replies arrived. It lasts for the minimum election timeout, reduced by the allowed clock drift. A
-configuration change or a leadership transfer ends it at once and invalidates all outstanding
-heartbeats.
+  replies arrived. It lasts for the minimum election timeout, reduced by the allowed clock drift. A
+  configuration change or a leadership transfer ends it at once and invalidates all outstanding
+  heartbeats.
 * A restarted node does not know which leader relies on it, so it denies all votes for as long as a
-lease could still run (`Replica`).
+  lease could still run (`Replica`).
 """
 
 from __future__ import annotations

@@ -3,13 +3,13 @@
 Invariants:
 
 * A message from another cluster, for another node, or from another incarnation of a member (which
-has lost its disk and its votes) is dropped and counted.
+  has lost its disk and its votes) is dropped and counted.
 * A leader's messages are accepted even if the local membership has another incarnation for it. The
-local membership may be outdated, and the update comes from that leader, which nodes with the newer
-membership elected. If the message is from an earlier term, it only gets a reply with the current
-term.
+  local membership may be outdated, and the update comes from that leader, which nodes with the
+  newer membership elected. If the message is from an earlier term, it only gets a reply with the
+  current term.
 * `NotMember` is sent and accepted regardless of incarnations. A committed removal is true for all
-of them, and every member that the removed node knew may have lost its disk since.
+  of them, and every member that the removed node knew may have lost its disk since.
 """
 
 from __future__ import annotations

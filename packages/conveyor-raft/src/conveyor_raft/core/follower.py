@@ -3,12 +3,12 @@
 Invariants:
 
 * An acknowledgement gives the index up to which the log is verified to match the leader's, not the
-log's length. It is sent once those entries are durable.
+  log's length. It is sent once those entries are durable.
 * The commit index follows the leader's, but never passes the verified index.
 * Entries are truncated only where they conflict with the leader's, never because a message is
-short. A delayed old message therefore changes nothing.
+  short. A delayed old message therefore changes nothing.
 * Committed entries are in every later leader's log. A message that reaches back into them needs no
-consistency check, and is acknowledged with the commit index.
+  consistency check, and is acknowledged with the commit index.
 """
 
 from __future__ import annotations

@@ -6,9 +6,9 @@ last one broke, even from another leader. That works because a snapshot's name i
 Invariants:
 
 * Only the most recently started snapshot is kept. A higher index has no priority, because its
-sender may be gone and the next leader may not have it.
+  sender may be gone and the next leader may not have it.
 * Chunks may be lost, duplicated, overlapping or late. Only a complete snapshot with the right
-digest is returned.
+  digest is returned.
 * A damaged snapshot is discarded entirely, because the bad chunk is unknown.
 
 `Pieces` decides where the bytes are stored.

@@ -3,13 +3,13 @@
 Invariants:
 
 * The leader starts its term with a no-op entry, because only entries of the current term are
-committed by counting replicas. Older entries are committed with them (Figure 8 of the paper).
+  committed by counting replicas. Older entries are committed with them (Figure 8 of the paper).
 * Its own copy of an entry counts only once it is durable.
 * A heartbeat's commit index never exceeds the recipient's match index.
 * The leader never deletes entries from its log.
 * It steps down if it cannot reach a majority, which may have elected another leader.
 * A configuration takes effect when it is appended. A leader that is not in it keeps leading,
-without counting itself, until it is committed, and announces the commit before it steps down.
+  without counting itself, until it is committed, and announces the commit before it steps down.
 * Entries are sent to followers in parallel with the local write. Frames are forwarded unchanged.
 """
 

@@ -7,11 +7,11 @@ an hour after it.
 Instead:
 
 * A leader advances the latest command's timestamp by its own monotonic clock. The interval between
-two commands is therefore real elapsed time, even across a leader change.
+  two commands is therefore real elapsed time, even across a leader change.
 * Its wall clock only slews that time, by at most one millisecond in `CORRECTION`. Durations are
-accurate to that fraction, however wrong the clocks are.
+  accurate to that fraction, however wrong the clocks are.
 * A node that has seen no command since it started cannot know the elapsed time, and uses its wall
-clock.
+  clock.
 """
 
 from __future__ import annotations

@@ -6,15 +6,15 @@ module it would campaign forever, and its callers would wait forever.
 Invariants:
 
 * A node that requests a vote or a read gets `NotMember` instead of a reply, if a committed
-configuration excludes it and its log is not more up to date. Its term is not adopted, so it cannot
-depose the leader. A node with a more up-to-date log may know a newer configuration.
+  configuration excludes it and its log is not more up to date. Its term is not adopted, so it
+  cannot depose the leader. A node with a more up-to-date log may know a newer configuration.
 * `NotMember` carries the last entry of the sender's log. The recipient ignores it if it has a newer
-configuration, which means that it was added again. Newer means a later term, or a higher index in
-the same term. An older configuration that is missing from the sender's log was never committed,
-whatever its index.
+  configuration, which means that it was added again. Newer means a later term, or a higher index in
+  the same term. An older configuration that is missing from the sender's log was never committed,
+  whatever its index.
 * The notice changes no durable state. The recipient still replies and replicates, but stops
-campaigning and fails its pending requests. It could not have been elected, because a quorum has an
-entry that it lacks. A later configuration that includes it reverses all this.
+  campaigning and fails its pending requests. It could not have been elected, because a quorum has
+  an entry that it lacks. A later configuration that includes it reverses all this.
 * A node that finds its committed removal in its own log behaves in the same way.
 """
 

@@ -4,16 +4,16 @@ The driver performs an `Output` as follows:
 
 1. Send `messages` immediately.
 2. Submit `write`, and call `RaftCore.on_written(write_id)` once it is durable. The later steps do
-not depend on this write, so they may come first.
+   not depend on this write, so they may come first.
 3. Send each `(write_id, message)` in `messages_after` only once that write is durable. The IDs need
-not ascend, and may refer to a write that is issued later.
+   not ascend, and may refer to a write that is issued later.
 4. Pass `install` (a durable snapshot to restore) and then `apply` to the state machine, and report
-back with `on_snapshot_installed` and `on_applied`. Fetch the entries for `apply` with
-`RaftCore.frames` before the next input, because a snapshot may replace the log.
+   back with `on_snapshot_installed` and `on_applied`. Fetch the entries for `apply` with
+   `RaftCore.frames` before the next input, because a snapshot may replace the log.
 5. Start a transfer for each item in `send_snapshot`, and end it with `on_snapshot_sent`.
 6. Complete the callers in `finished`, `reads` and `transfers`. A ready read runs on the state at
-that moment. Report `soft` and `standing` to watchers. Compact the storage up to `compact_through`
-at any time after the snapshot that allows it is durable.
+   that moment. Report `soft` and `standing` to watchers. Compact the storage up to
+   `compact_through` at any time after the snapshot that allows it is durable.
 
 `recovered` means that the node has regained any lost data, so its storage is no longer suspect.
 

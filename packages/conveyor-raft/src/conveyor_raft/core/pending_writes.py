@@ -7,10 +7,10 @@ completion.
 Invariants:
 
 * Completions refer to write IDs, never to indexes, which avoids the ABA problem. A late completion
-of entries that were since truncated must not mark their replacements as durable. So each write in
-flight records how far its entries are still valid, and a truncation lowers that.
+  of entries that were since truncated must not mark their replacements as durable. So each write in
+  flight records how far its entries are still valid, and a truncation lowers that.
 * A promise to another node waits for the write that contains everything pending at that time
-(`barrier`). A reply that reveals only the term waits only for the term (`term_barrier`).
+  (`barrier`). A reply that reveals only the term waits only for the term (`term_barrier`).
 """
 
 from __future__ import annotations

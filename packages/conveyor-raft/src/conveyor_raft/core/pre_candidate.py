@@ -8,7 +8,7 @@ Invariants:
 * A pre-vote changes no term, vote or stored state, and does not reset any election timer.
 * Replies are counted per voter and only for the current attempt, so a late reply has no effect.
 * A denial from a newer term ends the attempt, because the envelope's term is adopted as usual.
-Otherwise a node with the newer term and a node with the longer log could deny each other forever.
+  Otherwise a node with the newer term and a node with the longer log could deny each other forever.
 """
 
 from __future__ import annotations

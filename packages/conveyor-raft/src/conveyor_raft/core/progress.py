@@ -4,7 +4,7 @@ There are three states, as in etcd's `tracker`:
 
 * `Probe`: the point where the logs match is unknown, so one message is sent at a time.
 * `Replicate`: the logs match up to `match`, and entries are pipelined within a window of messages
-and bytes.
+  and bytes.
 * `Snapshot`: the follower needs compacted entries, and a snapshot is being sent.
 
 `match` only grows, and only by entries that the follower has verified and stored. `match < next`

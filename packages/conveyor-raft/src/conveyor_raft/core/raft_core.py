@@ -8,11 +8,11 @@ Invariants, in addition to those of the roles:
 
 * Only this module changes the role. A newer term always makes the node a follower.
 * Timers fire in `take`, after all inputs of the batch, so a queued heartbeat is processed before
-the election timeout.
+  the election timeout.
 * After a failed write the node stops participating, because its storage is in an unknown state.
 * A message for another node or incarnation changes nothing (`envelope`).
 * Only entries in a durable snapshot are compacted, and not those that a follower still needs within
-the limits.
+  the limits.
 * An option that other nodes rely on cannot change at run time.
 """
 

@@ -8,14 +8,14 @@ the index, one batch at a time, and waits until it has applied it.
 Invariants:
 
 * A new leader serves no read until an entry of its own term is committed, because its commit index
-may be outdated until then.
+  may be outdated until then.
 * The index is recorded before the round starts, and only replies to that round or a later one of
-the same leader confirm it. Rounds, batches and replies are each used once.
+  the same leader confirm it. Rounds, batches and replies are each used once.
 * Batch numbers start at a random value, so a reply sent before a restart is not mistaken for a
-current one.
+  current one.
 * Reads that wait for a round fail when the leader steps down, or when a follower's election timeout
-expires, even if it may not campaign. Reads that wait only for the state machine need no leader,
-unless entries are missing locally.
+  expires, even if it may not campaign. Reads that wait only for the state machine need no leader,
+  unless entries are missing locally.
 """
 
 from __future__ import annotations

@@ -3,13 +3,13 @@
 Invariants:
 
 * No change starts until an entry of the leader's term and the active configuration are committed.
-Otherwise two leaders could use configurations with disjoint majorities (the single-server change
-bug, raft-dev, 2015).
+  Otherwise two leaders could use configurations with disjoint majorities (the single-server change
+  bug, raft-dev, 2015).
 * A learner is promoted after it has caught up in rounds, the last of which is shorter than an
-election timeout. After too many rounds or a long stall, the change is withdrawn, so that commits
-never depend on a dead or slow voter (Ongaro 2014, §4.2.1).
+  election timeout. After too many rounds or a long stall, the change is withdrawn, so that commits
+  never depend on a dead or slow voter (Ongaro 2014, §4.2.1).
 * A new voter is recorded with the incarnation that caught up, even if that was unknown when it was
-added. If it loses its disk later, it is not mistaken for that voter.
+  added. If it loses its disk later, it is not mistaken for that voter.
 * Whichever node leads leaves a joint configuration as soon as it is committed.
 * Replication to a removed member continues until it has its removal, or until a timeout.
 """

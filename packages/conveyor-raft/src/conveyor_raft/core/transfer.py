@@ -8,11 +8,11 @@ resumes.
 Invariants:
 
 * `TimeoutNow` is sent only once the target has durably stored all of the leader's entries, so it
-can win. Nothing is appended until the attempt ends.
+  can win. Nothing is appended until the attempt ends.
 * The request is bound to the leader's term, and the exemption from pre-vote and stickiness to the
-next term only.
+  next term only.
 * The lease is dropped first. After `TimeoutNow` there is no lease for the rest of the term, because
-the message may arrive late.
+  the message may arrive late.
 * The caller always gets an outcome.
 """
 

@@ -31,14 +31,14 @@ class IsolatedRaftNode(RaftNode[C, R, S]):
     is that of `RaftNode`, with these differences:
 
     * While the application is blocked, committed entries wait to be applied, but Raft continues. A
-    leader whose application is blocked for `RaftConfig.application_stall_timeout_ms` transfers
-    leadership.
+      leader whose application is blocked for `RaftConfig.application_stall_timeout_ms` transfers
+      leadership.
     * `status`, `term` and similar properties can be one heartbeat interval old, or as old as the
-    last iteration of the application's event loop.
+      last iteration of the application's event loop.
     * `storage` and `transport` are sent to the Raft process before they are opened, so they must be
-    picklable.
+      picklable.
     * Rejections such as `NotLeader` arrive through the command's future, even where
-    `RaftNode.propose_nowait` raises immediately.
+      `RaftNode.propose_nowait` raises immediately.
     """
 
     _life: IsolatedLifecycle[C, R, S]

@@ -69,12 +69,12 @@ class StateMachine(Protocol[C, R_co, S_co]):
     The node also uses these optional members:
 
     * `command_type`, or `encode_command` and `decode_command`: the encoding of commands. Without
-    them, commands must be plain values.
+      them, commands must be plain values.
     * `encode_result` and `decode_result`: the encoding of results, which sessions store for
-    retries. Without them, only plain values are stored.
+      retries. Without them, only plain values are stored.
     * `apply_batch`: applies many entries in one call. See `BatchStateMachine`.
     * `machine_name` and `snapshot_version`: the type and snapshot format that backups record, by
-    default the class name and 1. A backup of another type or a newer version is rejected.
+      default the class name and 1. A backup of another type or a newer version is rejected.
     * `close()`: called after the last entry when the node stops, to release resources.
     """
 

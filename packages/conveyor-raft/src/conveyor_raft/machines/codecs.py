@@ -4,7 +4,7 @@ In order of precedence:
 
 1. The machine's own `encode_command` and `decode_command`.
 2. JSON, validated against its `command_type`. This can be any type that pydantic supports, such as
-a model, a union of models, a dataclass or a tuple.
+   a model, a union of models, a dataclass or a tuple.
 3. Plain values: None, bool, int, float, str, bytes, and tuples, lists and dicts of them.
 
 Commands are never pickled. An invalid command raises `ValueError` before it is proposed. A log

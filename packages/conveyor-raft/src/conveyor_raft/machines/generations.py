@@ -13,9 +13,9 @@ Invariants:
 
 * A failed restore is a rejected command and leaves the state unchanged on every node.
 * The *visible* index (`Entry.index`) is the log index plus a shift. It never decreases, even when a
-backup is restored into a new cluster whose log starts at 1. If the old cluster may have had entries
-that are unknown here, the shift leaves a gap for them, so that old session IDs, revisions and
-fencing tokens are not reused.
+  backup is restored into a new cluster whose log starts at 1. If the old cluster may have had
+  entries that are unknown here, the shift leaves a gap for them, so that old session IDs, revisions
+  and fencing tokens are not reused.
 * A partly received restore is bounded in size and is included in snapshots.
 
 Compare etcd's `--bump-revision` and the user snapshots of hashicorp/raft, which advance the index

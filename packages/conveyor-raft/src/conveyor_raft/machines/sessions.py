@@ -11,11 +11,11 @@ Invariants:
 
 * A session's ID is the index of the entry that opened it, so IDs are never reused.
 * Each command carries its session, its number, and the number up to which the client has all
-responses. Later results are kept and earlier ones are discarded. A command whose result was
-discarded is rejected, never applied again.
+  responses. Later results are kept and earlier ones are discarded. A command whose result was
+  discarded is rejected, never applied again.
 * A rejection by the state machine is stored like any other result.
 * Sessions expire by log time only, so they expire at the same entry on every node. A command in an
-expired session is rejected with `SessionExpired`.
+  expired session is rejected with `SessionExpired`.
 * The session table is part of every snapshot, and equal tables have equal bytes.
 * The number of sessions and of results per session is bounded. Excess commands are rejected.
 

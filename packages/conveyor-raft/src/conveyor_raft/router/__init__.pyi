@@ -1,4 +1,4 @@
-"""The routers' state machine: what exists, who runs what, how far sources are done."""
+"""The routers' state machine: registrations, pipelines, assignments and source positions."""
 
 from .apply import apply_command
 from .batch_parts import clearing_part, parts_of, pieces_of

@@ -1,10 +1,10 @@
-"""Who may get a certificate, and whose certificates are worth nothing any more.
+"""Join tokens and revoked identities.
 
-What for: all routers have to agree how often a join token was used, and whom an operator has shut
-out. Neither a token's secret nor anybody's private key is here, only public keys.
+All routers must agree on how often a join token was used and which identities an operator has
+revoked. The state holds only public keys, never a token's secret or a private key.
 
-Rules kept: the leader decides when a token has expired, and records that it dropped it; until then
-whoever asks once more for the same key uses it once. Both tables have a bound.
+The leader decides when a token has expired and proposes its deletion. Repeated requests for the
+same key count as one use. Both tables are bounded.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from conveyor_raft.router.records import JoinTokenRecord, RevokedIdentity
 from conveyor_raft.router.state import RouterState
 
 TOKENS_MAX = 256
-"""Join tokens that are valid at the same time: each costs a little of every TLS handshake."""
+"""The maximum number of valid join tokens. Each adds a small cost to every TLS handshake."""
 USES_REMEMBERED = 16
 REVOKED_MAX = 10_000
 
 
 def create_join_token(state: RouterState, command: CreateJoinToken, moment: Moment) -> Outcome:
-    """Record a new token; refused where there are too many."""
+    """Record a new token, unless the table is full."""
     if len(state.join_tokens) >= TOKENS_MAX:
         raise CommandRejected("full", f"there are {TOKENS_MAX} join tokens; delete some")
     state.put(
@@ -48,7 +48,7 @@ def create_join_token(state: RouterState, command: CreateJoinToken, moment: Mome
 
 
 def use_join_token(state: RouterState, command: UseJoinToken, moment: Moment) -> Outcome:
-    """Count a use; refused if none is left."""
+    """Count a use of a token, or reject the command if it has none left."""
     known = state.join_tokens.get(command.token_id)
     if known is None:
         raise CommandRejected("unknown", "there is no such join token, or it has expired")
@@ -62,7 +62,7 @@ def use_join_token(state: RouterState, command: UseJoinToken, moment: Moment) ->
 
 
 def delete_join_token(state: RouterState, command: DeleteJoinToken, moment: Moment) -> Outcome:
-    """Forget a token; one that is not there is no error."""
+    """Delete a token if it exists."""
     known = state.join_tokens.get(command.token_id)
     if known is not None:
         state.drop(known, command.reason)
@@ -70,7 +70,7 @@ def delete_join_token(state: RouterState, command: DeleteJoinToken, moment: Mome
 
 
 def revoke_identity(state: RouterState, command: RevokeIdentity, moment: Moment) -> Outcome:
-    """Let nobody believe the certificates that an identity has so far, for as long as they last."""
+    """Revoke an identity's existing certificates until they expire."""
     past = [one for one in state.revoked.values() if one.until_ms <= moment.timestamp_ms]
     for ended in past:
         state.drop(ended, "its certificates have expired")

@@ -1,8 +1,8 @@
-"""From a command to its effect: the one table, and all-or-nothing around it.
+"""Dispatches each command to its rule and applies it atomically.
 
-Rules kept: one literal dictionary of commands and functions, held equal to the command union by a
-test; a command that is not in it stops the node. A command that is refused (`CommandRejected`) has
-changed nothing, a batch as a whole included.
+A test checks that `RULES` matches the union of commands, and a command without a rule stops the
+node. A rejected command (`CommandRejected`) changes nothing, and neither does a batch that contains
+one.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ Rule = Callable[[RouterState, Any, Moment], Outcome]
 
 
 def apply_command(state: RouterState, command: RouterCommand, moment: Moment) -> Outcome:
-    """Apply one command of the log; raise `CommandRejected` with the state as it was."""
+    """Apply one command. On `CommandRejected`, the state is rolled back."""
     mark = state.begin()
     try:
         outcome = _run(state, command, moment)
@@ -48,7 +48,9 @@ def apply_command(state: RouterState, command: RouterCommand, moment: Moment) ->
 def _run(state: RouterState, command: RouterCommand, moment: Moment) -> Outcome:
     rule = RULES.get(type(command))
     if rule is None:
-        raise UnknownCommand(f"{type(command).__name__} has no rule in this release; upgrade")
+        raise UnknownCommand(
+            f"this release cannot apply {type(command).__name__}; upgrade this node"
+        )
     return rule(state, command, moment)
 
 
@@ -122,4 +124,4 @@ RULES: Mapping[type[RouterCommand], Rule] = {
     c.DeleteJoinToken: admission.delete_join_token,
     c.RevokeIdentity: admission.revoke_identity,
 }
-"""The only way from a command to its effect."""
+"""The function that applies each type of command."""

@@ -1,13 +1,12 @@
-"""Batches that are too large for one log entry: they come in parts and take effect as a whole.
+"""Atomic batches that are too large for one log entry.
 
-What for: one `conveyor apply` may bring a thousand documents, and either all of them are recorded
-or none. Their batch is compressed and cut; the parts wait in the state, where they mean nothing,
-and the last one lets the whole take effect within its own entry. If the proposer dies before that,
-nothing has happened.
+One `conveyor apply` can contain a thousand documents, and must record all or none. Such a batch is
+compressed and split into parts. The parts are staged in the state without any effect, and the entry
+of the last part applies the whole batch. If the proposer dies before that, nothing has happened.
 
-Rules kept: a batch that fits into an entry stands there as it is, so that routers of earlier
-releases can read it. At most one batch waits: the first part of another takes the place of what a
-proposer left behind. A part that does not follow the one before it is refused.
+A batch that fits into one entry is written unchanged, so that routers of earlier releases can read
+it. At most one batch is staged, and the first part of another replaces it. A part that is out of
+sequence is rejected.
 """
 
 from __future__ import annotations
@@ -21,25 +20,25 @@ from conveyor_raft.router.records import WaitingPart
 from conveyor_raft.router.state import RouterState
 
 ENTRY_BYTES_MAX = 1024 * 1024
-"""What a batch may take in one log entry."""
+"""The maximum size of a batch in one log entry."""
 PIECE_BYTES_MAX = ENTRY_BYTES_MAX - 1024
-"""What the commands of a batch may take that has to fit into one, beside what is around them."""
+"""The maximum size of the commands in such a batch, leaving room for the envelope."""
 BATCH_BYTES_MAX = 64 * 1024 * 1024
-"""What a batch may take before it is compressed."""
+"""The maximum size of a batch before compression."""
 PARTS_MAX = 64
 COMPRESSION = 1
-"""The fastest: documents that are alike become small even so."""
+"""The fastest zlib level, which is enough for similar documents."""
 
 
 def parts_of(batch: Batch, batch_id: str) -> tuple[RouterCommand, ...]:
-    """Return the commands that together do what `batch` does, to be proposed one after the other.
+    """Return the commands that apply `batch` atomically when they are proposed in order.
 
     Args:
-        batch: all or nothing.
-        batch_id: no other batch has it.
+        batch: The batch to apply.
+        batch_id: A unique ID for the batch.
 
     Raises:
-        ValueError: the batch is too large even so.
+        ValueError: The batch is too large even when it is split.
     """
     plain = batch.encode()
     if len(plain) <= ENTRY_BYTES_MAX:
@@ -60,10 +59,10 @@ def parts_of(batch: Batch, batch_id: str) -> tuple[RouterCommand, ...]:
 
 
 def pieces_of(batch: Batch) -> tuple[Batch, ...]:
-    """Return batches that fit into an entry each, and do together what `batch` does.
+    """Split a batch into smaller batches that each fit into one entry.
 
-    For as long as a router does not know parts. Each piece is all or nothing: if nobody is there to
-    propose the next one, what came before it stands.
+    This is the fallback while a router does not support parts. Only each piece is atomic: if the
+    proposer dies, the earlier pieces remain applied.
     """
     pieces: list[list[SingleCommand]] = [[]]
     room = PIECE_BYTES_MAX
@@ -78,13 +77,13 @@ def pieces_of(batch: Batch) -> tuple[Batch, ...]:
 
 
 def clearing_part(batch_id: str) -> BatchPart:
-    """Return the command that removes what a proposer left behind: a whole batch of nothing."""
+    """Return a command that clears abandoned parts, by sending an empty batch."""
     data = zlib.compress(Batch(commands=()).encode())
     return BatchPart(batch_id=batch_id, number=0, last=True, data=data)
 
 
 def take_part(state: RouterState, part: BatchPart) -> Batch | None:
-    """Keep a part until the last one comes; with that, return the whole and keep nothing."""
+    """Stage a part. On the last one, clear the staged parts and return the whole batch."""
     before = sorted(state.waiting_parts.values(), key=lambda one: one.number)
     if part.number == 0:
         for left in before:

@@ -1,6 +1,6 @@
-"""Checkpoints as readers see them: a view on the records, by what they count.
+"""A read-only view of the checkpoint records, by kind.
 
-Positions of sources change in `positions`.
+The source positions of pipelines are handled in `positions`.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from conveyor_raft.router.records import CheckpointKind, CheckpointRecord, Group
 
 
 class Checkpoints:
-    """How far everybody is who says so by a command; each property is made when it is read."""
+    """Offsets, watermarks and service checkpoints. Each property is computed on access."""
 
     def __init__(
         self,
@@ -23,17 +23,17 @@ class Checkpoints:
 
     @property
     def source_offsets(self) -> dict[tuple[str, str], int]:
-        """The offset of each partition of each source: by source and partition."""
+        """The offset for each (source, partition)."""
         return self._values(CheckpointKind.SOURCE_OFFSET)
 
     @property
     def watermarks(self) -> dict[tuple[str, str], int]:
-        """The watermark, in milliseconds, of each partition of each source."""
+        """The watermark in milliseconds for each (source, partition)."""
         return self._values(CheckpointKind.WATERMARK)
 
     @property
     def service_checkpoints(self) -> dict[str, CheckpointRecord]:
-        """The newest checkpoint of each service."""
+        """The latest checkpoint of each service."""
         return {
             record.owner_id: record
             for record in self._records.values()
@@ -42,7 +42,7 @@ class Checkpoints:
 
     @property
     def group_offsets(self) -> dict[tuple[str, int], int]:
-        """The offset of each partition of each consumer group: by group and partition."""
+        """The offset for each (consumer group, partition)."""
         return {
             (group.group_id, partition): offset
             for group in self._groups.values()

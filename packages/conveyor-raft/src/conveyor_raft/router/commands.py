@@ -1,16 +1,20 @@
-"""What the routers may agree on: one class per command, one envelope for the log.
+"""The commands of the control plane: one class per command, and their log encoding.
 
-What for: `RouterCommand` is the vocabulary of the control plane. Its variants are reached as class
-attributes, `RouterCommand.RegisterService(...)`, told apart by `kind`, and stand in the log as
-canonical JSON in a versioned envelope: ``{"command":{...},"version":1}`` with sorted keys, so equal
-commands are equal bytes on every node and in every release of the same version.
+The variants are class attributes of `RouterCommand`, as in `RouterCommand.RegisterService(...)`,
+and are distinguished by `kind`. The log stores them as canonical JSON in a versioned envelope,
+`{"command":{...},"version":1}` with sorted keys. Equal commands therefore have equal bytes on every
+node, and in every release with that version.
 
-Rules kept: commands say what was decided (an owner, an expiry, a generation), never "now" or "if it
-is late". What says "so far" only moves on: an older value is taken, changes nothing and is
-reported, so that a repeated or late commit does no harm. Every list and text has a bound. Decoding
-an unknown command or a newer version raises `UnknownCommand`, which stops a node instead of letting
-it skip what others have applied. So every command and field has its level in `levels`, where also
-stands how to add one.
+Invariants:
+
+* A command states a decision (an owner, an expiry, a generation) and never depends on when it is
+  applied.
+* Progress is monotonic. An older value is accepted, changes nothing and is reported, so a duplicate
+  or late commit is harmless.
+* Every list and string is bounded.
+* Decoding an unknown command or a newer version raises `UnknownCommand`. That stops the node,
+  instead of letting it skip what other nodes have applied. `levels` therefore lists the level of
+  every command and field, and explains how to add one.
 """
 
 from __future__ import annotations
@@ -61,14 +65,14 @@ DocumentKind = Literal["Source", "Transform", "Sink", "Lookup", "Namespace"]
 
 
 class RouterCommand(Part):
-    """The base of all commands; the variants are its class attributes."""
+    """The base class of all router commands. The variants are its class attributes."""
 
     kind: str = ""
-    """What tells the variants apart."""
-    # Said to type checkers alone: pydantic would look at all of them again for each variant.
+    """The discriminator of the variants."""
+    # Declared only for type checkers, because pydantic would process them for every variant.
     if TYPE_CHECKING:
         envelope: ClassVar[type[Any]]
-        """What a command stands in, in the log."""
+        """The model that wraps a command in the log."""
 
         RegisterService: ClassVar[type[RegisterService]]
         DeregisterService: ClassVar[type[DeregisterService]]
@@ -119,7 +123,7 @@ class RouterCommand(Part):
         Noop: ClassVar[type[Noop]]
 
     def encode(self) -> bytes:
-        """The canonical bytes for the log."""
+        """Return the canonical encoding for the log."""
         command = self.model_dump(mode="json")
         for one in (command, *command.get("commands", ())):
             later = levels.later_fields(levels.COMMAND_FIELDS, one["kind"])
@@ -131,7 +135,7 @@ class RouterCommand(Part):
 
     @staticmethod
     def decode(data: bytes) -> RouterCommand:
-        """The command of canonical bytes; `UnknownCommand` for what this release does not know."""
+        """Decode a command, or raise `UnknownCommand` if this release does not support it."""
         try:
             envelope = RouterCommand.envelope.model_validate_json(data)
         except ValidationError as error:
@@ -141,27 +145,27 @@ class RouterCommand(Part):
 
 
 class Noop(RouterCommand):
-    """Change nothing: a proof that a quorum still follows."""
+    """Change nothing. Committing it proves that a quorum still follows the leader."""
 
     kind: Literal["noop"] = "noop"
 
 
 class RegisterService(ServiceOffer, RouterCommand):
-    """Register a service that has no sidecar, or register it again."""
+    """Register or re-register a service that has no sidecar."""
 
     kind: Literal["register_service"] = "register_service"
     lease_ms: LeaseMs = 30_000
 
 
 class DeregisterService(RouterCommand):
-    """Remove a service; removing one that is not there is no error."""
+    """Remove a service if it exists."""
 
     kind: Literal["deregister_service"] = "deregister_service"
     service_id: Id
 
 
 class UpdateServiceHealth(RouterCommand):
-    """Record how a service is; the reason says who found that out and how."""
+    """Record a service's health. The reason says how it was determined."""
 
     kind: Literal["update_service_health"] = "update_service_health"
     service_id: Id
@@ -170,9 +174,9 @@ class UpdateServiceHealth(RouterCommand):
 
 
 class RegisterSidecar(RouterCommand):
-    """Replace all that is known of a sidecar, its services included, in one step.
+    """Atomically replace a sidecar's registration, including its services.
 
-    With `worker_of` it is a further process of that sidecar, and offers the same services.
+    With `worker_of`, this is an additional process of that sidecar and offers the same services.
     """
 
     kind: Literal["register_sidecar"] = "register_sidecar"
@@ -189,7 +193,7 @@ class RegisterSidecar(RouterCommand):
 
 
 class DeregisterSidecar(RouterCommand):
-    """Remove a sidecar with its services and assignments; an older boot removes no newer one."""
+    """Remove a sidecar with its services and assignments. An older boot ID is rejected."""
 
     kind: Literal["deregister_sidecar"] = "deregister_sidecar"
     sidecar_id: Id
@@ -197,8 +201,9 @@ class DeregisterSidecar(RouterCommand):
 
 
 class DrainSidecar(RouterCommand):
-    """Give the sidecar nothing more, and what it has to others; a new boot ends it, and so does the
-    command with `draining` false.
+    """Stop assigning work to a sidecar, and move its work to others.
+
+    Draining ends when the sidecar restarts, or with `draining=False`.
     """
 
     kind: Literal["drain_sidecar"] = "drain_sidecar"
@@ -208,9 +213,9 @@ class DrainSidecar(RouterCommand):
 
 
 class UpdateSidecarHealth(RouterCommand):
-    """Record how a sidecar is; services that it brought become unhealthy and well with it.
+    """Record a sidecar's health, which also applies to its services.
 
-    With a `registered_revision` it is about that registration only.
+    With `registered_revision`, the command applies only to that registration.
     """
 
     kind: Literal["update_sidecar_health"] = "update_sidecar_health"
@@ -221,21 +226,21 @@ class UpdateSidecarHealth(RouterCommand):
 
 
 class RenewLease(RouterCommand):
-    """Record that a service was heard of now; many at once are `RenewLeases`."""
+    """Record a heartbeat from one service. `RenewLeases` records many."""
 
     kind: Literal["renew_lease"] = "renew_lease"
     service_id: Id
 
 
 class UpdateSidecarHeartbeat(RouterCommand):
-    """Record that a sidecar was heard of now; many at once are `RenewLeases`."""
+    """Record a heartbeat from one sidecar. `RenewLeases` records many."""
 
     kind: Literal["update_sidecar_heartbeat"] = "update_sidecar_heartbeat"
     sidecar_id: Id
 
 
 class RenewLeases(RouterCommand):
-    """Record when many were last heard of; changes no revision, because nobody has to act on it."""
+    """Record many heartbeats. This needs no reaction, so it does not change the revision."""
 
     kind: Literal["renew_leases"] = "renew_leases"
     services: Annotated[tuple[LeaseRenewal, ...], Field(max_length=BATCH_MAX)] = ()
@@ -243,21 +248,21 @@ class RenewLeases(RouterCommand):
 
 
 class ExpireServices(RouterCommand):
-    """Remove services whose leases have ended; a registration made since is left alone."""
+    """Remove services whose leases have expired, unless they have registered again."""
 
     kind: Literal["expire_services"] = "expire_services"
     services: Annotated[tuple[Expiry, ...], Field(max_length=BATCH_MAX)]
 
 
 class ExpireSidecars(RouterCommand):
-    """Remove sidecars whose leases have ended, with their services and assignments."""
+    """Remove sidecars whose leases have expired, with their services and assignments."""
 
     kind: Literal["expire_sidecars"] = "expire_sidecars"
     sidecars: Annotated[tuple[Expiry, ...], Field(max_length=BATCH_MAX)]
 
 
 class PutManifest(RouterCommand):
-    """Record a document of a service or a namespace; equal digests change nothing."""
+    """Store a service or namespace manifest, unless its digest is unchanged."""
 
     kind: Literal["put_manifest"] = "put_manifest"
     document_kind: DocumentKind
@@ -268,7 +273,7 @@ class PutManifest(RouterCommand):
 
 
 class DeleteManifest(RouterCommand):
-    """Remove such a document."""
+    """Remove a service or namespace manifest."""
 
     kind: Literal["delete_manifest"] = "delete_manifest"
     document_kind: DocumentKind
@@ -277,7 +282,7 @@ class DeleteManifest(RouterCommand):
 
 
 class CreatePipeline(OfPipeline, RouterCommand):
-    """Record a new pipeline; one that exists under this id is refused."""
+    """Create a pipeline. The command is rejected if the ID exists."""
 
     kind: Literal["create_pipeline"] = "create_pipeline"
     manifest: Document
@@ -286,7 +291,7 @@ class CreatePipeline(OfPipeline, RouterCommand):
 
 
 class UpdatePipeline(OfPipeline, RouterCommand):
-    """Replace a pipeline's document; refused unless it has the expected version (0: any)."""
+    """Replace a pipeline's manifest if it has `expected_version`. 0 matches any version."""
 
     kind: Literal["update_pipeline"] = "update_pipeline"
     manifest: Document
@@ -296,7 +301,7 @@ class UpdatePipeline(OfPipeline, RouterCommand):
 
 
 class DeletePipeline(OfPipeline, RouterCommand):
-    """Mark a pipeline for removal: it drains, and is purged when it has stopped."""
+    """Mark a pipeline for deletion. It drains, and is purged once it has stopped."""
 
     kind: Literal["delete_pipeline"] = "delete_pipeline"
 
@@ -308,19 +313,19 @@ class PurgePipeline(OfPipeline, RouterCommand):
 
 
 class EnablePipeline(OfPipeline, RouterCommand):
-    """Let a pipeline run; one that failed or completed is looked at again."""
+    """Enable a pipeline. A failed or completed one returns to `Pending`."""
 
     kind: Literal["enable_pipeline"] = "enable_pipeline"
 
 
 class DisablePipeline(OfPipeline, RouterCommand):
-    """Let a pipeline drain and stop; its positions stay."""
+    """Drain and stop a pipeline, keeping its positions."""
 
     kind: Literal["disable_pipeline"] = "disable_pipeline"
 
 
 class SetPipelinePhase(OfPipeline, RouterCommand):
-    """Record a step in a pipeline's life, with its reason."""
+    """Record a pipeline's new phase and the reason for it."""
 
     kind: Literal["set_pipeline_phase"] = "set_pipeline_phase"
     phase: PipelinePhase
@@ -328,14 +333,14 @@ class SetPipelinePhase(OfPipeline, RouterCommand):
 
 
 class SetStageDatabases(OfPipeline, RouterCommand):
-    """Record which database each stage of a pipeline has; those that are not named have none."""
+    """Record the database of each stage. Stages that are not listed have none."""
 
     kind: Literal["set_stage_databases"] = "set_stage_databases"
     databases: Annotated[dict[Name, Text], Field(max_length=BATCH_MAX)]
 
 
 class SetStageStorage(OfPipeline, RouterCommand):
-    """Change the storage IDs of some stages, and move what is recorded of renamed ones.
+    """Change the storage IDs of some stages, and move the records of renamed ones.
 
     All instances of the pipeline are removed, so that none keeps running under a previous name.
     """
@@ -348,7 +353,7 @@ class SetStageStorage(OfPipeline, RouterCommand):
 
 
 class AssignPipeline(OfPipeline, RouterCommand):
-    """Give stage instances of a pipeline to a sidecar; changed owners get the next term."""
+    """Assign stage instances to a sidecar. A change of owner increments the term."""
 
     kind: Literal["assign_pipeline"] = "assign_pipeline"
     sidecar_id: Id
@@ -356,7 +361,7 @@ class AssignPipeline(OfPipeline, RouterCommand):
 
 
 class RevokePipeline(OfPipeline, RouterCommand):
-    """Take stage instances (None: all) from a sidecar, with the partitions that they read."""
+    """Remove stage instances (all if None) and their partitions from a sidecar."""
 
     kind: Literal["revoke_pipeline"] = "revoke_pipeline"
     sidecar_id: Id
@@ -364,7 +369,7 @@ class RevokePipeline(OfPipeline, RouterCommand):
 
 
 class AssignSourcePartitions(OfPipeline, RouterCommand):
-    """Give source partitions to instances of their stage; new names get the next numbers."""
+    """Assign source partitions to instances of their stage, numbering any new ones."""
 
     kind: Literal["assign_source_partitions"] = "assign_source_partitions"
     stage: Name
@@ -372,8 +377,9 @@ class AssignSourcePartitions(OfPipeline, RouterCommand):
 
 
 class RevokeSourcePartitions(OfPipeline, RouterCommand):
-    """Tell the owners of source partitions to give them back: they read on no more, and end what
-    they have read. Given to the same instance again, a partition stays, under the same term.
+    """Ask the owners of source partitions to stop reading and drain their records.
+
+    If a partition is then assigned to the same instance, it keeps its term.
     """
 
     kind: Literal["revoke_source_partitions"] = "revoke_source_partitions"
@@ -382,8 +388,10 @@ class RevokeSourcePartitions(OfPipeline, RouterCommand):
 
 
 class SeekPartitions(OfPipeline, RouterCommand):
-    """Have source partitions read on from elsewhere: by the same owners, under the next terms, so
-    that nothing which was read before can move the new positions.
+    """Set new positions for source partitions.
+
+    The owners stay the same but get new terms, so that commits for earlier reads cannot move the
+    new positions.
     """
 
     kind: Literal["seek_partitions"] = "seek_partitions"
@@ -392,14 +400,14 @@ class SeekPartitions(OfPipeline, RouterCommand):
 
 
 class QuarantineRecords(OfPipeline, RouterCommand):
-    """Let every sidecar set these records aside before it calls the service that they kill."""
+    """Make every sidecar divert these poison records instead of calling the service."""
 
     kind: Literal["quarantine_records"] = "quarantine_records"
     records: Annotated[tuple[PoisonousRecord, ...], Field(max_length=BATCH_MAX)]
 
 
 class ReleaseRecords(OfPipeline, RouterCommand):
-    """Let these records reach their services again, in whichever stage they were set aside."""
+    """Release records from quarantine, in every stage."""
 
     kind: Literal["release_records"] = "release_records"
     fingerprints: Annotated[tuple[Fingerprint, ...], Field(max_length=BATCH_MAX)]
@@ -407,14 +415,14 @@ class ReleaseRecords(OfPipeline, RouterCommand):
 
 
 class CommitPositions(RouterCommand):
-    """Record how far partitions are done; each is fenced by its own term and judged by itself."""
+    """Record source positions. Each commit is fenced by its term and judged separately."""
 
     kind: Literal["commit_positions"] = "commit_positions"
     commits: Annotated[tuple[PositionCommit, ...], Field(max_length=BATCH_MAX)]
 
 
 class JoinGroup(RouterCommand):
-    """Add a member (or change its wishes), append new partition names: the generation rises."""
+    """Add or update a member, append new partition names and increment the generation."""
 
     kind: Literal["join_group"] = "join_group"
     group_id: Id
@@ -425,7 +433,7 @@ class JoinGroup(RouterCommand):
 
 
 class LeaveGroup(RouterCommand):
-    """Remove a member: the generation rises."""
+    """Remove a member and increment the generation."""
 
     kind: Literal["leave_group"] = "leave_group"
     group_id: Id
@@ -433,7 +441,7 @@ class LeaveGroup(RouterCommand):
 
 
 class AssignPartitions(RouterCommand):
-    """Record who reads what in a group's generation; another generation is refused."""
+    """Record a group's partition assignment. It is rejected for any other generation."""
 
     kind: Literal["assign_partitions"] = "assign_partitions"
     group_id: Id
@@ -442,7 +450,7 @@ class AssignPartitions(RouterCommand):
 
 
 class CommitGroupOffset(RouterCommand):
-    """Record how far a group has read a partition: fenced by generation and owner, monotone."""
+    """Advance a group's offset in a partition, fenced by generation and owner."""
 
     kind: Literal["commit_group_offset"] = "commit_group_offset"
     group_id: Id
@@ -453,7 +461,7 @@ class CommitGroupOffset(RouterCommand):
 
 
 class CommitSourceOffset(RouterCommand):
-    """Record how far a source outside of pipelines was read: monotone, by partition."""
+    """Advance the offset of a partition of a source that is not part of a pipeline."""
 
     kind: Literal["commit_source_offset"] = "commit_source_offset"
     source_id: Id
@@ -462,7 +470,7 @@ class CommitSourceOffset(RouterCommand):
 
 
 class AdvanceWatermark(RouterCommand):
-    """Record that nothing older than this time will come from a partition: monotone."""
+    """Advance the watermark of a partition."""
 
     kind: Literal["advance_watermark"] = "advance_watermark"
     source_id: Id
@@ -471,7 +479,7 @@ class AdvanceWatermark(RouterCommand):
 
 
 class SaveServiceCheckpoint(RouterCommand):
-    """Keep a service's own checkpoint, the one with the highest number; None forgets it."""
+    """Store a service's own checkpoint if its number is the highest. None deletes it."""
 
     kind: Literal["save_service_checkpoint"] = "save_service_checkpoint"
     service_id: Id
@@ -480,7 +488,7 @@ class SaveServiceCheckpoint(RouterCommand):
 
 
 class CreateJoinToken(RouterCommand):
-    """Let whoever has the private key of `public_key` get certificates of one kind."""
+    """Allow the holder of the private key for `public_key` to get certificates for a role."""
 
     kind: Literal["create_join_token"] = "create_join_token"
     token_id: Id
@@ -493,7 +501,7 @@ class CreateJoinToken(RouterCommand):
 
 
 class UseJoinToken(RouterCommand):
-    """Count a use of a join token, for a certificate of one key."""
+    """Count one use of a join token, for the certificate of one key."""
 
     kind: Literal["use_join_token"] = "use_join_token"
     token_id: Id
@@ -501,7 +509,7 @@ class UseJoinToken(RouterCommand):
 
 
 class DeleteJoinToken(RouterCommand):
-    """Forget a join token, because it has expired or somebody wants that."""
+    """Delete a join token, on expiry or on request."""
 
     kind: Literal["delete_join_token"] = "delete_join_token"
     token_id: Id
@@ -509,7 +517,7 @@ class DeleteJoinToken(RouterCommand):
 
 
 class RevokeIdentity(RouterCommand):
-    """Believe none of the certificates that somebody has so far."""
+    """Revoke all certificates issued to an identity so far."""
 
     kind: Literal["revoke_identity"] = "revoke_identity"
     identity: Text
@@ -566,22 +574,22 @@ SingleCommand = Annotated[
 
 
 class Batch(RouterCommand):
-    """All or nothing: if one command is refused, none has changed anything. Batches do not nest."""
+    """Commands that apply atomically: if one is rejected, all are. Batches do not nest."""
 
     kind: Literal["batch"] = "batch"
     commands: Annotated[tuple[SingleCommand, ...], Field(max_length=BATCH_MAX)]
 
 
 class BatchPart(RouterCommand):
-    """A part of a batch that is too large for one entry; with the last one the whole takes effect.
+    """One part of a batch that is too large for one entry. The last part applies it.
 
-    `data` of all parts together is the batch's own bytes, compressed (zlib).
+    The concatenated `data` of all parts is the encoded batch, compressed with zlib.
     """
 
     kind: Literal["batch_part"] = "batch_part"
     batch_id: Id
     number: Count
-    """From 0, without a gap."""
+    """Consecutive, starting at 0."""
     last: bool
     data: Annotated[bytes, Field(min_length=1, max_length=PART_BYTES_MAX)]
 
@@ -590,7 +598,7 @@ AnyCommand = Annotated[SingleCommand | Batch | BatchPart, Field(discriminator="k
 
 
 class Envelope(Part):
-    """What stands in the log."""
+    """The versioned wrapper around a command in the log."""
 
     version: Literal[1] = VERSION
     command: AnyCommand

@@ -1,9 +1,9 @@
-"""How commands about consumer groups change the state.
+"""The rules for consumer groups.
 
-Rules kept: each change of membership raises the generation; who reads what in a generation was
-computed by the proposer and is recorded only for the generation that it was computed for. A commit
-is fenced by the generation and by ownership, and offsets only move on. Partition names are numbered
-once, in the order in which they appeared, for ever.
+Each membership change increments the generation. The proposer computes the assignment, which is
+recorded only for the generation that it was computed for. Commits are fenced by generation and
+ownership, and offsets only advance. Partition names are numbered permanently, in the order in which
+they first appear.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ GROUPS_MAX = 10_000
 
 
 def join_group(state: RouterState, command: JoinGroup, moment: Moment) -> Outcome:
-    """Add the member; one that joins again unchanged disturbs nobody."""
+    """Add a member. Rejoining without changes does not start a new generation."""
     old = state.groups.get(command.group_id)
     if old is None:
         if len(state.groups) >= GROUPS_MAX:
@@ -65,7 +65,7 @@ def join_group(state: RouterState, command: JoinGroup, moment: Moment) -> Outcom
 
 
 def leave_group(state: RouterState, command: LeaveGroup, moment: Moment) -> Outcome:
-    """Remove the member, if it is there; the group's offsets and numbers stay."""
+    """Remove a member if it exists. The group keeps its offsets and partition numbers."""
     old = state.groups.get(command.group_id)
     if old is None or old.member(command.member_id) is None:
         return Outcome()
@@ -75,7 +75,7 @@ def leave_group(state: RouterState, command: LeaveGroup, moment: Moment) -> Outc
 
 
 def assign_partitions(state: RouterState, command: AssignPartitions, moment: Moment) -> Outcome:
-    """Record who reads what in this generation."""
+    """Record the assignment for this generation."""
     old = _at_generation(state, command.group_id, command.generation)
     given = {one.member_id: tuple(sorted(one.partitions)) for one in command.assignments}
     every = [number for numbers in given.values() for number in numbers]
@@ -92,7 +92,7 @@ def assign_partitions(state: RouterState, command: AssignPartitions, moment: Mom
 
 
 def commit_group_offset(state: RouterState, command: CommitGroupOffset, moment: Moment) -> Outcome:
-    """Record how far the group has read a partition."""
+    """Advance the group's offset in a partition."""
     old = _at_generation(state, command.group_id, command.generation)
     member = old.member(command.member_id)
     if member is None or command.partition not in member.partitions:

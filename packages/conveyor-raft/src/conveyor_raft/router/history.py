@@ -1,7 +1,7 @@
-"""What changed lately, by which watchers catch up: derived, bounded, never part of a snapshot.
+"""Bounded histories of recent changes, which watchers use to catch up.
 
-`History` tells each change, as watchers show it. `Touched` tells what to look at again, each thing
-once however often it changed: for those who follow the state itself.
+Both are derived from the log and are not part of snapshots. `History` lists every change, for
+display. `Touched` lists each changed object once, for code that re-reads the state.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from itertools import islice, takewhile
 from conveyor_raft.router.keys import Key, Table
 
 HISTORY_MAX = 4_096
-"""Changes that are remembered; who knows an older revision lists everything again."""
+"""The number of changes kept. A watcher with an older revision must list everything."""
 TOUCHED_MAX = 65_536
-"""Things that are remembered as touched; who knows an older revision looks at everything again."""
+"""The number of touched objects kept. A reader with an older revision re-reads everything."""
 
 Subject = tuple[Table, Key]
-"""A service, a sidecar, a document, or a pipeline with all that is recorded of it."""
+"""A service, a sidecar, a manifest, or a pipeline with all its records."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One record was put (made or replaced) or dropped by the entry at `revision`."""
+    """The creation, replacement or deletion of one record by the entry at `revision`."""
 
     revision: int
     timestamp_ms: int
@@ -38,60 +38,60 @@ class Change:
 
 @dataclass(slots=True)
 class History:
-    """The newest changes, oldest first."""
+    """The most recent changes, oldest first."""
 
     _changes: deque[Change] = field(default_factory=deque)
     _known_from: int = 0
 
     def newest(self, count: int) -> Sequence[Change]:
-        """Return the last changes that are known, the newest first."""
+        """Return the last `count` changes, newest first."""
         return tuple(islice(reversed(self._changes), count))
 
     def since(self, revision: int) -> Sequence[Change] | None:
-        """Return what changed after a revision; None: that is too long ago to be known."""
+        """Return the changes after a revision, or None if the revision is too old."""
         if revision < self._known_from:
             return None
         start = bisect.bisect_right(self._changes, revision, key=lambda change: change.revision)
         return [self._changes[index] for index in range(start, len(self._changes))]
 
     def remember(self, change: Change) -> None:
-        """Note the newest change."""
+        """Append a change."""
         self._changes.append(change)
         while len(self._changes) > HISTORY_MAX:
-            # A revision is forgotten as a whole: half of one would be a lie.
+            # Evict whole revisions, because a partial one would hide changes.
             self._known_from = self._changes[0].revision
             while self._changes and self._changes[0].revision == self._known_from:
                 self._changes.popleft()
 
     def begin(self, revision: int) -> None:
-        """Nothing is known of what led here: whoever watches lists everything again."""
+        """Discard the history, so that watchers of earlier revisions list everything again."""
         self._changes.clear()
         self._known_from = revision
 
 
 @dataclass(slots=True)
 class Touched:
-    """What was touched last, each thing with the revision at which it was."""
+    """The recently changed objects, each with the revision of its last change."""
 
     _revisions: dict[Subject, int] = field(default_factory=dict)
     """Oldest first."""
     _known_from: int = 0
 
     def since(self, revision: int) -> Sequence[Subject] | None:
-        """Return what was touched after a revision, newest first; None: that is too long ago."""
+        """Return the objects changed after a revision, newest first, or None if it is too old."""
         if revision < self._known_from:
             return None
         newer = takewhile(lambda row: row[1] > revision, reversed(self._revisions.items()))
         return [subject for subject, _ in newer]
 
     def touch(self, subject: Subject, revision: int) -> None:
-        """Note that something changed with the newest revision."""
+        """Record that an object changed in the latest revision."""
         self._revisions.pop(subject, None)
         self._revisions[subject] = revision
         if len(self._revisions) > TOUCHED_MAX:
             self._known_from = self._revisions.pop(next(iter(self._revisions)))
 
     def begin(self, revision: int) -> None:
-        """Nothing is known of what led here."""
+        """Discard the history before `revision`."""
         self._revisions.clear()
         self._known_from = revision

@@ -1,4 +1,4 @@
-"""The tables of the routers' state, and what finds a record in each."""
+"""The tables of the routers' state and their key types."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ ManifestKey = tuple[str, str, str]
 InstanceKey = tuple[str, str, int]
 """Pipeline, stage, index."""
 PartitionKey = tuple[str, str, str]
-"""Pipeline, stage, partition: of its owner and of its position."""
+"""Pipeline, stage, partition. The key of both its owner and its position."""
 CheckpointKey = tuple[str, str, str]
 """Kind, owner, partition."""
 QuarantineKey = tuple[str, str, str]
@@ -18,7 +18,7 @@ Key = str | ManifestKey | InstanceKey
 
 
 class Table(StrEnum):
-    """The tables of the state, by the names of its attributes."""
+    """The tables of the state. The values are the attribute names in `RouterState`."""
 
     SERVICES = "services"
     SIDECARS = "sidecars"

@@ -1,17 +1,17 @@
-"""At which level each command, field and table came: what a router must know to read it.
+"""Feature levels: the level that a router needs to read each command, field and table.
 
-What for: a router stops at a command that it cannot read. While routers of two releases form one
-cluster, the leader therefore proposes only what all members know. A release knows everything up to
-its `NEWEST` level and tells it to the others; level 1 is the first release, which tells nothing.
+A router stops at a command that it cannot read. During a rolling upgrade, the leader therefore
+proposes only what all members support. Each release supports everything up to its `NEWEST` level
+and reports that to the others. The first release is level 1 and reports nothing.
 
-To add a command: its class and its rule as ever, and a line in `COMMANDS` with the level after that
-of the latest release (all that is added between two releases shares a level). Propose it by
-`ControlPlane.propose`, which refuses while a member does not know it, and says which.
+To add a command, write its class and its rule, and add it to `COMMANDS` with the level after that
+of the latest release. Everything added between two releases shares one level. Propose it through
+`ControlPlane.propose`, which rejects it while a member does not support it and names that member.
 
-To add a field to a command, or to what a command is made of: a default that is false (empty, 0,
-None), and a line in `COMMAND_FIELDS`. To add a table or a field of a record: a line in `TABLES` or
-`RECORD_FIELDS`. At its default a later field is left out of the log and of snapshots, and so is an
-empty later table: who goes back to an earlier release can, as long as nothing new was used.
+To add a field to a command or one of its parts, give it a falsy default (empty, 0 or None) and add
+it to `COMMAND_FIELDS`. Add a new table to `TABLES`, and a new record field to `RECORD_FIELDS`.
+Newer fields at their defaults and empty newer tables are omitted from the log and from snapshots,
+so a downgrade is possible as long as nothing new was used.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ COMMANDS: Mapping[str, int] = {
     "set_stage_databases": 2,
     "set_stage_storage": 3,
 }
-"""By the command's `kind`."""
+"""The level of each command, by its `kind`."""
 
 COMMAND_FIELDS: Mapping[str, int] = {
     "register_sidecar.worker_of": 2,
@@ -81,13 +81,14 @@ COMMAND_FIELDS: Mapping[str, int] = {
     "put_manifest.document_kind=Namespace": 2,
     "delete_manifest.document_kind=Namespace": 2,
 }
-"""Fields that came after their command: ``register_sidecar.labels``, or within the parts of a list
-``register_sidecar.services.push``. A value that came later to an old field:
-``update_sidecar_health.health=Degraded``.
+"""The fields that were added after their command.
+
+A key has the form `register_sidecar.labels`, or `register_sidecar.services.push` for a field of
+list items, or `update_sidecar_health.health=Degraded` for a new value of an existing field.
 """
 
 MANY_PARTITIONS = 2
-"""More than `FIRST_PARTITIONS_MAX` partitions of a stage, a service or a consumer group."""
+"""The level that allows more than `FIRST_PARTITIONS_MAX` partitions."""
 FIRST_PARTITIONS_MAX = 4_096
 
 SERVICE_KEYS: Mapping[str, int] = {
@@ -96,11 +97,13 @@ SERVICE_KEYS: Mapping[str, int] = {
     "declares.transactional": 2,
     "declares.preparedTimeout": 2,
 }
-"""Keys in the `spec` of a service's document that came later, or in its `declares`. A router that
-cannot read the document would give its stages to whatever else has the service's name."""
+"""The keys that were added to the `spec` or `declares` of a service's manifest.
+
+A router that cannot read the manifest would assign its stages to any service with that name.
+"""
 
 STAGE_KEYS: Mapping[str, int] = {"renamedFrom": 3}
-"""Later keys of a pipeline's stages. A router that cannot read the document does not run it."""
+"""The keys that were added to stages. A router does not run a manifest it cannot read."""
 
 TABLES: Mapping[str, int] = {"waiting_parts": 2, "join_tokens": 2, "revoked": 2}
 """Tables of the state that the first release does not have."""
@@ -114,7 +117,7 @@ RECORD_FIELDS: Mapping[str, int] = {
     "pipelines.databases": 2,
     "pipelines.storage_ids": 3,
 }
-"""Fields that came after their record, by table: ``sidecars.labels``."""
+"""The fields that were added after their record, in the form `sidecars.labels`."""
 
 NEWEST = max(
     MANY_PARTITIONS,
@@ -125,22 +128,22 @@ NEWEST = max(
     *TABLES.values(),
     *RECORD_FIELDS.values(),
 )
-"""What this release knows."""
+"""The highest level that this release supports."""
 
 
 def later_fields(table: Mapping[str, int], owner: str) -> list[tuple[str, int]]:
-    """Return the fields that came later to a command or a record, each with its level."""
+    """Return the fields that were added to a command or record, with their levels."""
     start = f"{owner}."
     return [(name[len(start) :], level) for name, level in table.items() if name.startswith(start)]
 
 
 def level_of_fields(part: Any, fields: Iterable[tuple[str, int]]) -> int:
-    """Return the level of the later fields that an object uses; `FIRST` if none."""
+    """Return the highest level of the newer fields that an object uses, or `FIRST`."""
     return max([FIRST, *(level for field, level in fields if _uses(part, field))])
 
 
 def leave_out_unused(data: dict[str, Any], fields: Iterable[tuple[str, int]]) -> None:
-    """Remove later fields that are at their defaults from what shall be JSON."""
+    """Remove newer fields that have their defaults, before serializing to JSON."""
     for field, _ in fields:
         if "=" not in field:
             _leave_out(data, field)

@@ -1,9 +1,7 @@
-"""`RouterStateMachine`: the routers' state behind conveyor-raft's state machine protocol.
+"""`RouterStateMachine`: the routers' state as a conveyor-raft state machine.
 
-What for: `RaftNode(config, RouterStateMachine(), peers)` is a router's memory. Commands become
-canonical bytes in the log and come back through `apply_command`; snapshots are the state's own
-canonical bytes. Outcomes have bytes, too, so a command that is proposed again within a session has
-the answer of the one time that it was applied.
+Commands and snapshots have canonical encodings, and `apply_command` applies the commands. Outcomes
+are encoded too, so a command that is retried in a session gets its original outcome.
 """
 
 from __future__ import annotations
@@ -18,7 +16,10 @@ from conveyor_raft.router.state import SNAPSHOT_VERSION, RouterState
 
 
 class RouterStateMachine:
-    """`StateMachine[RouterCommand, Outcome, RouterState]`."""
+    """The state machine of Conveyor's routers.
+
+    It applies a `RouterCommand` to a `RouterState` and returns an `Outcome`.
+    """
 
     machine_name = "conveyor_raft.router"
     snapshot_version = SNAPSHOT_VERSION
@@ -28,47 +29,47 @@ class RouterStateMachine:
 
     @classmethod
     def new(cls) -> RouterStateMachine:
-        """An empty one."""
+        """Return an empty state machine."""
         return cls()
 
     @property
     def state(self) -> RouterState:
-        """The agreed facts; valid until the next await, not to be changed."""
+        """The replicated state. Do not modify it; it can change at any `await`."""
         return self._state
 
     def apply(self, entry: Entry[RouterCommand]) -> Outcome:
-        """Apply one entry; `CommandRejected` leaves the state as it was."""
+        """Apply one entry. `CommandRejected` leaves the state unchanged."""
         return apply_command(self._state, entry.command, Moment(entry.index, entry.timestamp_ms))
 
     def begin_generation(self, entry: Entry[int]) -> None:
-        """The state was replaced: raise what the data plane is fenced by, and the revisions."""
+        """Raise the data plane's fencing terms and the revisions after a restore."""
         moment = Moment(entry.index, entry.timestamp_ms)
         begin_generation(self._state, moment)
         self._state.commit(moment.index, moment.timestamp_ms)
         self._state.begin_history(moment.index)
 
     def snapshot(self) -> bytes:
-        """The whole state, canonically: equal states have equal bytes."""
+        """Return the canonical encoding of the state. Equal states have equal bytes."""
         return self._state.to_bytes()
 
     def restore(self, data: bytes) -> None:
-        """Replace the state by a snapshot's; a refused one leaves it as it was."""
+        """Replace the state with a snapshot. An invalid snapshot leaves it unchanged."""
         self._state = RouterState.from_bytes(data)
 
     def encode_command(self, command: RouterCommand) -> bytes:
-        """The bytes for the log."""
+        """Encode a command for the log."""
         if not isinstance(command, RouterCommand) or type(command) is RouterCommand:
-            raise ValueError(f"{command!r} is no router command")
+            raise ValueError(f"{command!r} is not a router command")
         return command.encode()
 
     def decode_command(self, data: bytes) -> RouterCommand:
-        """The command of the log's bytes; an unknown one raises."""
+        """Decode a command, or raise `UnknownCommand`."""
         return RouterCommand.decode(data)
 
     def encode_result(self, result: Outcome) -> bytes:
-        """The bytes of an outcome, for sessions."""
+        """Encode an outcome for storage in a session."""
         return encode_outcome(result)
 
     def decode_result(self, data: bytes) -> Outcome:
-        """The outcome of the bytes; one of another release raises."""
+        """Decode an outcome, or raise `UnknownResult`."""
         return decode_outcome(data)

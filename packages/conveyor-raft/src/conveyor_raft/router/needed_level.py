@@ -1,4 +1,4 @@
-"""Which level a router must know to do what a command says, as the others do it."""
+"""Computes the feature level that a router needs to apply a command."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from conveyor_raft.router.state import RouterState
 
 
 def level_of(command: RouterCommand, state: RouterState) -> int:
-    """Return the level that all members must know before `command` may enter the log.
+    """Return the level that all members must support before `command` is proposed.
 
-    Of a part of a batch it is that of parts as such: ask for the batch, too.
+    For a `BatchPart`, this is only the level of parts in general, so check the whole batch too.
 
     Args:
-        command: what shall be proposed.
-        state: the agreed facts that it is decided from.
+        command: The command to propose.
+        state: The state that the command is based on.
     """
     if isinstance(command, c.Batch):
         return max([levels.COMMANDS[command.kind], *(level_of(o, state) for o in command.commands)])
@@ -28,8 +28,8 @@ def level_of(command: RouterCommand, state: RouterState) -> int:
     if isinstance(command, c.PutManifest):
         return max(level, _of_document(command.document))
     if isinstance(command, c.CreatePipeline | c.UpdatePipeline):
-        # Every member has read the recorded document, so its keys need no check: a pause works
-        # while a router is down.
+        # Every member has already read the stored manifest, so its keys need no check. That lets a
+        # pause work while a router is down.
         needed, old = _of_pipeline(command.manifest), state.pipelines.get(command.pipeline_id)
         return level if old and _of_pipeline(old.manifest) >= needed else max(level, needed)
     count = _PARTITIONS.get(type(command))
@@ -39,7 +39,7 @@ def level_of(command: RouterCommand, state: RouterState) -> int:
 
 
 def level_in_use(state: RouterState) -> int:
-    """Return a level that every member has had to know to follow the log until here, at least."""
+    """Return a lower bound on the level that every member needed to reach this state."""
     if any(one.storage_ids for one in state.pipelines.values()):
         return levels.COMMANDS["set_stage_storage"]
     named = any(one.databases for one in state.pipelines.values()) or any(
@@ -53,17 +53,18 @@ def _of_document(document: bytes) -> int:
         spec = json.loads(document)["spec"]
         keys = {*spec, *(f"declares.{key}" for key in spec.get("declares") or ())}
         return max(level for key, level in levels.SERVICE_KEYS.items() if key in keys)
-    except (ValueError, LookupError, TypeError, AttributeError):  # it has none of these keys
+    except (ValueError, LookupError, TypeError, AttributeError):  # It has none of these keys.
         return levels.FIRST
 
 
 def _of_pipeline(manifest: bytes) -> int:
-    if not any(key.encode() in manifest for key in levels.STAGE_KEYS):  # avoids parsing most
+    # Skips parsing in most cases.
+    if not any(key.encode() in manifest for key in levels.STAGE_KEYS):
         return levels.FIRST
     try:
         keys = {key for stage in json.loads(manifest)["spec"]["stages"] for key in stage}
         return max(level for key, level in levels.STAGE_KEYS.items() if key in keys)
-    except (ValueError, LookupError, TypeError):  # it has none of these keys
+    except (ValueError, LookupError, TypeError):  # It has none of these keys.
         return levels.FIRST
 
 
@@ -93,4 +94,4 @@ _PARTITIONS: Mapping[type[RouterCommand], Callable[[Any, RouterState], int]] = {
         (len(one.partitions) for one in command.assignments), default=0
     ),
 }
-"""How many partitions there are at once where a command says or adds some."""
+"""For each command that lists or adds partitions, a function that counts them."""

@@ -1,8 +1,8 @@
-"""What `apply` answers: one shape for all commands.
+"""The result type of all router commands.
 
-What for: the proposer learns at which revision its command took effect and, for commands that are
-judged item by item (position commits, expiries, a sidecar's services), which items did not. A
-refusal of a whole command is `CommandRejected` instead.
+The proposer learns the revision at which its command took effect. For commands whose items are
+judged separately (position commits, expiries, a sidecar's services), it also learns which items
+were rejected. Rejecting a whole command raises `CommandRejected` instead.
 """
 
 from __future__ import annotations
@@ -12,50 +12,50 @@ from enum import StrEnum
 
 
 class RefusalCode(StrEnum):
-    """Why an item had no effect."""
+    """The reason why an item had no effect."""
 
     FENCED = "fenced"
-    """A newer assignment term is recorded: somebody else owns the partition."""
+    """A newer assignment term exists, so the partition has another owner."""
     UNKNOWN = "unknown"
-    """There is no such thing."""
+    """The object does not exist."""
     INVALID = "invalid"
-    """The item contradicts what is recorded."""
+    """The item contradicts the state."""
     TAKEN = "taken"
-    """Another living sidecar registered it first."""
+    """Another live sidecar registered it first."""
     OUTDATED = "outdated"
-    """The decision was about an earlier registration."""
+    """The decision was based on an earlier registration."""
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """One item that had no effect; `position` is its place in the command."""
+    """One item that had no effect. `position` is its index in the command."""
 
     position: int
     item: str
     code: RefusalCode
     message: str
     current_term: int = 0
-    """With FENCED: the term that is recorded."""
+    """For `FENCED`, the current term."""
     holder: str = ""
-    """With TAKEN: the sidecar that has it."""
+    """For `TAKEN`, the sidecar that holds the service."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What a command did."""
+    """The result of a command."""
 
     changed: bool = False
-    """Whether the state is another now."""
+    """Whether the state changed."""
     revision: int = 0
-    """The state's revision after it."""
+    """The state's revision after the command."""
     refused: tuple[Refusal, ...] = ()
     parts: tuple[Outcome, ...] = ()
-    """Of a batch: one for each command, in order."""
+    """For a batch, the outcome of each command in order."""
 
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """Where and when an entry stands in the log: all that `apply` knows about time."""
+    """An entry's index and log time, which are the only clock that rules may use."""
 
     index: int
     timestamp_ms: int

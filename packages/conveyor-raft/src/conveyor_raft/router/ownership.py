@@ -1,20 +1,18 @@
-"""Who owns what: the one place where assignment terms are given.
+"""Ownership of stage instances and source partitions. Only this module assigns terms.
 
-What for: a term is the data plane's only fence, so nothing else may write one. The rules, which
-hold for stage instances and source partitions alike:
+The assignment term is the data plane's only fencing token, like Kafka's leader epoch or a Paxos
+ballot. It changes as follows:
 
-* made for the first time: the first term above the floor, which is the highest term of anything
-  that was ever removed; so a name that is used again never repeats a term;
-* the owner (sidecar, boot, service) changes: plus one;
-* a partition is revoked: its owner and its term stay until it is given to somebody;
-* a partition is read from elsewhere: plus one, with the same owner;
-* the stage of a partition is renamed: the first term above the floor;
-* loses its owner: the term stays, so that the last commits of the last owner still count;
-* removed: the floor rises to its term;
-* the whole state was replaced by a backup: the next terms are above the log's index, and so above
-  any that was given and is forgotten now.
-
-The idea is Kafka's leader epoch and Lamport's ballot: a number per owner, compared by everybody.
+* On creation, it is one above the floor, which is the highest term of anything ever removed. A
+  reused name therefore never repeats a term.
+* When the owner (sidecar, boot or service) changes, it is incremented.
+* When a partition is revoked, its owner and term stay until it is reassigned.
+* On a seek, it is incremented and the owner stays.
+* When a partition's stage is renamed, it is one above the floor.
+* When the owner is lost, it stays, so that the owner's final commits still count.
+* On removal, the floor rises to it.
+* After a restore from a backup, it rises to at least the log index, and so above any term that the
+  restore rolled back.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ from conveyor_raft.router.state import RouterState
 
 
 def own_instance(state: RouterState, wanted: InstanceAssignment, moment: Moment) -> None:
-    """Record an instance's owner; `wanted.term` is ignored."""
+    """Record an instance's owner. `wanted.term` is ignored."""
     key = (wanted.pipeline_id, wanted.stage, wanted.index)
     old = state.instances.get(key)
     if old is None:
@@ -44,7 +42,7 @@ def own_instance(state: RouterState, wanted: InstanceAssignment, moment: Moment)
 def own_partition(
     state: RouterState, old: PartitionOwner, instance: InstanceAssignment, moment: Moment
 ) -> None:
-    """Give a recorded partition to an instance of its stage, or let it keep a revoked one."""
+    """Assign a partition to an instance of its stage, or cancel its revocation."""
     changed = _owner(old) != _owner(instance)
     if not changed and old.index == instance.index and old.revoked_ms is None:
         return
@@ -63,13 +61,13 @@ def own_partition(
 
 
 def revoke_partition(state: RouterState, old: PartitionOwner, moment: Moment) -> None:
-    """Tell the owner to give a partition back; one without an owner needs no such word."""
+    """Ask a partition's owner, if it has one, to release it."""
     if old.owned and old.revoked_ms is None:
         state.put(replace(old, revoked_ms=moment.timestamp_ms, revision=moment.index))
 
 
 def begin_replay(state: RouterState, old: PartitionOwner, moment: Moment) -> int:
-    """Let the same owner read a partition under the next term, and return that term."""
+    """Increment a partition's term for a seek, keeping its owner, and return the term."""
     term = old.term + 1
     state.put(replace(old, term=term, replay_term=term, revoked_ms=None, revision=moment.index))
     return term
@@ -81,14 +79,14 @@ def move_partition(state: RouterState, old: PartitionOwner, stage: str, moment: 
 
 
 def release_partition(state: RouterState, old: PartitionOwner, moment: Moment) -> None:
-    """Take a partition from its owner."""
+    """Remove a partition's owner."""
     if old.owned:
         nobody = replace(old, sidecar_id="", boot_id="", service_id="", revoked_ms=None)
         state.put(replace(nobody, revision=moment.index))
 
 
 def remove_instance(state: RouterState, old: InstanceAssignment, moment: Moment) -> None:
-    """Remove an instance; the partitions that it reads lose their owner."""
+    """Remove an instance and release its partitions."""
     for partition in state.partitions_of(old.pipeline_id, old.stage):
         if partition.owned and partition.index == old.index:
             release_partition(state, partition, moment)
@@ -97,7 +95,7 @@ def remove_instance(state: RouterState, old: InstanceAssignment, moment: Moment)
 
 
 def change_boot(state: RouterState, sidecar_id: str, boot_id: str, moment: Moment) -> None:
-    """The sidecar started again: what it owns stays with it, under the next terms."""
+    """Give a restarted sidecar new terms for everything that it owns."""
     for instance in state.instances_on(sidecar_id):
         if instance.boot_id == boot_id:
             continue
@@ -109,15 +107,15 @@ def change_boot(state: RouterState, sidecar_id: str, boot_id: str, moment: Momen
 
 
 def release_all(state: RouterState, sidecar_id: str, moment: Moment) -> None:
-    """The sidecar is gone: so are its instances, and its partitions wait for an owner."""
+    """Remove a sidecar's instances and release its partitions."""
     for instance in state.instances_on(sidecar_id):
         remove_instance(state, instance, moment)
 
 
 def begin_generation(state: RouterState, moment: Moment) -> None:
-    """The state was replaced: owners stay, under terms above all that were ever given.
+    """After a restore, keep the owners but raise their terms above all earlier ones.
 
-    Each term that was given took an entry of its own, so none is above the index.
+    Each term increment took its own log entry, so no earlier term exceeds the index.
     """
     index = moment.index
     for instance in list(state.instances.values()):

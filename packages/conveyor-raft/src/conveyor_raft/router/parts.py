@@ -1,7 +1,7 @@
-"""The pieces that router commands are made of, and the bounds of everything in them.
+"""The components of router commands, and their size limits.
 
-What for: a command arrives from the network and then lives in every node's log and memory, so each
-text, list and number has a bound here, checked once, when the command is made.
+A command comes from the network and ends up in every node's log and memory. Every string, list and
+number therefore has a bound, which is checked once when the command is created.
 """
 
 from __future__ import annotations
@@ -43,17 +43,17 @@ def _check_endpoint(text: str) -> str:
 
 
 Id = Annotated[str, Field(pattern=r"^[A-Za-z0-9]([A-Za-z0-9._:/@-]{0,189}[A-Za-z0-9])?$")]
-"""An identifier: letters, digits and ``. _ : / @ -`` within, at most 191 (three joined names)."""
+"""Up to 191 characters (three joined names): letters, digits and, inside, `. _ : / @ -`."""
 _NAME = r"^[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$"
 _IS_NAME = re.compile(_NAME.replace("$", r"\Z"))
 Name = Annotated[str, Field(pattern=_NAME)]
-"""A name of at most 63."""
+"""A name of at most 63 characters."""
 OptionalId = Annotated[
     str, Field(pattern=r"^([A-Za-z0-9]([A-Za-z0-9._:/@-]{0,189}[A-Za-z0-9])?)?$")
 ]
 PartitionName = Annotated[str, Field(min_length=1, max_length=253)]
 Endpoint = Annotated[str, Field(max_length=300), AfterValidator(_check_endpoint)]
-"""``host:port``, an IPv6 host in brackets; or a service's socket, ``unix:/path``."""
+"""`host:port` with an IPv6 host in brackets, or a service's socket as `unix:/path`."""
 Reason = Annotated[str, Field(max_length=1_024)]
 Text = Annotated[str, Field(max_length=256)]
 Labels = Annotated[
@@ -69,7 +69,7 @@ Fingerprint = Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")]
 
 
 class Part(BaseModel):
-    """A frozen piece of a command; unknown fields are refused."""
+    """An immutable part of a command that rejects unknown fields."""
 
     model_config = ConfigDict(
         frozen=True, extra="forbid", ser_json_bytes="base64", val_json_bytes="base64"
@@ -77,19 +77,19 @@ class Part(BaseModel):
 
 
 class OfPipeline(Part):
-    """Something about one pipeline."""
+    """The base of commands that concern one pipeline."""
 
     pipeline_id: Id
 
 
 class ServiceOffer(Part):
-    """What a process offers: a registered service without its registration."""
+    """A service as its process describes it, without the registration data."""
 
     service_id: Id
     service_type: ServiceType
     endpoint: Endpoint
     service_name: Annotated[Name | Literal[""], Field(validate_default=True)] = ""
-    """Empty: as the service id."""
+    """Defaults to the service ID."""
     namespace: Name = "default"
     version: Text = ""
     labels: Labels = Field(default_factory=dict)
@@ -118,23 +118,23 @@ class ServiceOffer(Part):
     @classmethod
     def _name_it(cls, name: str, info: ValidationInfo) -> str:
         name = name or info.data.get("service_id", "")
-        if name and not _IS_NAME.match(name):  # an id may have characters that a name has not
+        if name and not _IS_NAME.match(name):  # An ID allows more characters than a name.
             raise PydanticCustomError("name", "{text} is not a name", {"text": repr(name[:80])})
         return name
 
 
 class StageSlot(Part):
-    """One stage instance given to a sidecar; `service_id` is empty for a static endpoint."""
+    """One stage instance to assign. `service_id` is empty for a static endpoint."""
 
     stage: Name
     index: Annotated[int, Field(ge=0, lt=1 << 16)] = 0
     service_id: OptionalId = ""
     endpoint: Endpoint | Literal[""] = ""
-    """Empty: the registered service's."""
+    """Defaults to the endpoint of the registered service."""
 
 
 class PartitionSlot(Part):
-    """One source partition given to the stage instance `index`; None takes it from its owner."""
+    """One source partition to assign to the instance `index`, or to release if None."""
 
     partition: PartitionName
     index: Annotated[int, Field(ge=0, lt=1 << 16)] | None
@@ -142,9 +142,9 @@ class PartitionSlot(Part):
 
     @classmethod
     def of_recorded(cls, partition: str, index: int | None, *, bounded: bool) -> PartitionSlot:
-        """Return the slot of a name and an index that are in the state, so were checked before.
+        """Create a slot without validation, from values that are already in the state.
 
-        A plan may make ten thousand, and checking is most of what one costs.
+        A plan can create ten thousand slots, and validation is most of their cost.
         """
         slot = cls.__new__(cls)
         values = {"partition": partition, "index": index, "bounded": bounded}
@@ -156,13 +156,13 @@ class PartitionSlot(Part):
 
 
 _set = object.__setattr__
-"""For frozen models."""
+"""Sets an attribute on a frozen model."""
 _SLOT_FIELDS = {*PartitionSlot.model_fields}
-"""One set for all slots, because frozen ones never change theirs."""
+"""Shared by all slots, because a frozen model never modifies it."""
 
 
 class PositionCommit(Part):
-    """How far one partition is done; see `PositionRecord`."""
+    """A commit of one partition's position. See `PositionRecord`."""
 
     pipeline_id: Id
     stage: Name
@@ -174,7 +174,7 @@ class PositionCommit(Part):
 
 
 class PartitionSeek(Part):
-    """Where to read a partition on; `position` None: from the beginning, else with `ordinal`."""
+    """The position and ordinal to resume a partition at. None means the beginning."""
 
     partition: PartitionName
     position: Annotated[bytes, Field(max_length=POSITION_BYTES_MAX)] | None = None
@@ -182,24 +182,24 @@ class PartitionSeek(Part):
 
 
 class PoisonousRecord(Part):
-    """A record that kills the service of a stage, by its fingerprint."""
+    """A record that crashes the service of a stage, identified by its fingerprint."""
 
     stage: Name
     fingerprint: Fingerprint
     size: Count
-    """Bytes that it takes in a frame."""
+    """The record's size in a frame, in bytes."""
     reason: Reason = ""
 
 
 class LeaseRenewal(Part):
-    """Somebody was heard of."""
+    """The time of the last heartbeat from a service or sidecar."""
 
     id: Id
     at_ms: Count
 
 
 class Expiry(Part):
-    """The end of one registration, and of no later one."""
+    """The expiry of one registration, which does not affect a later one."""
 
     id: Id
     registered_revision: Count
@@ -207,7 +207,7 @@ class Expiry(Part):
 
 
 class MemberPartitions(Part):
-    """What one member of a group reads."""
+    """The partitions assigned to one member of a group."""
 
     member_id: Id
     partitions: Annotated[tuple[Annotated[int, Field(ge=0)], ...], Field(max_length=PARTITIONS_MAX)]

@@ -1,9 +1,8 @@
-"""How commands about documents, pipelines and their assignments change the state.
+"""The rules for manifests, pipelines and their assignments.
 
-Rules kept: documents are opaque; the digest tells whether one changed. The steps of a pipeline's
-life are a table. Who runs what was decided before the command was proposed; here it is checked
-against what is registered, so that a decision which the log overtook is refused as a whole and made
-again.
+Manifests are opaque here, and their digest shows whether they changed. `STEPS` lists the allowed
+phase transitions. Assignments are decided before they are proposed and are validated here against
+the current registrations, so a stale decision is rejected as a whole and made again.
 """
 
 from __future__ import annotations
@@ -58,11 +57,11 @@ STEPS: dict[PipelinePhase, frozenset[PipelinePhase]] = {
     _P.COMPLETED: frozenset({_P.PENDING, _P.RUNNING, _P.STOPPED}),
     _P.FAILED: frozenset({_P.PENDING, _P.STOPPED}),
 }
-"""From which phase to which; a new reason within a phase is always possible."""
+"""The allowed phase transitions. Changing only the reason is always allowed."""
 
 
 def put_manifest(state: RouterState, command: PutManifest, moment: Moment) -> Outcome:
-    """Record a document; the version counts its changes."""
+    """Store a manifest and increment its version if it changed."""
     old = state.manifests.get((command.document_kind, command.namespace, command.name))
     if old is not None and old.digest == command.digest:
         return Outcome()
@@ -84,7 +83,7 @@ def put_manifest(state: RouterState, command: PutManifest, moment: Moment) -> Ou
 
 
 def delete_manifest(state: RouterState, command: DeleteManifest, moment: Moment) -> Outcome:
-    """Drop a document, if it is there."""
+    """Delete a manifest if it exists."""
     old = state.manifests.get((command.document_kind, command.namespace, command.name))
     if old is not None:
         state.drop(old)
@@ -92,7 +91,7 @@ def delete_manifest(state: RouterState, command: DeleteManifest, moment: Moment)
 
 
 def create_pipeline(state: RouterState, command: CreatePipeline, moment: Moment) -> Outcome:
-    """Record a new pipeline."""
+    """Create a pipeline."""
     if command.pipeline_id in state.pipelines:
         raise CommandRejected("exists", f"pipeline {command.pipeline_id!r} exists; update it")
     if len(state.pipelines) >= DOCUMENTS_MAX:
@@ -114,7 +113,7 @@ def create_pipeline(state: RouterState, command: CreatePipeline, moment: Moment)
 
 
 def update_pipeline(state: RouterState, command: UpdatePipeline, moment: Moment) -> Outcome:
-    """Replace the document; a pipeline that failed or completed is looked at again with it."""
+    """Replace the manifest. A failed or completed pipeline returns to `Pending`."""
     old = _alive(state, command.pipeline_id)
     if command.expected_version and command.expected_version != old.version:
         raise CommandRejected(
@@ -138,14 +137,14 @@ def update_pipeline(state: RouterState, command: UpdatePipeline, moment: Moment)
 
 
 def delete_pipeline(state: RouterState, command: DeletePipeline, moment: Moment) -> Outcome:
-    """Mark the pipeline for removal."""
+    """Mark the pipeline for deletion."""
     old = _known(state, command.pipeline_id)
     state.put(replace(old, deleting=True, enabled=False))
     return Outcome()
 
 
 def purge_pipeline(state: RouterState, command: PurgePipeline, moment: Moment) -> Outcome:
-    """Remove the pipeline with all that is recorded of it."""
+    """Remove the pipeline and all its records."""
     old = _known(state, command.pipeline_id)
     if not old.deleting:
         raise CommandRejected("conflict", f"pipeline {old.pipeline_id!r} is not being deleted")
@@ -163,21 +162,21 @@ def purge_pipeline(state: RouterState, command: PurgePipeline, moment: Moment) -
 
 
 def enable_pipeline(state: RouterState, command: EnablePipeline, moment: Moment) -> Outcome:
-    """Let it run."""
+    """Enable the pipeline."""
     old = _alive(state, command.pipeline_id)
     state.put(_another_chance(replace(old, enabled=True), moment))
     return Outcome()
 
 
 def disable_pipeline(state: RouterState, command: DisablePipeline, moment: Moment) -> Outcome:
-    """Let it drain and stop."""
+    """Disable the pipeline, so that it drains and stops."""
     old = _alive(state, command.pipeline_id)
     state.put(replace(old, enabled=False))
     return Outcome()
 
 
 def set_pipeline_phase(state: RouterState, command: SetPipelinePhase, moment: Moment) -> Outcome:
-    """Record a step of its life."""
+    """Record a phase transition."""
     old = _known(state, command.pipeline_id)
     if command.phase is old.phase:
         state.put(replace(old, reason=command.reason))
@@ -199,7 +198,7 @@ def set_pipeline_phase(state: RouterState, command: SetPipelinePhase, moment: Mo
 
 
 def set_stage_databases(state: RouterState, command: SetStageDatabases, moment: Moment) -> Outcome:
-    """Replace the databases of its stages."""
+    """Replace the databases of the pipeline's stages."""
     old = _known(state, command.pipeline_id)
     state.put(replace(old, databases=dict(sorted(command.databases.items()))))
     return Outcome()
@@ -244,7 +243,7 @@ def assign_pipeline(state: RouterState, command: AssignPipeline, moment: Moment)
 
 
 def revoke_pipeline(state: RouterState, command: RevokePipeline, moment: Moment) -> Outcome:
-    """Remove stage instances from the sidecar; those that it has not are left alone."""
+    """Remove stage instances from a sidecar, ignoring those that it does not run."""
     _known(state, command.pipeline_id)
     chosen = None
     if command.stages is not None:
@@ -259,7 +258,7 @@ def revoke_pipeline(state: RouterState, command: RevokePipeline, moment: Moment)
 def assign_source_partitions(
     state: RouterState, command: AssignSourcePartitions, moment: Moment
 ) -> Outcome:
-    """Record the owner of each source partition; new names are numbered in the order given."""
+    """Record the owner of each source partition, numbering new ones in the given order."""
     _known(state, command.pipeline_id)
     known = len(state.partitions_of(command.pipeline_id, command.stage))
     for slot in command.partitions:
@@ -288,7 +287,7 @@ def assign_source_partitions(
 def revoke_source_partitions(
     state: RouterState, command: RevokeSourcePartitions, moment: Moment
 ) -> Outcome:
-    """Record that owners shall give partitions back; those that nobody has are left alone."""
+    """Ask owners to release partitions, ignoring those without an owner."""
     _known(state, command.pipeline_id)
     for name in command.partitions:
         revoke_partition(state, _partition(state, command, name), moment)
@@ -296,7 +295,7 @@ def revoke_source_partitions(
 
 
 def seek_partitions(state: RouterState, command: SeekPartitions, moment: Moment) -> Outcome:
-    """Replace the positions of source partitions; a pipeline that had completed runs again."""
+    """Replace the positions of source partitions. A completed pipeline runs again."""
     pipeline = _alive(state, command.pipeline_id)
     for seek in command.partitions:
         term = begin_replay(state, _partition(state, command, seek.partition), moment)
@@ -346,7 +345,7 @@ def _numbered(
 
 
 def _another_chance(pipeline: PipelineRecord, moment: Moment) -> PipelineRecord:
-    """What had ended is looked at again, because somebody asked for it."""
+    """Return a failed or completed pipeline to `Pending`, after a user's request."""
     if pipeline.phase not in (PipelinePhase.FAILED, PipelinePhase.COMPLETED):
         return pipeline
     return replace(

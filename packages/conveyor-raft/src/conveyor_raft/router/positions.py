@@ -1,9 +1,8 @@
-"""How position commits change the state.
+"""The rules for position commits.
 
-Rules kept: the fence is the partition's assignment term, and nothing else. A commit is judged by
-itself: one of an old owner is refused without harming the others in its batch. Under one term
-positions only move on (a repeated or older commit is taken and changes nothing), and `finished`
-never ends.
+The partition's assignment term is the only fence. Each commit is judged separately, so one from a
+former owner does not affect the others in its batch. Positions only advance: a duplicate or older
+commit is accepted and changes nothing. `finished` is permanent.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from conveyor_raft.router.state import RouterState
 
 
 def commit_positions(state: RouterState, command: CommitPositions, moment: Moment) -> Outcome:
-    """Record what is done, item by item."""
+    """Record each commit that is not fenced."""
     refused = []
     for place, commit in enumerate(command.commits):
         refusal = _commit(state, place, commit, moment)

@@ -1,8 +1,7 @@
-"""How commands about checkpoints change the state.
+"""The rules for offsets, watermarks and service checkpoints.
 
-Rules kept: offsets, watermarks and the numbers of checkpoints only rise; an older or equal one
-changes nothing and is reported (`OUTDATED`), because whoever sent it may have started anew from
-something old. What is kept is bounded.
+These values only increase. An older or equal value changes nothing and is reported as `OUTDATED`,
+because its sender may have restarted from old state. The number of records is bounded.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ CHECKPOINTS_MAX = 100_000
 def commit_source_offset(
     state: RouterState, command: CommitSourceOffset, moment: Moment
 ) -> Outcome:
-    """Record the offset, if it is a later one."""
+    """Record the offset if it is higher than the stored one."""
     return _put(
         state,
         CheckpointRecord(
@@ -37,7 +36,7 @@ def commit_source_offset(
 
 
 def advance_watermark(state: RouterState, command: AdvanceWatermark, moment: Moment) -> Outcome:
-    """Record the watermark, if it is a later one."""
+    """Record the watermark if it is later than the stored one."""
     return _put(
         state,
         CheckpointRecord(
@@ -53,7 +52,7 @@ def advance_watermark(state: RouterState, command: AdvanceWatermark, moment: Mom
 def save_service_checkpoint(
     state: RouterState, command: SaveServiceCheckpoint, moment: Moment
 ) -> Outcome:
-    """Keep the checkpoint, if it is a later one; or forget the service's."""
+    """Store the checkpoint if it is newer, or delete the service's checkpoint."""
     record = CheckpointRecord(
         kind=CheckpointKind.SERVICE,
         owner_id=command.service_id,

@@ -1,12 +1,11 @@
-"""Records that kill their services, remembered by the whole cluster.
+"""The cluster-wide quarantine of poison records.
 
-What for: a sidecar that has found out which record kills a stage's service tells the routers, and
-with its next table every sidecar sets such a record aside before it calls the service. Only the
-record's fingerprint is kept, never the record.
+A sidecar that has identified a record that crashes a stage's service reports it to the routers.
+With its next table, every sidecar diverts that record instead of calling the service. Only the
+record's fingerprint is stored, never its contents.
 
-Rules kept: a pipeline has at most `QUARANTINE_MAX` of them, the oldest make room; when one has been
-kept for long enough is the leader's decision, recorded by `ReleaseRecords`. Repeating either
-command changes nothing.
+A pipeline has at most `QUARANTINE_MAX` fingerprints, and the oldest are evicted. The leader decides
+when one expires and proposes `ReleaseRecords`. Both commands are idempotent.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ from conveyor_raft.router.records import QuarantinedRecord
 from conveyor_raft.router.state import RouterState
 
 QUARANTINE_MAX = 1_000
-"""Fingerprints of one pipeline."""
+"""The maximum number of fingerprints per pipeline."""
 
 
 def quarantine_records(state: RouterState, command: QuarantineRecords, moment: Moment) -> Outcome:
-    """Remember the records; one that is known keeps its first day."""
+    """Quarantine the records. One that is already quarantined keeps its original time."""
     if command.pipeline_id not in state.pipelines:
         raise CommandRejected("unknown", f"there is no pipeline {command.pipeline_id!r}")
     for one in command.records:
@@ -46,7 +45,7 @@ def quarantine_records(state: RouterState, command: QuarantineRecords, moment: M
 
 
 def release_records(state: RouterState, command: ReleaseRecords, moment: Moment) -> Outcome:
-    """Forget the records; those that are not there are none the worse."""
+    """Release the records, ignoring those that are not quarantined."""
     released = frozenset(command.fingerprints)
     for known in state.quarantine_of(command.pipeline_id):
         if known.fingerprint in released:

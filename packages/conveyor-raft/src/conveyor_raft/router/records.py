@@ -1,15 +1,15 @@
-"""The frozen records of what the routers agreed on: the only form in which these facts exist.
+"""The immutable records that make up the routers' replicated state.
 
-What for: services and sidecars, documents and pipelines, who runs which stage and reads which
-source partition, how far each partition is done, consumer groups. Upper layers build views on
-them; nobody writes these records a second time.
+They describe services, sidecars, manifests, pipelines, the owners of stage instances and source
+partitions, positions and consumer groups. Higher layers build views on them and never duplicate
+them.
 
-Rules kept: records are values, replaced and never changed. A document and a pipeline are opaque
-here: canonical bytes with a digest, validated before they were proposed. Times are the leader's,
-taken from log entries, in milliseconds since 1970. A term is the owner number of a stage instance
-or a source partition, the only fence of the data plane: it rises by one whenever the owner (the
-sidecar, its boot, the service) changes, and is never used again for the same thing, not even after
-the thing was removed and made anew.
+Records are replaced, never modified. Manifests are opaque here: canonical bytes with a digest,
+validated before they were proposed. Times are log times in milliseconds since the Unix epoch.
+
+A term is the fencing token of a stage instance or source partition. It is incremented whenever the
+owner (the sidecar, its boot or the service) changes, and is never reused for the same object, even
+one that was removed and created again.
 """
 
 from __future__ import annotations
@@ -23,18 +23,20 @@ from typing import Annotated, ClassVar
 from pydantic import AfterValidator, ConfigDict
 
 BINARY = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
-"""How bytes stand in JSON."""
+"""Encodes bytes as base64 in JSON."""
 
 
 @lru_cache(maxsize=64)
 def _one_object(names: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the first of equal lists."""
+    """Intern a tuple of names."""
     return names
 
 
 ONE_OBJECT = AfterValidator(_one_object)
-"""For partitions: the instances of a source mostly have the same, up to ten thousand of them. So
-they are in memory once, and who compares instances sees at once that they are alike.
+"""Interns partition lists.
+
+The instances of a source usually list the same partitions, up to ten thousand. Interning stores
+them once and makes comparing instances cheap.
 """
 
 
@@ -52,7 +54,7 @@ class ServiceType(StrEnum):
 
 
 class ServiceHealth(StrEnum):
-    """How a service or a sidecar is, as the leader last recorded it."""
+    """The health of a service or sidecar, as last recorded by the leader."""
 
     HEALTHY = "Healthy"
     DEGRADED = "Degraded"
@@ -65,7 +67,7 @@ class ServiceHealth(StrEnum):
 
 
 class PipelinePhase(StrEnum):
-    """Where a pipeline is in its life."""
+    """The lifecycle phase of a pipeline."""
 
     PENDING = "Pending"
     RUNNING = "Running"
@@ -77,58 +79,58 @@ class PipelinePhase(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceRecord:
-    """One registered service: the user's process, or one of several services in it."""
+    """One registered service. A user's process can provide several."""
 
     service_id: str
     service_name: str
     service_type: ServiceType
     endpoint: str
-    """As its own sidecar (or, without one, a client) reaches it."""
+    """The address that its sidecar uses or, without a sidecar, that clients use."""
     sidecar_id: str = ""
-    """Empty: it registered itself and keeps its own lease."""
+    """Empty if the service registered itself and renews its own lease."""
     namespace: str = "default"
     version: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
     group_id: str = ""
     grpc_services: tuple[str, ...] = ()
     partitions: Annotated[tuple[str, ...], ONE_OBJECT] = ()
-    """Sources: the names that Describe gave; empty means one, named "0"."""
+    """For sources, the names from `Describe`. Empty means one partition named "0"."""
     no_partitions: bool = False
-    """Sources: there are none at the moment, not even "0"."""
+    """For sources, whether there are currently no partitions, not even "0"."""
     stable_offsets: bool = False
     bounded: bool = False
     idempotent: bool = False
     transactional: bool = False
     prepared_timeout_ms: int = 0
-    """Sinks: after so long their target gives up what is prepared; 0: never."""
+    """For sinks, when the destination aborts a prepared transaction. 0 means never."""
     database: str = ""
-    """Where a transactional service has its notes, as Describe gave it."""
+    """The database with a transactional service's deduplication records, from `Describe`."""
     push: bool = False
-    """Sources: records are handed to the sidecar; there are no partitions to read."""
+    """For sources, whether records are pushed to the sidecar instead of read from partitions."""
     concurrency_max: int = 0
     batch_records_max: int = 0
     batch_bytes_max: int = 0
     call_timeout_ms: int = 0
     described: bool = True
-    """False: the process has no ServiceInfo, and only a document can say what it offers."""
+    """False if the process has no `ServiceInfo`, so that only a manifest describes it."""
     lease_ms: int = 30_000
     health: ServiceHealth = ServiceHealth.HEALTHY
     health_reason: str = ""
     registered_ms: int = 0
     last_heartbeat_ms: int = 0
     registered_revision: int = 0
-    """The log index of the registration; decisions about an older registration do not apply."""
+    """The log index of the registration. Decisions about an older one do not apply."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SidecarRecord:
-    """One data-plane process, with the services that it brought."""
+    """One data-plane process and the services that it registered."""
 
     sidecar_id: str
     endpoint: str
     boot_id: str = ""
     worker_of: str = ""
-    """The sidecar whose further process this is; empty: it is a sidecar by itself."""
+    """The sidecar of which this is an additional process, or an empty string."""
     replaced_boots: tuple[str, ...] = ()
     pod_name: str = ""
     namespace: str = "default"
@@ -146,7 +148,7 @@ class SidecarRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocationRecord:
-    """Which sidecar holds a service endpoint: the first registration wins."""
+    """The sidecar that holds a service endpoint. The first registration wins."""
 
     location: str
     sidecar_id: str
@@ -154,7 +156,7 @@ class LocationRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ManifestRecord:
-    """One applied Source, Transform, Sink, Lookup or Namespace document."""
+    """One applied Source, Transform, Sink, Lookup or Namespace manifest."""
 
     kind: str
     namespace: str
@@ -170,7 +172,7 @@ class ManifestRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PipelineRecord:
-    """One applied pipeline and where it is in its life."""
+    """One applied pipeline and its phase."""
 
     pipeline_id: str
     version: int
@@ -182,7 +184,7 @@ class PipelineRecord:
     reason: str = ""
     phase_since_ms: int = 0
     databases: Mapping[str, str] = field(default_factory=dict)
-    """By stage: the one that its instances have to have."""
+    """For each stage, the database that all its instances must use."""
     storage_ids: Mapping[str, str] = field(default_factory=dict)
     """By stage ID, current or previous: the name its data is stored under, if not that ID."""
     created_ms: int = 0
@@ -194,7 +196,7 @@ class PipelineRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InstanceAssignment:
-    """One instance of a stage and who runs it."""
+    """One instance of a stage and its owner."""
 
     pipeline_id: str
     stage: str
@@ -203,25 +205,25 @@ class InstanceAssignment:
     boot_id: str
     service_id: str
     endpoint: str
-    """Of the service, as the sidecar reaches it."""
+    """The service's address, as the sidecar reaches it."""
     term: int
     revision: int = 0
 
 
 StageAssignment = InstanceAssignment
-"""The name that the assignment of one stage instance has elsewhere."""
+"""An alias of `InstanceAssignment`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionOwner:
-    """One source partition and who reads it.
+    """One source partition and its owner.
 
-    `number` is the partition's place in the append-only table of its stage: the integer that
-    consumer groups count in. An unowned partition keeps its last term, so that the last commits of
-    its last owner still count; the next owner gets the next term.
+    `number` is the partition's index in the append-only list of its stage, which consumer groups
+    use. An unowned partition keeps its last term, so that its last owner's final commits still
+    count. The next owner gets the next term.
 
-    An owner that shall give it back reads on no more and ends what it has read; somebody else gets
-    it when that is done.
+    When a partition is revoked, its owner stops reading and drains its in-flight records. The
+    partition is then reassigned.
     """
 
     pipeline_id: str
@@ -235,22 +237,22 @@ class PartitionOwner:
     boot_id: str = ""
     service_id: str = ""
     revoked_ms: int | None = None
-    """When its owner was told to give it back; None: it may keep it."""
+    """When the partition was revoked, or None if it was not."""
     replay_term: int = 0
-    """The term since which it is read from where somebody has put it; 0: nobody has."""
+    """The term that the latest seek started, or 0 if there was none."""
     revision: int = 0
 
     @property
     def owned(self) -> bool:
-        """Whether somebody reads it."""
+        """Whether the partition has an owner."""
         return bool(self.sidecar_id)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PositionRecord:
-    """How far one source partition is done.
+    """The committed position of one source partition.
 
-    `ordinal` is the next one: all records below it are done. `position` is the source's own.
+    All records before `ordinal` are acknowledged. `position` is the source's own opaque value.
     """
 
     pipeline_id: str
@@ -267,7 +269,7 @@ class PositionRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupMemberRecord:
-    """One member of a consumer group and the partitions that it was given."""
+    """One member of a consumer group and its assigned partitions."""
 
     member_id: str
     service_name: str
@@ -278,7 +280,7 @@ class GroupMemberRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupRecord:
-    """One consumer group; `partition_names[i]` is the name of partition i, append-only."""
+    """One consumer group. `partition_names` is append-only and indexed by partition number."""
 
     group_id: str
     generation: int
@@ -288,12 +290,12 @@ class GroupRecord:
     revision: int = 0
 
     def member(self, member_id: str) -> GroupMemberRecord | None:
-        """The member with this id, if there is one."""
+        """Return the member with this ID, or None."""
         return next((one for one in self.members if one.member_id == member_id), None)
 
 
 class CheckpointKind(StrEnum):
-    """What a checkpoint counts."""
+    """The type of a checkpoint's value."""
 
     SOURCE_OFFSET = "source_offset"
     WATERMARK = "watermark"
@@ -302,10 +304,10 @@ class CheckpointKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckpointRecord:
-    """How far something is that keeps its own account: a source's partition, or a service.
+    """The self-reported progress of a source partition or a service.
 
     `value` is the offset, the watermark in milliseconds, or the number of the service's checkpoint,
-    whose bytes are `data`.
+    whose contents are in `data`.
     """
 
     kind: CheckpointKind
@@ -320,9 +322,9 @@ class CheckpointRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuarantinedRecord:
-    """A record that killed the service of a stage: set aside wherever it comes again.
+    """A record that crashed the service of a stage, and is diverted on redelivery.
 
-    `fingerprint` is a digest of the `size` bytes that it takes in a frame.
+    `fingerprint` is a digest of the `size` bytes that it occupies in a frame.
     """
 
     pipeline_id: str
@@ -336,9 +338,9 @@ class QuarantinedRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoinTokenRecord:
-    """What the routers know of a token with which somebody may get a certificate.
+    """The public part of a token that authorizes a certificate request.
 
-    `public_key` belongs to the private key that follows from the token's secret.
+    `public_key` matches the private key that is derived from the token's secret.
     """
 
     __pydantic_config__: ClassVar[ConfigDict] = BINARY
@@ -352,32 +354,31 @@ class JoinTokenRecord:
     created_by: str = ""
     created_ms: int = 0
     used_for: tuple[str, ...] = ()
-    """The latest keys that it was used for: who asks again for one of them does not use it again.
-    """
+    """The keys that it was most recently used for. Repeating one of them costs no use."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RevokedIdentity:
-    """Somebody whose certificates of before are not to be believed."""
+    """An identity whose earlier certificates are revoked."""
 
     identity: str
-    """The path of its URI."""
+    """The path of the identity's URI."""
     issued_before_ms: int
     until_ms: int
-    """The last of them has expired by then."""
+    """The time by which all revoked certificates have expired."""
     reason: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TermFloor:
-    """The highest term of anything that was removed: what is made anew starts above it."""
+    """The highest term of any removed object. New objects start above it."""
 
     term: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WaitingPart:
-    """A part of a batch whose last part has not come yet: it means nothing so far."""
+    """A staged part of a batch, which has no effect until the last part arrives."""
 
     batch_id: str
     number: int

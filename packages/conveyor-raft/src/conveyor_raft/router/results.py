@@ -1,8 +1,7 @@
-"""Outcomes as bytes, so that a session answers a repeated command with its first answer.
+"""The encoding of outcomes, which sessions store in order to respond to retries.
 
-Rules kept: equal outcomes are equal bytes, because they stand in snapshots that must be equal on
-all nodes; what is as it usually is (nothing changed, nothing refused) is left out; an outcome that
-another release wrote in another version is refused, never guessed at.
+Equal outcomes have equal bytes, because snapshots must be identical on all nodes. Fields with
+default values are omitted. An outcome of another format version is rejected.
 """
 
 from __future__ import annotations
@@ -19,31 +18,31 @@ _CODEC = TypeAdapter(Outcome)
 
 
 def encode_outcome(outcome: Outcome) -> bytes:
-    """Return canonical bytes: a JSON object with the version and what is not as usual.
+    """Encode an outcome as canonical JSON with a version, omitting default values.
 
     Raises:
-        TypeError: it is no outcome.
+        TypeError: The argument is not an `Outcome`.
     """
     if not isinstance(outcome, Outcome):
-        raise TypeError(f"{type(outcome).__name__} is no outcome of a router command")
+        raise TypeError(f"{type(outcome).__name__} is not the outcome of a router command")
     said = _CODEC.dump_python(outcome, mode="json", exclude_defaults=True)
     envelope = {"outcome": said, "version": _VERSION}
     return json.dumps(envelope, sort_keys=True, separators=(",", ":")).encode()
 
 
 def decode_outcome(data: bytes) -> Outcome:
-    """Return the outcome of the bytes.
+    """Decode an outcome.
 
     Raises:
-        UnknownResult: they hold none, or one of another release.
+        UnknownResult: The data is not an outcome, or has an unsupported format.
     """
     try:
         envelope = json.loads(data)
         version = envelope["version"]
         if version != _VERSION:
             raise UnknownResult(
-                f"the result of a command has version {version!r}, this release knows {_VERSION};"
-                " run the release that wrote it"
+                f"the result of a command has version {version!r}, but this release supports "
+                f"{_VERSION}; run the release that wrote it"
             )
         outcome = _CODEC.validate_python(envelope["outcome"])
     except (ValidationError, ValueError, KeyError, TypeError) as error:
@@ -51,5 +50,8 @@ def decode_outcome(data: bytes) -> Outcome:
             raise
         raise UnknownResult(f"not the result of a router command: {error}") from error
     if encode_outcome(outcome) != data:
-        raise UnknownResult("the result of a command says more than this release knows; upgrade")
+        raise UnknownResult(
+            "the result of a command has fields that this release does not support; upgrade this "
+            "node"
+        )
     return outcome

@@ -1,8 +1,9 @@
-"""How commands about services change the state.
+"""The rules for services.
 
-Rules kept: a service that came with a sidecar belongs to that sidecar, and neither a registration
-of its own nor an expiry of its own can take it away; only the sidecar's can. Health changes by
-recorded decisions with a reason; a registration starts healthy, because somebody just spoke.
+A service that a sidecar registered belongs to that sidecar. Only the sidecar's registration or
+expiry can remove it, not a direct registration or the service's own expiry. Health changes only
+through recorded decisions with a reason. A registration is healthy by default, because its sender
+has just made contact.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _SAID = {
     kind: attrgetter(*(one.name for one in fields(kind) if one.name not in _OF_EACH_REGISTRATION))
     for kind in (ServiceRecord, SidecarRecord)
 }
-"""What a registration says, by the kind of its record."""
+"""For each record type, a getter of the fields that do not change with every registration."""
 
 
 def record_of(
@@ -42,7 +43,7 @@ def record_of(
     lease_ms: int,
     sidecar_id: str = "",
 ) -> ServiceRecord:
-    """The record of an offer; a service that stays keeps the time of its first registration."""
+    """Build a service's record. A re-registered service keeps its first registration time."""
     old = state.services.get(offer.service_id)
     return ServiceRecord(
         service_id=offer.service_id,
@@ -79,7 +80,7 @@ def record_of(
 
 
 def put_registration(state: RouterState, record: ServiceRecord | SidecarRecord) -> None:
-    """Put a registration; one that says nothing new moves no revision, for nobody has to act."""
+    """Store a registration. An unchanged one needs no reaction and keeps the revision."""
     old: ServiceRecord | SidecarRecord | None
     if isinstance(record, ServiceRecord):
         old = state.services.get(record.service_id)
@@ -90,7 +91,7 @@ def put_registration(state: RouterState, record: ServiceRecord | SidecarRecord) 
 
 
 def register_service(state: RouterState, command: RegisterService, moment: Moment) -> Outcome:
-    """Put the service; one that a sidecar brought is refused."""
+    """Register a service, unless it belongs to a sidecar."""
     old = state.services.get(command.service_id)
     if old is not None and old.sidecar_id:
         raise CommandRejected(
@@ -105,7 +106,7 @@ def register_service(state: RouterState, command: RegisterService, moment: Momen
 
 
 def deregister_service(state: RouterState, command: DeregisterService, moment: Moment) -> Outcome:
-    """Drop the service, if it is there."""
+    """Remove a service if it exists."""
     old = state.services.get(command.service_id)
     if old is None:
         return Outcome()
@@ -122,7 +123,7 @@ def deregister_service(state: RouterState, command: DeregisterService, moment: M
 def update_service_health(
     state: RouterState, command: UpdateServiceHealth, moment: Moment
 ) -> Outcome:
-    """Record the health with its reason."""
+    """Record a service's health and the reason for it."""
     old = state.services.get(command.service_id)
     if old is None:
         raise CommandRejected("unknown", f"no service {command.service_id!r} is registered")
@@ -131,7 +132,7 @@ def update_service_health(
 
 
 def renew_lease(state: RouterState, command: RenewLease, moment: Moment) -> Outcome:
-    """Record that a service was heard of; one that is gone has no lease to renew."""
+    """Record a service's heartbeat, or reject it if the service is not registered."""
     if command.service_id not in state.services:
         raise CommandRejected("unknown", f"no service {command.service_id!r} is registered")
     renewal = LeaseRenewal(id=command.service_id, at_ms=moment.timestamp_ms)
@@ -141,7 +142,7 @@ def renew_lease(state: RouterState, command: RenewLease, moment: Moment) -> Outc
 def update_sidecar_heartbeat(
     state: RouterState, command: UpdateSidecarHeartbeat, moment: Moment
 ) -> Outcome:
-    """Record that a sidecar was heard of; one that is gone registers again."""
+    """Record a sidecar's heartbeat, or reject it so that the sidecar registers again."""
     if command.sidecar_id not in state.sidecars:
         raise CommandRejected("unknown", f"no sidecar {command.sidecar_id!r} is registered")
     renewal = LeaseRenewal(id=command.sidecar_id, at_ms=moment.timestamp_ms)
@@ -149,7 +150,7 @@ def update_sidecar_heartbeat(
 
 
 def renew_leases(state: RouterState, command: RenewLeases, moment: Moment) -> Outcome:
-    """Record when services and sidecars were heard of; who is gone is left out."""
+    """Record heartbeats, ignoring services and sidecars that are not registered."""
     for renewal in command.services:
         service = state.services.get(renewal.id)
         if service is not None and renewal.at_ms > service.last_heartbeat_ms:
@@ -162,7 +163,7 @@ def renew_leases(state: RouterState, command: RenewLeases, moment: Moment) -> Ou
 
 
 def expire_services(state: RouterState, command: ExpireServices, moment: Moment) -> Outcome:
-    """Drop services whose registrations have ended, each judged by itself."""
+    """Remove services whose leases have expired, judging each separately."""
     refused = []
     for position, expiry in enumerate(command.services):
         old = state.services.get(expiry.id)

@@ -1,19 +1,20 @@
-"""How commands about sidecars change the state.
+"""The rules for sidecars.
 
-Rules kept:
+Invariants:
 
-* A registration replaces the sidecar's service list in one step. A new boot id means that the
-  process lost its memory: everything it owns gets the next term, so that what the dead process
-  still has on the way is fenced, and stays where it is.
-* A boot that another one has replaced is over. If it speaks again, two processes have one id, and
-  they would take everything from each other for ever: the newer one keeps it, the older one is
-  told. When the newer one's lease has ended, the older one may have the id again.
-* Two sidecars may see one service (overlapping scan ranges on one machine). The first registration
-  wins; the second is told which services it did not get and who has them. A loopback endpoint or a
-  unix socket means the sidecar's own machine, so the same one in two pods is two services. The
-  processes of one sidecar (`worker_of`) may share services; the first one holds them for all.
-* What ends a sidecar (its own word, or the recorded end of its lease) takes its services and stage
-  instances with it and leaves its source partitions without an owner, in one step.
+* A registration replaces the sidecar's service list atomically. A new boot ID means that the
+  process restarted. It keeps its assignments under new terms, which fences whatever the old process
+  still has in flight.
+* A replaced boot ID cannot register again. Two live processes with one sidecar ID would otherwise
+  take its work from each other forever, so the newer one keeps the ID and the older one is
+  rejected. The older one may have it back once the newer one is unhealthy.
+* Two sidecars can discover the same service, if their scan ranges overlap on one machine. The first
+  registration wins, and the second learns which services it did not get and which sidecar holds
+  them. A loopback endpoint or Unix socket refers to the sidecar's own machine, so the same one in
+  two pods is two services. The processes of one sidecar (`worker_of`) may share services, which the
+  first one holds for all.
+* Deregistration or lease expiry atomically removes a sidecar's services and stage instances and
+  releases its source partitions.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ _LOOPBACK = frozenset({"localhost", "127.0.0.1", "[::1]", "0.0.0.0", "[::]"})  #
 
 
 def location_of(endpoint: str, sidecar_endpoint: str) -> str:
-    """Where a service listens, as the whole cluster would say it."""
+    """Return a service's address in a form that is unique across the cluster."""
     host, _, port = endpoint.rpartition(":")
     if host in _LOOPBACK or host.startswith(("127.", "unix")):
         host = sidecar_endpoint.rpartition(":")[0]
@@ -51,7 +52,7 @@ def location_of(endpoint: str, sidecar_endpoint: str) -> str:
 
 
 def check_registration(state: RouterState, command: RegisterSidecar) -> None:
-    """Raise `CommandRejected` if the registration as a whole would be refused."""
+    """Raise `CommandRejected` if the registration as a whole would be rejected."""
     old = state.sidecars.get(command.sidecar_id)
     if old is None and len(state.sidecars) >= SIDECARS_MAX:
         raise CommandRejected("full", f"{SIDECARS_MAX} sidecars are registered; remove some first")
@@ -63,7 +64,7 @@ def check_registration(state: RouterState, command: RegisterSidecar) -> None:
 
 
 def register_sidecar(state: RouterState, command: RegisterSidecar, moment: Moment) -> Outcome:
-    """Put the sidecar with the services that are not somebody else's."""
+    """Register the sidecar with those of its services that no other holds."""
     check_registration(state, command)
     old = state.sidecars.get(command.sidecar_id)
     replaced = _replaced_boots(old, command)
@@ -104,7 +105,7 @@ def register_sidecar(state: RouterState, command: RegisterSidecar, moment: Momen
 
 
 def _replaced_boots(old: SidecarRecord | None, command: RegisterSidecar) -> tuple[str, ...]:
-    """The boots that may not come back, this registration's predecessor included."""
+    """Return the boot IDs that may not register again, including the one being replaced."""
     if old is None or old.boot_id == command.boot_id:
         return () if old is None else old.replaced_boots
     if command.boot_id in old.replaced_boots and old.health is not ServiceHealth.UNHEALTHY:
@@ -130,7 +131,7 @@ def _settle(
         known = state.services.get(offer.service_id)
         if claim is not None and not _holds(state, command, location):
             other = state.sidecars.get(claim.sidecar_id)
-            # Who is silent holds nothing: its claim goes to the one that speaks.
+            # An unhealthy sidecar loses its claim to the one that is registering.
             if other is not None and other.health is not ServiceHealth.UNHEALTHY:
                 holder = claim.sidecar_id
         if not holder and known is not None and known.sidecar_id != command.sidecar_id:
@@ -146,7 +147,7 @@ def _settle(
 
 
 def _holds(state: RouterState, command: RegisterSidecar, location: str) -> bool:
-    """Whether a process of the sidecar that registers has a service location."""
+    """Return whether any process of the registering sidecar holds a service location."""
     claim = state.service_locations.get(location)
     if claim is None or claim.sidecar_id == command.sidecar_id:
         return claim is not None
@@ -181,7 +182,7 @@ def _remove(state: RouterState, sidecar: SidecarRecord, moment: Moment, reason: 
 
 
 def deregister_sidecar(state: RouterState, command: DeregisterSidecar, moment: Moment) -> Outcome:
-    """Remove the sidecar with all that it has."""
+    """Remove the sidecar with its services and assignments."""
     old = state.sidecars.get(command.sidecar_id)
     if old is None:
         return Outcome()
@@ -196,7 +197,7 @@ def deregister_sidecar(state: RouterState, command: DeregisterSidecar, moment: M
 
 
 def drain_sidecar(state: RouterState, command: DrainSidecar, moment: Moment) -> Outcome:
-    """Mark the sidecar, so that it gets nothing more, or take the mark away."""
+    """Set or clear the sidecar's draining flag."""
     old = _known(state, command.sidecar_id)
     reason = command.reason or old.health_reason
     state.put(replace(old, draining=command.draining, health_reason=reason))
@@ -206,7 +207,7 @@ def drain_sidecar(state: RouterState, command: DrainSidecar, moment: Moment) -> 
 def update_sidecar_health(
     state: RouterState, command: UpdateSidecarHealth, moment: Moment
 ) -> Outcome:
-    """Record the health of the sidecar and, where it follows from that, of its services."""
+    """Record the health of the sidecar, and propagate it to its services."""
     old = _known(state, command.sidecar_id)
     if command.registered_revision and old.registered_revision != command.registered_revision:
         raise CommandRejected(
@@ -228,7 +229,7 @@ def update_sidecar_health(
 
 
 def expire_sidecars(state: RouterState, command: ExpireSidecars, moment: Moment) -> Outcome:
-    """Remove sidecars whose registrations have ended, each judged by itself."""
+    """Remove sidecars whose leases have expired, judging each separately."""
     refused = []
     for position, expiry in enumerate(command.sidecars):
         old = state.sidecars.get(expiry.id)

@@ -1,8 +1,8 @@
-"""The source partitions of each stage, in the order of their numbers.
+"""An index of each stage's source partitions, ordered by number.
 
-What for: a stage may have ten thousand of them, and each plan and each table begins with all. They
-get their numbers in the order in which they are made, and whoever replaces one leaves it in its
-place, so they are in order without being sorted. Only a snapshot brings them in another one.
+A stage can have ten thousand partitions, and every plan and table reads all of them. They are
+numbered in creation order and replaced in place, so they stay ordered without sorting. Only loading
+a snapshot inserts them in another order.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ class StagePartitions:
     _unsorted: set[tuple[str, str]] = field(default_factory=set)
 
     def put(self, row: PartitionOwner) -> None:
-        """Add a partition, or replace it."""
+        """Add or replace a partition."""
         rows = self._pipelines.setdefault(row.pipeline_id, {}).setdefault(row.stage, {})
         if rows and row.partition not in rows and next(reversed(rows.values())).number > row.number:
             self._unsorted.add((row.pipeline_id, row.stage))
         rows[row.partition] = row
 
     def drop(self, row: PartitionOwner) -> None:
-        """Take a partition away that is there."""
+        """Remove an existing partition."""
         stages = self._pipelines[row.pipeline_id]
         rows = stages[row.stage]
         del rows[row.partition]

@@ -1,18 +1,16 @@
-"""`RouterState`: everything that the routers agreed on, in dictionaries of frozen records.
+"""`RouterState`: the routers' replicated state, in dictionaries of frozen records.
 
-What for: `apply` writes here, readers read here. One writer (the state machine, between two log
-entries) and many readers on the same event loop, so a reader sees a consistent state for as long as
-it does not await.
+The state machine is the only writer, and all readers share its event loop. A reader therefore sees
+a consistent state until it awaits.
 
-Rules kept: every change goes through `put` and `drop`, which keep three things in step: the
-secondary indexes, an undo journal that makes a refused command leave no trace (`begin`,
-`roll_back`), and a bounded history of changes by which watchers catch up (`changes_since`). Indexes
-and history are derived and never part of a snapshot. A snapshot is canonical JSON with every table
-sorted by key: two replicas with the same facts have the same bytes, however they came by them.
+Every change goes through `put` or `drop`. These maintain the secondary indexes, an undo journal for
+rolling back a rejected command (`begin`, `roll_back`), and a bounded history for watchers
+(`changes_since`). Indexes and history are derived data and are not part of snapshots. A snapshot is
+canonical JSON with every table sorted by key, so replicas with equal states have equal bytes.
 
-`revision` is the log index of the last entry that changed something; `table_revision` of the last
-one that changed what sidecars' tables are made of (positions of running partitions and consumer
-groups do not). Lease renewals move neither. The history leaves positions out.
+`revision` is the log index of the last entry that changed anything. `table_revision` is that of the
+last entry that affects the sidecars' tables, which the positions of running partitions and consumer
+groups do not. Lease renewals change neither. The history omits positions.
 """
 
 from __future__ import annotations
@@ -61,7 +59,7 @@ from conveyor_raft.router.stage_partitions import StagePartitions
 from conveyor_raft.router.unreadable import SnapshotRefused
 
 SNAPSHOT_VERSION = 1
-"""Of the format; within it stands the level that a release must know to read what is there."""
+"""The format's version. A snapshot also records the feature level needed to read it."""
 
 R = TypeVar("R", bound=Record)
 
@@ -98,18 +96,16 @@ _QUIET = frozenset(
         Table.REVOKED,
     }
 )
-"""Tables that no sidecar's table is rebuilt for."""
+"""The tables whose changes do not require rebuilding the sidecars' tables."""
 _FREQUENT = frozenset({Table.POSITIONS, Table.CHECKPOINTS, Table.WAITING_PARTS})
-"""Tables that change often, or mean nothing yet, and are read from the state: they would crowd out
-everything else.
-"""
+"""The tables left out of the history, because their changes would crowd out all others."""
 _SUBJECTS = frozenset({Table.SERVICES, Table.SIDECARS, Table.MANIFESTS, Table.PIPELINES})
-"""Tables whose rows are touched by themselves."""
+"""The tables whose rows are reported as touched individually."""
 _OF_PIPELINES = frozenset({Table.INSTANCES, Table.PARTITIONS})
-"""Tables whose rows touch their pipeline; keys begin with its id."""
+"""The tables whose rows touch their pipeline. Their keys start with its ID."""
 
 _LISTED = frozenset({Table.POSITIONS, Table.QUARANTINE})
-"""Tables of which one pipeline's rows are asked for; keys begin with its id."""
+"""The tables that are indexed by pipeline. Their keys start with its ID."""
 
 
 _KEYS: dict[type[Any], Callable[[Any], Key]] = {
@@ -132,7 +128,7 @@ _KEYS: dict[type[Any], Callable[[Any], Key]] = {
 
 
 def key_of(record: Record) -> Key:
-    """The key of a record within its table."""
+    """Return the key of a record within its table."""
     return _KEYS[type(record)](record)
 
 
@@ -147,7 +143,7 @@ class _Undo:
 
 @dataclass(slots=True)
 class RouterState:
-    """The agreed facts; read the dictionaries, never write them."""
+    """The routers' replicated state. Read its dictionaries, but never modify them."""
 
     services: dict[str, ServiceRecord] = field(default_factory=dict)
     sidecars: dict[str, SidecarRecord] = field(default_factory=dict)
@@ -185,7 +181,7 @@ class RouterState:
         default_factory=lambda: defaultdict(set), repr=False
     )
     latest_ms: int = field(default=0, compare=False, repr=False)
-    """The time of the newest command; 0: there was none since the state was read."""
+    """The time of the latest command, or 0 if there was none since the state was loaded."""
     _rows: dict[Table, dict[Any, Any]] = field(init=False, compare=False, repr=False)
     """The dictionaries above, by table."""
 
@@ -195,45 +191,45 @@ class RouterState:
     # Reading
 
     def instances_of(self, pipeline_id: str, stage: str | None = None) -> list[InstanceAssignment]:
-        """The stage instances of a pipeline (or of one stage), by stage and index."""
+        """Return the stage instances of a pipeline or of one stage, by stage and index."""
         keys = sorted(self._pipeline_instances.get(pipeline_id, ()))
         return [self.instances[key] for key in keys if stage is None or key[1] == stage]
 
     def partitions_of(self, pipeline_id: str, stage: str | None = None) -> list[PartitionOwner]:
-        """The source partitions of a pipeline (or of one stage), by stage and number."""
+        """Return the source partitions of a pipeline or of one stage, by stage and number."""
         return self._partitions.of(pipeline_id, stage)
 
     def instances_on(self, sidecar_id: str) -> list[InstanceAssignment]:
-        """The stage instances that a sidecar runs."""
+        """Return the stage instances that a sidecar runs."""
         keys = self._sidecar_instances.get(sidecar_id)
         return [self.instances[key] for key in sorted(keys)] if keys else []
 
     def count_on(self, sidecar_id: str) -> int:
-        """How many stage instances a sidecar runs."""
+        """Return the number of stage instances that a sidecar runs."""
         return len(self._sidecar_instances.get(sidecar_id, ()))
 
     @property
     def draining_pipelines(self) -> list[PipelineRecord]:
-        """The pipelines that drain."""
+        """The pipelines that are draining."""
         return [self.pipelines[cast(str, key)] for key in self._ending[Table.PIPELINES]]
 
     @property
     def draining_sidecars(self) -> list[SidecarRecord]:
-        """The sidecars that drain."""
+        """The sidecars that are draining."""
         return [self.sidecars[cast(str, key)] for key in self._ending[Table.SIDECARS]]
 
     @property
     def revoked_partitions(self) -> list[PartitionOwner]:
-        """The source partitions that their owners shall give back."""
+        """The source partitions that their owners must release."""
         return [self.partitions[cast(PartitionKey, key)] for key in self._ending[Table.PARTITIONS]]
 
     def locations_of(self, sidecar_id: str) -> list[LocationRecord]:
-        """Where the services of a sidecar listen."""
+        """Return the service locations that a sidecar holds."""
         keys = sorted(self._sidecar_locations.get(sidecar_id, ()))
         return [self.service_locations[key] for key in keys]
 
     def positions_of(self, pipeline_id: str) -> list[PositionRecord]:
-        """The positions of a pipeline, sorted by stage, partition number where known, and name."""
+        """Return a pipeline's positions, sorted by stage, partition number and name."""
         number = {(row.stage, row.partition): row.number for row in self.partitions_of(pipeline_id)}
         rows = [self.positions[key] for key in self._listed.get((Table.POSITIONS, pipeline_id), ())]
         return sorted(
@@ -246,51 +242,51 @@ class RouterState:
         )
 
     def quarantine_of(self, pipeline_id: str) -> list[QuarantinedRecord]:
-        """The quarantined records of a pipeline, in the order in which they came."""
+        """Return a pipeline's quarantined records, oldest first."""
         keys = self._listed.get((Table.QUARANTINE, pipeline_id), ())
         rows = [self.quarantine[key] for key in keys]
         return sorted(rows, key=lambda row: (row.revision, row.stage, row.fingerprint))
 
     @property
     def checkpoints(self) -> Checkpoints:
-        """How far readers are that are no part of a pipeline, and consumer groups."""
+        """The progress of consumer groups and of readers outside pipelines."""
         return Checkpoints(self.checkpoint_records, self.groups)
 
     @property
     def term_floor(self) -> int:
-        """No term at or below this one is given to anything made from now on."""
+        """The term above which all new instances and partitions start."""
         floor = self.floors.get("")
         return 0 if floor is None else floor.term
 
     def changes_since(self, revision: int) -> Sequence[Change] | None:
-        """What changed after a revision, oldest first; None: too long ago, list everything."""
+        """Return the changes after a revision, oldest first, or None if it is too old."""
         return self.history.since(revision)
 
     def newest_changes(self, count: int) -> Sequence[Change]:
-        """The last changes that are known, the newest first."""
+        """Return the last `count` changes, newest first."""
         return self.history.newest(count)
 
     def touched_since(self, revision: int) -> Sequence[Subject] | None:
-        """What to look at again after a revision; None: too long ago, look at everything.
+        """Return the objects that changed after a revision, or None if it is too old.
 
-        It tells of services, sidecars, documents and pipelines, each once. A pipeline is touched by
-        its own record, its stage instances, its source partitions, and positions that are finished
-        or were taken away; not by positions that move on.
+        Each service, sidecar, manifest and pipeline is reported once. A pipeline is touched by its
+        own record, its stage instances, its source partitions, and positions that finish or are
+        removed, but not by positions that advance.
         """
         return self.touched.since(revision)
 
     def begin_history(self, revision: int) -> None:
-        """Nothing is known of what led here: whoever follows looks at everything again."""
+        """Discard the history, so that readers of earlier revisions re-read everything."""
         self.history.begin(revision)
         self.touched.begin(revision)
 
-    # Writing: for `apply` alone
+    # Writing, for `apply` only
 
     def put(self, record: Record, *, quiet: bool = False) -> bool:
-        """Make or replace a record; equal records change nothing. Quiet changes move no revision.
+        """Create or replace a record. A `quiet` change does not advance any revision.
 
         Returns:
-            Whether anything changed.
+            Whether the record differs from the stored one.
         """
         table, key = _TABLES[type(record)], key_of(record)
         rows = self._rows[table]
@@ -302,18 +298,18 @@ class RouterState:
         return True
 
     def drop(self, record: Record, reason: str = "") -> None:
-        """Remove a record that is there; the history keeps the reason."""
+        """Remove an existing record. The history keeps the reason."""
         table, key = _TABLES[type(record)], key_of(record)
         self._journal.append(_Undo(table, key, self._rows[table][key], reason=reason))
         self._write(table, key, None)
 
     def raise_floor(self, term: int) -> None:
-        """Something with this term is being removed: its like starts above it."""
+        """Raise the term floor to the term of an object that is being removed."""
         if term > self.term_floor:
             self.put(TermFloor(term=term))
 
     def begin(self) -> int:
-        """A mark to roll back to."""
+        """Return a mark for `roll_back`."""
         return len(self._journal)
 
     def roll_back(self, mark: int) -> None:
@@ -323,10 +319,10 @@ class RouterState:
             self._write(undo.table, undo.key, undo.old)
 
     def commit(self, index: int, timestamp_ms: int) -> bool:
-        """End an entry: move the revisions, remember the changes.
+        """Finish an entry by advancing the revisions and recording its changes.
 
         Returns:
-            Whether the entry changed something that a revision tells of.
+            Whether the entry advanced the revision.
         """
         self.latest_ms = timestamp_ms
         first: dict[tuple[Table, Key], Record | None] = {}
@@ -399,25 +395,25 @@ class RouterState:
     # Copies
 
     def records(self) -> Sequence[Record]:
-        """All records as they are at this moment: taken at once, and any thread may read them."""
+        """Return a point-in-time list of all records, which any thread may read."""
         return [record for table in Table for record in self._rows[table].values()]
 
     @classmethod
     def of(
         cls, records: Iterable[Record], revision: int = 0, table_revision: int = 0
     ) -> RouterState:
-        """A state with these records that shares nothing else with the one that they are from."""
+        """Build an independent state from records."""
         state = cls(revision=revision, table_revision=table_revision)
         for record in records:
             state._write(_TABLES[type(record)], key_of(record), record)
-        # What changed before is not known here: who asks lists everything again.
+        # Earlier changes are unknown, so watchers must list everything again.
         state.begin_history(revision)
         return state
 
     # Snapshots
 
     def to_bytes(self) -> bytes:
-        """The whole state, canonically."""
+        """Return the canonical encoding of the whole state."""
         level, tables = levels.FIRST, {}
         for table, codec in _CODECS.items():
             rows = tuple(_sorted(self._rows[table]))
@@ -440,18 +436,18 @@ class RouterState:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> RouterState:
-        """The state of a snapshot; `SnapshotRefused` for anything else."""
+        """Decode a snapshot, or raise `SnapshotRefused`."""
         try:
             whole = json.loads(data)
             if not levels.FIRST <= whole["version"] <= levels.NEWEST:
                 raise SnapshotRefused(
-                    f"the snapshot has version {whole['version']!r}, this release knows"
-                    f" {levels.NEWEST}; upgrade this node"
+                    f"the snapshot has version {whole['version']!r}, but this release supports "
+                    f"{levels.NEWEST}; upgrade this node"
                 )
             records = (
                 record
                 for name, rows in whole["tables"].items()
-                # From JSON text: only there bytes are read as base64.
+                # Pydantic decodes base64 only when it validates JSON text.
                 for record in _CODECS[Table(name)].validate_json(json.dumps(rows))
             )
             return cls.of(records, whole["revision"], whole["table_revision"])
@@ -471,7 +467,7 @@ def _remove(index: dict[Any, set[Any]], owner: Any, key: Any) -> None:
 
 
 def _ends(record: Record) -> bool:
-    """Whether it drains or shall be given back."""
+    """Return whether a record is draining or revoked."""
     match record:
         case PartitionOwner():
             return record.revoked_ms is not None
@@ -484,7 +480,7 @@ def _ends(record: Record) -> bool:
 
 
 def _subject_of(table: Table, key: Key, old: Record | None, new: Record | None) -> Subject | None:
-    """What has to be looked at again because a record changed; None: nothing."""
+    """Return the object that a record's change touches, or None."""
     if table in _SUBJECTS:
         return table, key
     if table in _OF_PIPELINES or (

@@ -8,12 +8,12 @@ the storage writer. Messages that depend on a write are sent once it is durable.
 Invariants:
 
 * The driver is the core's only owner. Messages, completed flushes and timers are queued as inputs.
-All queued inputs share one turn, one write and one message per peer.
+  All queued inputs share one turn, one write and one message per peer.
 * Peer messages and completed writes trigger a turn immediately. Proposals arrive in bursts, so they
-wait for the next iteration of the event loop and are batched.
+  wait for the next iteration of the event loop and are batched.
 * A proposal costs a future and a list slot, but no task.
 * The write is submitted last. The storage thread needs the GIL, so waking it earlier would only
-make it wait for the turn to end.
+  make it wait for the turn to end.
 * Any exception stops the node. None is swallowed.
 
 For the batching, see Ongaro, "Consensus: Bridging Theory and Practice" (2014), §10.2.

@@ -4,10 +4,10 @@ Invariants:
 
 * A snapshot is captured between two entries, within one turn.
 * It takes effect once both its data and the storage's reference to it are durable. Only then is the
-log compacted and the previous snapshot deleted.
+  log compacted and the previous snapshot deleted.
 * At most one snapshot is written at a time.
 * Snapshots take at most a tenth of the time, unless the log reaches its size limit or a caller
-requests one.
+  requests one.
 * A failed write loses no data, and is retried later.
 """
 

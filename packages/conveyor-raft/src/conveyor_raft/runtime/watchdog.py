@@ -8,12 +8,12 @@ disk.
 Rules:
 
 * A single late check is only reported (E7001, with the blocking line of code). The core verifies
-its leadership and lease against the clock at the start of its next turn.
+  its leadership and lease against the clock at the start of its next turn.
 * Several late checks within the recent window, or a long inbox, count as a `Trouble`. It ends after
-a whole window without the symptom. A troubled leader transfers leadership at a limited rate, so
-that two slow nodes do not pass it back and forth.
+  a whole window without the symptom. A troubled leader transfers leadership at a limited rate, so
+  that two slow nodes do not pass it back and forth.
 * A trouble suppresses elections for only a few election timeouts. If all nodes are slow, a slow
-leader is better than none.
+  leader is better than none.
 * When the inbox is full, messages are dropped, which Raft tolerates, and callers get `Busy`.
 
 `look` depends only on its arguments and earlier calls. Only `run` reads the clock.

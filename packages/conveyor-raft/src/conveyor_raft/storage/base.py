@@ -4,9 +4,9 @@ Every storage guarantees the following:
 
 * Writes are performed one at a time. Each is atomic, and durable on return.
 * A failed write is final and all later calls fail too, because the disk's contents are unknown
-after a failed flush. The exception is a full disk, which keeps all earlier data.
+  after a failed flush. The exception is a full disk, which keeps all earlier data.
 * `open` returns everything that was acknowledged, or reports that data may be lost
-(`LoadedState.suspect`).
+  (`LoadedState.suspect`).
 """
 
 from __future__ import annotations

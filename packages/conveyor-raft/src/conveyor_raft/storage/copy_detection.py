@@ -4,12 +4,12 @@ A copy lacks whatever its original acknowledged afterwards, and its contents can
 File metadata can, because copying tools cannot preserve it. The best available indicator decides:
 
 1. The birth time. A copy has its own, even if it replaces the original. Remounting the disk
-preserves it.
+   preserves it.
 2. Otherwise, the status change time of the marker file `ORIGINAL`, which is never modified. If it
-matches, the file is the original. A mismatch is inconclusive, because the directory's owner may
-have changed.
+   matches, the file is the original. A mismatch is inconclusive, because the directory's owner may
+   have changed.
 3. Then the inode number, although a copy can reuse that of a just-deleted file. It is ignored on
-FUSE, where each mount may renumber its files from 1.
+   FUSE, where each mount may renumber its files from 1.
 
 Some file systems derive these times from ones that any program can set, which is detected by
 setting those. Some also store times with less precision than they first report.

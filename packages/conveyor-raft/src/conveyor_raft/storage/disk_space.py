@@ -4,10 +4,10 @@ A full disk is recoverable: existing data is intact, the failed write has no eff
 retried when there is space.
 
 * SQLite distinguishes a full disk from other failures, but reports an exceeded quota (`EDQUOT`) as
-a generic I/O error. So this module probes the file system with a small write. It flushes that
-write, because network file systems report the error only then.
+  a generic I/O error. So this module probes the file system with a small write. It flushes that
+  write, because network file systems report the error only then.
 * Copy-on-write file systems (btrfs, ZFS) need free space even to overwrite data, so on a full disk
-a node could not start and report the problem. `Reserve` holds space for that.
+  a node could not start and report the problem. `Reserve` holds space for that.
 """
 
 from __future__ import annotations

@@ -9,15 +9,15 @@ CRC there, has lost data.
 Invariants:
 
 * There are two slots, `hard.0` and `hard.1`. A record is written and flushed to the first, then to
-the second, and only then acted on. A torn write, a flipped bit or a lost file therefore always
-leaves an intact copy.
+  the second, and only then acted on. A torn write, a flipped bit or a lost file therefore always
+  leaves an intact copy.
 * After every log flush, the seal is written to the first slot without a flush. Any stored seal is
-true, and if a power failure destroys it, the second slot applies. `sync` flushes it later. The seal
-is lowered in both slots before the log is truncated below it.
+  true, and if a power failure destroys it, the second slot applies. `sync` flushes it later. The
+  seal is lowered in both slots before the log is truncated below it.
 * Each file is preallocated with 4 KiB, so a vote needs no new block on a full disk. The record
-fills one sector, which disks write atomically.
+  fills one sector, which disks write atomically.
 * A slot records its own identity on disk (`copy_detection`), because a copied, restored or cloned
-directory may lack what its original acknowledged later.
+  directory may lack what its original acknowledged later.
 * If both slots are unreadable, the vote is lost and loading raises `Corrupt`.
 
 A slot is the little-endian record, padded with zeros to 480 bytes, followed by its SHA-256 digest.

@@ -3,11 +3,12 @@
 Invariants:
 
 * Every statement runs to its last row immediately. SQLite does not commit a statement while an
-earlier one that may write, including a checkpoint, is unfinished. The later statement would return
-without an error and without a flush.
+  earlier one that may write, including a checkpoint, is unfinished. The later statement would
+  return without an error and without a flush.
 * A statement completes even if its caller is canceled, and no other may follow it then.
 * A statement that runs out of space is rolled back, and can be retried once the write-ahead log has
-been reset. Any other error is final, because the disk's contents are unknown after a failed flush.
+  been reset. Any other error is final, because the disk's contents are unknown after a failed
+  flush.
 """
 
 from __future__ import annotations

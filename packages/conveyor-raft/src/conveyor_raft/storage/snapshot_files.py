@@ -3,12 +3,12 @@
 Invariants:
 
 * A snapshot consists of `data`, with the state machine's bytes, and `about`, with the metadata,
-length and SHA-256 digest. Both are written to a temporary directory, flushed, read back and
-verified. The directory is then renamed and its parent flushed. Nothing refers to the snapshot
-before that.
+  length and SHA-256 digest. Both are written to a temporary directory, flushed, read back and
+  verified. The directory is then renamed and its parent flushed. Nothing refers to the snapshot
+  before that.
 * A snapshot is immutable and never replaces another. The log storage holds the pointer to the
-current one and moves it in the transaction that truncates the log. Other directories are leftovers
-from a crash.
+  current one and moves it in the transaction that truncates the log. Other directories are
+  leftovers from a crash.
 * A snapshot is never held in memory as a whole.
 
 The steps follow Pillai et al., "All File Systems Are Not Created Equal" (OSDI 2014).

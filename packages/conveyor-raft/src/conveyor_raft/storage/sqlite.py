@@ -6,19 +6,19 @@ mistaken for a complete one.
 Design:
 
 * WAL mode with `synchronous=FULL` flushes each commit before it returns. Every pragma is read back
-and verified (`database`).
+  and verified (`database`).
 * `locking_mode=EXCLUSIVE` and a lock file ensure one process, one connection and one thread.
 * A flush takes one thread handoff and one statement, however many entries it holds. A row is a run
-of frames of at most 256 KiB, because one row per entry costs five times as much. Reads and
-deletions handle a few rows at a time, so they never delay a flush for long.
+  of frames of at most 256 KiB, because one row per entry costs five times as much. Reads and
+  deletions handle a few rows at a time, so they never delay a flush for long.
 * Commits never checkpoint. `maintain` does that when the node is idle or the WAL exceeds a few MiB.
-SQLite then reuses the WAL's blocks, and a flush that does not extend a file costs half as much.
+  SQLite then reuses the WAL's blocks, and a flush that does not extend a file costs half as much.
 * The vote is written before the log, so a term is never less durable than its entries. After every
-flush, the seal records the end of the log (`hard_state`).
+  flush, the seal records the end of the log (`hard_state`).
 * Everything is verified at startup (`salvage`). A crash leaves a valid log. A log that has lost
-data is rebuilt from its valid part in a new database, and the node stays suspect across restarts
-until `trust` is called. Loaded data is flushed again before it is relied on, because a flush that
-failed before the restart may have left it only in the page cache.
+  data is rebuilt from its valid part in a new database, and the node stays suspect across restarts
+  until `trust` is called. Loaded data is flushed again before it is relied on, because a flush that
+  failed before the restart may have left it only in the page cache.
 * On a full disk, a write is rejected and can be retried. Every other failure is final.
 
 The directory contains `raft.db` (`raft.N.db` after the Nth rebuild), `hard.0`, `hard.1`, `snap-*/`

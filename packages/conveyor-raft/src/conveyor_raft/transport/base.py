@@ -7,7 +7,7 @@ Every transport guarantees the following:
 * Snapshots are sent separately from messages.
 * Messages from another cluster or with a false sender never reach the receiver.
 * The node can respond to any sender, even one that is missing from its membership. A node that was
-unavailable must be able to follow a leader that joined meanwhile.
+  unavailable must be able to follow a leader that joined meanwhile.
 """
 
 from __future__ import annotations

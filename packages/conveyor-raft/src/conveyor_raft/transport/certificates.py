@@ -6,7 +6,7 @@ this trust domain, in the SPIFFE format:
 
 * One URI, `spiffe://TRUST_DOMAIN/raft/node/ID`. This is the node's identity and must match exactly.
 * The DNS name `node-ID.raft.TRUST_DOMAIN`. This is the same identity in the only form that a Python
-gRPC client can check. The name is never resolved, so nodes can change addresses.
+  gRPC client can check. The name is never resolved, so nodes can change addresses.
 
 Any other form is rejected with a reason. The module does no I/O, and takes the time as an argument
 in Unix seconds.

@@ -6,10 +6,10 @@ restart and without dropping a stream.
 Invariants:
 
 * Unusable files are rejected when the node is created, with the file name and a remedy. If a reload
-finds unusable files, the node logs and counts the failure and keeps its current credentials. A
-brief mismatch is normal, because the three files are replaced one at a time.
+  finds unusable files, the node logs and counts the failure and keeps its current credentials. A
+  brief mismatch is normal, because the three files are replaced one at a time.
 * New connections use the latest certificate immediately. The node closes the connection of a peer
-whose certificate has expired or was revoked, or whose CA is no longer trusted.
+  whose certificate has expired or was revoked, or whose CA is no longer trusted.
 * Both sides use TLS 1.3 and must present a certificate (see `certificates`).
 
 A gRPC server fetches its certificate on each handshake, in its own thread. A client's credentials

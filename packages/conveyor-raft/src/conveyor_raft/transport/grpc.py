@@ -7,14 +7,14 @@ instead of a longer queue.
 Invariants:
 
 * `grpc.so_reuseport` is off. Otherwise two nodes could bind the same port without an error and each
-receive part of the messages.
+  receive part of the messages.
 * Both ends of a stream check each other's identity before any message passes, by certificate if
-there are credentials.
+  there are credentials.
 * An unavailable or slow peer does not delay the others (see `peer`).
 * A member that has moved is also dialed at the last address from which it called or responded to
-`hello`, until its entry in the membership changes.
+  `hello`, until its entry in the membership changes.
 * Each snapshot has its own connection, so heartbeats never queue behind its chunks. The number of
-concurrent snapshots and their rate are limited.
+  concurrent snapshots and their rate are limited.
 """
 
 from __future__ import annotations

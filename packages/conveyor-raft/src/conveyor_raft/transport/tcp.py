@@ -8,9 +8,9 @@ failure.
 Invariants:
 
 * Only a peer that gRPC has admitted gets a key, which is valid only for the life of its stream.
-With certificates, this connection uses mutual TLS too.
+  With certificates, this connection uses mutual TLS too.
 * Nothing depends on the connection. With an older release, a firewall, a proxy or a forwarded port,
-messages stay on the stream.
+  messages stay on the stream.
 * Writes are subject to backpressure: messages that do not fit wait in the `Outbox`.
 * A connection whose data stays unacknowledged is closed after a few seconds.
 """
