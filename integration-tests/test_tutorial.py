@@ -22,6 +22,7 @@ from conveyor_cli.processes import program
 BLOCK = re.compile(r'^```(\w+)(?: title="(\S+)")?\n(.*?)^```$', re.DOTALL | re.MULTILINE)
 WAIT_S = 60.0
 POLL_S = 0.1
+SHORTER_DELAY = 'sleep(0 if Path("hurry").exists() else 0.03)'
 
 
 class Reader:
@@ -72,8 +73,7 @@ class Reader:
         """Check that the kill interrupted the flow, and remove the source's delay for the rest."""
         (count,) = self.shell.run("sqlite3 counts.sqlite 'SELECT count(*) FROM counts'")
         assert 0 < int(count) < 10
-        text = (self.project / "clicks.py").read_text()
-        self.save("clicks.py", re.sub(r"sleep\(.*\)", "sleep(0)", text))
+        (self.project / "hurry").touch()
 
     def save(self, name: str, text: str) -> None:
         """Save a file atomically, and wait until its services have started."""
@@ -117,7 +117,7 @@ def test_the_tutorial_can_be_followed(tmp_path: Path) -> None:
             elif language == "diff":
                 reader.patch(name, text)
             elif name:
-                reader.save(name, text.replace("sleep(0.2)", "sleep(0.03)"))
+                reader.save(name, text.replace("sleep(0.2)", SHORTER_DELAY))
             else:
                 files = (reader.project / one for one in ("services.py", "pipeline.yaml"))
                 assert any(text in file.read_text() for file in files), text
