@@ -15,7 +15,7 @@ def test_the_example_runs(
 ) -> None:
     (sample,) = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
     monkeypatch.chdir(tmp_path)
-    exec(sample, {})  # noqa: S102 - our own README
+    exec(sample, {})
     assert capsys.readouterr().out.splitlines() == [
         "1 5000 127.0.0.1:50051",
         "Pipeline default/flights flights.yaml:4",

@@ -139,10 +139,10 @@ class CheckpointDecisionStore:
         *,
         prefix: str = "checkpoint-decisions",
         clock: Clock = SYSTEM_CLOCK,
-        timeout: float = 30.0,
+        timeout: float | None = None,
         keep_seconds: float = 600.0,
         write_seconds: float = 30.0,
-        patience: float | None = None,
+        patience: float = 30.0,
     ) -> None:
         """Open the decisions under `prefix` in `store`.
 
@@ -151,14 +151,14 @@ class CheckpointDecisionStore:
             prefix: The key prefix of this checkpoint sequence.
             clock: The clock for timeouts.
             timeout: Seconds for which a failing store is retried before a call raises, and for
-                which `wait` waits before it writes `abort`.
+                which `wait` waits before it writes `abort`. The default is 30.
             keep_seconds: The store's listings must lag by less than this, as in `NumberedObjects`.
             write_seconds: How long a reading of the low-water mark stays valid.
-            patience: An alias of `timeout`, kept for compatibility.
+            patience: The former name of `timeout`, used if that is None.
         """
         self._store = store
         self._clock = clock
-        self._timeout = timeout if patience is None else patience
+        self._timeout = patience if timeout is None else timeout
         self._keep_seconds = keep_seconds
         self._write_seconds = write_seconds
         self._cells = f"{prefix}/epochs/"
