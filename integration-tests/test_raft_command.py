@@ -61,7 +61,7 @@ def test_the_cluster_is_seen_whole_from_any_node(run: Any, processes: Any) -> No
     """One endpoint is enough; people get a table, programs JSON; a lost node is named."""
     endpoint = processes.addresses[2]
     table = run("status", "-e", endpoint, "--events").stdout
-    assert "3 of 3 voters answer, 1 more may fail" in table
+    assert "3 of 3 voters respond, 1 more may fail" in table
     assert all(address in table for address in processes.addresses)
     assert "E2001" in table
     seen = data(run("status", "-e", endpoint, "-o", "json"))
@@ -76,27 +76,27 @@ def test_the_cluster_is_seen_whole_from_any_node(run: Any, processes: Any) -> No
 
     leader = seen["leader_id"]
     other = leader % 3 + 1
-    assert run("transfer", "-e", endpoint, "--to", other).stdout == f"node {other} leads\n"
+    assert run("transfer", "-e", endpoint, "--to", other).stdout == f"node {other} is the leader\n"
     until(lambda: data(run("status", "-e", endpoint, "-o", "json"))["leader_id"] == other)
     assert run("transfer", "-e", endpoint, "--to", other, "-o", "json").exit_code == 0
     follower = processes.addresses[leader - 1]
-    assert run("transfer", "-e", follower, "--if-leader").stdout == f"node {other} leads\n"
+    assert run("transfer", "-e", follower, "--if-leader").stdout == f"node {other} is the leader\n"
     several = ",".join(processes.addresses)
-    assert "alone" in run("transfer", "-e", several, "--if-leader", code=2).stderr
+    assert "exactly one address" in run("transfer", "-e", several, "--if-leader", code=2).stderr
     refused = run("transfer", "-e", endpoint, "--to", 9, code=1)
     assert "another voter" in refused.stderr
 
     processes.stop(leader)
     alive = [address for n, address in enumerate(processes.addresses, 1) if n != leader]
     table = run("status", "-e", alive[0]).stdout
-    assert "2 of 3 voters answer, 0 more may fail" in table
+    assert "2 of 3 voters respond, 0 more may fail" in table
     assert "unreachable" in table
     last = next(number for number in processes.running if number != other)
     processes.stop(other)
     lost = processes.addresses[last - 1]
-    until(lambda: "no node leads" in run_any(run, "status", "-e", lost))
+    until(lambda: "has no leader" in run_any(run, "status", "-e", lost))
     refused = run("status", "-e", lost, code=4)
-    assert "too few to agree on anything" in refused.stdout
+    assert "too few for a quorum" in refused.stdout
     assert "conveyor-raft recover" in refused.stderr
     assert run("transfer", "-e", lost, code=4).stdout == ""
 
@@ -122,7 +122,7 @@ def test_a_backup_travels_and_comes_back(run: Any, processes: Any, tmp_path: Pat
     assert "can be restored" in run("restore", "-e", endpoint, "--validate-only", file).stdout
     said = run("restore", "-e", endpoint, file, typed="n\n", code=1)
     assert "nothing was changed" in said.stderr
-    assert "entries after the backup will be undone" in said.stderr
+    assert "entries after the backup will be rolled back" in said.stderr
     until(lambda: processes.keys(1) == ["first", "second"])
 
     assert "generation 2 began" in run("restore", "-e", endpoint, file, typed="y\n").stdout
@@ -141,21 +141,21 @@ def test_a_backup_travels_and_comes_back(run: Any, processes: Any, tmp_path: Pat
     name = listed["snapshot_id"]
     assert name in run("backup", "-e", endpoint, "--list").stdout
     assert endpoint in run("backup", "-e", endpoint, "--delete", name).stdout
-    assert "no node" in run("backup", "-e", endpoint, "--delete", name, code=3).stderr
+    assert "no reachable node" in run("backup", "-e", endpoint, "--delete", name, code=3).stderr
     assert kept["description"] == "why"
 
     damaged = bytearray(file.read_bytes())
     damaged[-40] ^= 1
     file.write_bytes(damaged)
-    assert "digest differs" in run("restore", "-e", endpoint, file, "--yes", code=1).stderr
-    assert "fetch the backup again" in run("verify", file, code=1).stderr
+    assert "digest does not match" in run("restore", "-e", endpoint, file, "--yes", code=1).stderr
+    assert "download the backup again" in run("verify", file, code=1).stderr
 
 
 def test_a_lost_majority_is_recovered(run: Any, processes: Any, tmp_path: Path) -> None:
     """One survivor goes on alone with everything it has; a former member is refused."""
     survivor = processes.folder / "1"
     busy = run("inspect", survivor, code=4)
-    assert "in use by the process" in busy.stderr
+    assert "in use by process" in busy.stderr
     processes.put("agreed")
     until(lambda: processes.keys(1) == ["agreed", "first"])
     processes.stop()
@@ -178,7 +178,7 @@ def test_a_lost_majority_is_recovered(run: Any, processes: Any, tmp_path: Path) 
     # A member of the former cluster comes back: it belongs to nobody's majority.
     processes.start(2)
     table = run_any(run, "status", "-e", processes.addresses[0])
-    assert "1 of 1 voters answer" in table
+    assert "1 of 1 voters respond" in table
     assert processes.keys(1) == ["afterwards", "agreed", "first"]
 
 

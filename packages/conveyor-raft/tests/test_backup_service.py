@@ -112,7 +112,7 @@ async def test_a_backup_of_a_follower_is_restored_by_everybody(
             uploaded = await remote.upload_backup(backup.path)
             checked = await remote.restore_backup(uploaded.snapshot_id, validate_only=True)
             assert (checked.validated_only, checked.generation, checked.index) == (True, 2, 0)
-            assert "entries after the backup will be undone" in checked.warnings[0]
+            assert "entries after the backup will be rolled back" in checked.warnings[0]
             assert (await leader.state())["new"] == b"after"
             done = await remote.restore_backup(uploaded.snapshot_id)
         assert done.generation == 2
@@ -179,7 +179,7 @@ async def test_a_new_cluster_takes_the_state_of_a_lost_one(
         async with RemoteNode(leader.address) as remote:
             uploaded = await remote.upload_backup(tmp_path / "b", pb.COMPRESSION_NONE)
             done = await remote.restore_backup(uploaded.snapshot_id)
-            assert "the backup is of the cluster" in done.warnings[0]
+            assert "the backup is from cluster" in done.warnings[0]
         await all_applied(leader, others)
         assert [len(state) for state in await states(leader, *others)] == [31] * 3
         assert leader.index_shift > INDEX_GAP
@@ -260,15 +260,15 @@ async def test_what_cannot_become_the_state_is_refused(cluster: Cluster, tmp_pat
         other = rewritten(backup, tmp_path / "other", state, machine="test.counter")
         error = await refused_by(node, other)
         assert isinstance(error, BackupUnsuitable)
-        assert "'test.counter', this cluster runs 'conveyor_raft.key_value'" in str(error)
+        assert "'test.counter', but this cluster runs 'conveyor_raft.key_value'" in str(error)
         newer = rewritten(backup, tmp_path / "newer", state, machine_version=9)
         error = await refused_by(node, newer)
         assert isinstance(error, BackupUnsuitable)
-        assert "update the nodes first" in str(error)
+        assert "upgrade the nodes first" in str(error)
         broken = rewritten(backup, tmp_path / "broken", state[:-2], index=5)
         error = await refused_by(node, broken)
         assert isinstance(error, BackupUnsuitable)
-        assert "cannot take the state" in str(error)
+        assert "cannot restore the state" in str(error)
         assert "nothing has changed" in str(error)
         no_state = rewritten(backup, tmp_path / "none", b"something else", index=6)
         error = await refused_by(node, no_state)
@@ -287,7 +287,7 @@ async def test_damage_is_noticed_wherever_it_happens(cluster: Cluster, tmp_path:
             backup = await remote.fetch_backup(info.snapshot_id, tmp_path / "good")
             data = backup.path.read_bytes()
             (tmp_path / "cut").write_bytes(data[:-1])
-            with pytest.raises(BackupDamaged, match="cut short"):
+            with pytest.raises(BackupDamaged, match="truncated"):
                 await remote.upload_backup(tmp_path / "cut")
             # What a broken client sends.
             async with grpc.aio.insecure_channel(node.address) as channel:
@@ -306,11 +306,11 @@ async def test_damage_is_noticed_wherever_it_happens(cluster: Cluster, tmp_path:
                 begin = pb.UploadSnapshotRequest(header=header)
                 changed = data[:5_000] + b"?" + data[5_001:]
                 for pieces, said in (
-                    ([pb.UploadSnapshotRequest(data=data)], "does not begin with a header"),
+                    ([pb.UploadSnapshotRequest(data=data)], "does not start with a header"),
                     ([begin, pb.UploadSnapshotRequest(data=data[:-5])], "upload it again"),
                     ([begin, pb.UploadSnapshotRequest(data=data + b"x")], "more than the"),
                     ([begin, pb.UploadSnapshotRequest(data=changed)], "digest differs"),
-                    ([], "does not begin with a header"),
+                    ([], "does not start with a header"),
                 ):
                     error = await send(*pieces)
                     assert error.code() is grpc.StatusCode.DATA_LOSS
@@ -342,7 +342,7 @@ async def test_no_room_is_said_before_the_node_suffers(
     async with cluster(1) as (node, _):
         await node.propose(put("a", b"1"))
         async with RemoteNode(node.address) as remote:
-            with pytest.raises(BackupFailed, match="stay free for the log"):
+            with pytest.raises(BackupFailed, match="are reserved for the log"):
                 await remote.create_backup()
             assert await remote.list_backups() == []
         await node.propose(put("a", b"2"))
@@ -403,7 +403,7 @@ async def test_metadata_says_what_a_backup_would_be(cluster: Cluster) -> None:
 async def test_any_server_can_offer_it() -> None:
     """A node in memory has no directory of its own; `BackupServiceImpl` takes one."""
     async with memory_cluster(1, KeyValueStateMachine) as (node,):
-        with pytest.raises(ValueError, match="needs a directory"):
+        with pytest.raises(ValueError, match="needs an explicit backup directory"):
             BackupServiceImpl(node)
 
 

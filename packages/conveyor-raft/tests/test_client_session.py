@@ -124,7 +124,7 @@ async def test_a_refusal_that_stays_is_raised_in_the_end():
 async def test_an_expired_session_is_said_and_not_tried_again():
     """One request, one error: nothing else was asked, so nothing was applied."""
     node = Answers(SessionExpired(7))
-    with pytest.raises(SessionExpired, match="nothing was applied"):
+    with pytest.raises(SessionExpired, match="was not applied"):
         await node.session().propose("x")
     assert len(node.requests) == 1
 
@@ -134,7 +134,7 @@ async def test_an_expired_session_is_said_and_not_tried_again():
 async def test_a_session_that_expired_between_two_attempts_leaves_the_outcome_unknown():
     """Within one call, from call to call, and when the session was taken over in between."""
     node = Answers(UnknownOutcome("lost"), SessionExpired(7))
-    with pytest.raises(UnknownOutcome, match=r"lost; the session has expired since") as within_one:
+    with pytest.raises(UnknownOutcome, match=r"lost; the session has since expired") as within_one:
         await node.session().propose("x")
     assert not within_one.value.retry_safe
     assert len(node.requests) == 2
@@ -144,11 +144,11 @@ async def test_a_session_that_expired_between_two_attempts_leaves_the_outcome_un
     with pytest.raises(UnknownInSession) as unknown:
         await session.propose("x")
     node.answers = [SessionExpired(7)]
-    with pytest.raises(UnknownOutcome, match="expired since"):
+    with pytest.raises(UnknownOutcome, match="has since expired"):
         await session.propose("x", number=unknown.value.number)
 
     resumed = ClientSession(node.propose, session.detach(), 1.0)
-    with pytest.raises(UnknownOutcome, match="expired since"):
+    with pytest.raises(UnknownOutcome, match="has since expired"):
         await resumed.propose("x", number=unknown.value.number)
     with pytest.raises(SessionExpired):
         await resumed.propose("y")
@@ -184,7 +184,7 @@ async def test_a_call_that_is_cancelled_leaves_its_outcome_unknown():
                 await session.propose("x", number=asked)
     session._propose = node.propose
     node.answers = [SessionExpired(7)]
-    with pytest.raises(UnknownOutcome, match="did not wait"):
+    with pytest.raises(UnknownOutcome, match="was canceled before"):
         await session.propose("x", number=number)
     session.give_up(number)
     assert session.detach() == SessionToken(7, 3, 2)
@@ -248,7 +248,7 @@ async def test_the_number_of_unanswered_commands_is_bounded():
     session = Answers("done").session()
     for _ in range(UNANSWERED_MAX):
         session.number()
-    with pytest.raises(Busy, match="have no answer"):
+    with pytest.raises(Busy, match="have no response"):
         session.number()
     session.give_up(1)
     assert session.number() == UNANSWERED_MAX + 1

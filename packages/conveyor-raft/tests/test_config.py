@@ -32,7 +32,7 @@ def test_the_core_gets_every_number_it_knows() -> None:
     ("fields", "match"),
     [
         ({"node_id": 0}, "greater than or equal to 1"),
-        ({"election_timeout_max_ms": 150}, "keeps? nodes from campaigning together"),
+        ({"election_timeout_max_ms": 150}, "prevent split votes"),
         ({"heartbeat_interval_ms": 100}, "at least twice"),
         ({"listen_address": "0.0.0.0:1"}, "set advertise_address"),
         ({"listen_adress": "a:1"}, "Extra inputs"),
@@ -66,5 +66,5 @@ def test_a_path_may_begin_with_the_home_folder(
     assert config.tls is not None
     paths = config.tls.certificate, config.tls.key, config.tls.ca
     assert paths == (tmp_path / "a.pem", Path("/b.key"), Path("c.pem"))
-    with pytest.raises(ValidationError, match="~nobody-here has no home folder"):
+    with pytest.raises(ValidationError, match="cannot expand ~nobody-here"):
         RaftConfig(node_id=1, data_dir=Path("~nobody-here/data"))

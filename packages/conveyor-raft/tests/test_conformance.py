@@ -199,7 +199,7 @@ COMMANDS = ["ann", "bob", "ann", "cid", "dan", "bob", "eve"]
 @pytest.mark.parametrize("kind", [Chance, Hasty, Adding, Sharing, Vague, Careless])
 async def test_a_machine_that_breaks_a_promise_is_found(kind: type[Names]) -> None:
     """And the words say where."""
-    with pytest.raises(NotKept, match=r"promised|no plain value"):
+    with pytest.raises(NotKept, match=r"promised|not a plain value"):
         await check_machine(kind, COMMANDS)
 
 

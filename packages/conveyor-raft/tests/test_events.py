@@ -29,7 +29,7 @@ def test_an_event_is_one_log_record_with_its_fields(caplog: pytest.LogCaptureFix
     with caplog.at_level(logging.INFO, logger="conveyor_raft"):
         log.tell(RaftEvent.FOLLOWS, leader=3, term=9)
     (record,) = caplog.records
-    assert record.getMessage() == "[E2002] node 7 follows node 3 in term 9"
+    assert record.getMessage() == "[E2002] node 7 is following node 3 in term 9"
     assert (record.raft_code, record.raft_event) == ("E2002", "follows")  # type: ignore[attr-defined]
     assert record.raft_fields == {"leader": 3, "term": 9}  # type: ignore[attr-defined]
     assert log.counts == {"E2002": 1}

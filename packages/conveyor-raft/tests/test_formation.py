@@ -113,7 +113,7 @@ def test_nodes_that_list_different_peers_wait_and_say_so() -> None:
     for _ in range(10):
         run_round(nodes)
     assert all(node.formed is None for node in nodes.values())
-    assert "lists the nodes [1, 2], this node lists [1, 2, 3]" in " ".join(
+    assert "lists the nodes [1, 2], but this node lists [1, 2, 3]" in " ".join(
         nodes["n1:1"].formation.waiting_for()
     )
 
@@ -140,7 +140,7 @@ def test_a_wiped_disk_is_refused_with_the_remedy() -> None:
     for _ in range(4):
         run_round(nodes)
     wiped = Node(card(2, b"another" * 2), ["n1:1", "n3:1"])
-    with pytest.raises(WrongIdentity, match=r"another data directory.*under a new id"):
+    with pytest.raises(WrongIdentity, match=r"another data directory.*under a new ID"):
         ask(wiped, nodes, "n1:1")
 
 
@@ -178,7 +178,7 @@ def test_a_member_that_is_behind_does_not_refuse_who_was_just_added() -> None:
 def test_the_same_id_at_a_peer_is_refused() -> None:
     """Two processes with one id would both vote as one voter."""
     nodes = {"n1:1": Node(card(1), ["x:1"]), "x:1": Node(card(1, b"other", "x:1"), ["n1:1"])}
-    with pytest.raises(FormationError, match="has the node id 1 as well"):
+    with pytest.raises(FormationError, match="also has the node ID 1"):
         ask(nodes["n1:1"], nodes, "x:1")
 
 
@@ -191,7 +191,7 @@ def test_the_same_id_at_two_peers_is_refused() -> None:
     }
     nodes["x:1"].formed = nodes["y:1"].formed = None
     ask(nodes["n1:1"], nodes, "x:1")
-    with pytest.raises(FormationError, match="both have the node id 2"):
+    with pytest.raises(FormationError, match="both have the node ID 2"):
         ask(nodes["n1:1"], nodes, "y:1")
 
 

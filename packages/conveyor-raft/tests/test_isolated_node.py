@@ -197,7 +197,7 @@ async def test_who_loses_its_process_is_told(tmp_path: Path) -> None:
     await asyncio.sleep(0)
     await node.propose(put("a", b"1"))
     os.kill(node.process_id or 0, signal.SIGKILL)
-    with pytest.raises(UnknownOutcome, match="ended without an answer"):
+    with pytest.raises(UnknownOutcome, match="stopped before it responded"):
         await promoting
     with pytest.raises(NodeStopped, match="process"):
         await node.wait_stopped()

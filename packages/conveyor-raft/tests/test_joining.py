@@ -56,7 +56,7 @@ async def test_bootstrap_forms_a_cluster_of_exactly_these_members() -> None:
         leader = await wait_for_leader(nodes)
         assert [member.node_id for member in leader.members] == [1, 2, 3]
         await leader.propose(put("a", b"1"))
-    with pytest.raises(RuntimeError, match="make a new one"):
+    with pytest.raises(RuntimeError, match="create a new one"):
         await leader.__aenter__()
 
 
@@ -67,7 +67,7 @@ async def test_bootstrap_waits_for_everybody() -> None:
     node = node_at(network, 1)
     with pytest.raises(TimeoutError):
         await node.bootstrap({1: "memory:1", 2: "memory:2"}, timeout=0.1)
-    assert node.status().waiting_for == ("memory:2 (nobody is there)",)
+    assert node.status().waiting_for == ("memory:2 (no node is listening there)",)
     await node.shutdown()
 
 
@@ -75,7 +75,7 @@ async def test_bootstrap_and_join_take_the_place_of_start_and_peers() -> None:
     """Not beside them."""
     network = MemoryNetwork()
     async with node_at(network, 1) as node:
-        with pytest.raises(RuntimeError, match="take its place"):
+        with pytest.raises(RuntimeError, match="instead of start"):
             await node.bootstrap({1: "memory:1"})
     twice = RaftNode(
         RaftConfig(node_id=2),
@@ -83,9 +83,9 @@ async def test_bootstrap_and_join_take_the_place_of_start_and_peers() -> None:
         ["memory:1"],
         transport=MemoryTransport(network, "memory:2"),
     )
-    with pytest.raises(FormationError, match="has peers already"):
+    with pytest.raises(FormationError, match="already has peers"):
         await twice.join(["memory:1"])
-    with pytest.raises(FormationError, match="nobody to join"):
+    with pytest.raises(FormationError, match="no cluster to join"):
         await node_at(network, 3).join([])
     with pytest.raises(FormationError, match="listen_address"):
         await RaftNode(RaftConfig(node_id=4), KeyValueStateMachine()).join(["memory:1"])
@@ -153,7 +153,7 @@ async def test_a_taken_node_id_is_refused() -> None:
         twin = RaftNode(
             config, KeyValueStateMachine(), transport=MemoryTransport(network, "memory:9")
         )
-        with pytest.raises(NodeStopped, match="has a node 2 already, at memory:2"):
+        with pytest.raises(NodeStopped, match="already has a node 2, at memory:2"):
             await twin.join(["memory:1"], timeout=20)
 
 

@@ -12,14 +12,14 @@ from conveyor_raft import FormationError, KeyValueStateMachine, RaftConfig, Raft
 @pytest.mark.parametrize(
     ("peers", "remedy"),
     [
-        ("a:1", r"make them a list: \['a:1'\]"),
-        ({"1": "a:1", "2": "b:1"}, "the id '1', which is no number; write {1: 'a:1'}"),
-        ({1: "a:1", 2: "a:1"}, "a:1 for node 1 and for node 2"),
-        ({1: "a:1", 2: "b:1", 3: "b:1"}, "b:1 for node 2 and for node 3"),
-        ({1: "a", 2: "b:1"}, "'a' is no address of a node; write it as host:port"),
-        ({1: "a:1", 2: "b"}, "'b' is no address"),
-        ({1: "a:1", 2: "http://b:1"}, "'http://b:1' is no address"),
-        ({1: "a:1", 2: "b:70000"}, "'b:70000' is no address"),
+        ("a:1", r"must be a list, not a string; use \['a:1'\]"),
+        ({"1": "a:1", "2": "b:1"}, "the peer ID '1' is not an integer; .* as in {1: 'a:1'}"),
+        ({1: "a:1", 2: "a:1"}, "a:1 for both node 1 and node 2"),
+        ({1: "a:1", 2: "b:1", 3: "b:1"}, "b:1 for both node 2 and node 3"),
+        ({1: "a", 2: "b:1"}, "'a' is not a valid node address; use host:port"),
+        ({1: "a:1", 2: "b"}, "'b' is not a valid node address"),
+        ({1: "a:1", 2: "http://b:1"}, "'http://b:1' is not a valid node address"),
+        ({1: "a:1", 2: "b:70000"}, "'b:70000' is not a valid node address"),
     ],
 )
 def test_peers_that_cannot_be_meant_are_refused(peers: Any, remedy: str) -> None:
@@ -32,7 +32,7 @@ def test_peers_that_cannot_be_meant_are_refused(peers: Any, remedy: str) -> None
 async def test_one_string_is_no_list_of_seeds() -> None:
     """Its letters would be asked one by one."""
     node = RaftNode(RaftConfig(node_id=4, listen_address="127.0.0.1:0"), KeyValueStateMachine())
-    with pytest.raises(FormationError, match="make them a list"):
+    with pytest.raises(FormationError, match="must be a list"):
         await node.join("127.0.0.1:9", timeout=5)
 
 

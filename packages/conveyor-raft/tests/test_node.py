@@ -76,7 +76,7 @@ async def test_another_thread_is_told_how_to_propose() -> None:
     async with alone() as node:
         with pytest.raises(RuntimeError, match="run_coroutine_threadsafe"):
             await asyncio.to_thread(asyncio.run, node.propose(put("a", b"1")))
-        with pytest.raises(RuntimeError, match="nothing was done"):
+        with pytest.raises(RuntimeError, match="the call had no effect"):
             await asyncio.to_thread(node.propose_nowait, put("a", b"1"))
         assert await node.read(dict) == {}
         loop = asyncio.get_running_loop()
@@ -93,7 +93,7 @@ async def test_the_form_of_the_specification(peers: list[str] | None) -> None:
     await node.shutdown()
     with pytest.raises(ShuttingDown):
         await node.propose(put("a", b"2"))
-    with pytest.raises(RuntimeError, match="make a new one"):
+    with pytest.raises(RuntimeError, match="create a new one"):
         await node.start()
 
 
@@ -284,7 +284,7 @@ async def test_what_cannot_be_accepted_is_refused_before_it_is_appended() -> Non
         with pytest.raises(PayloadTooLarge, match="the limit is 100"):
             await node.propose(put("a", b"x" * 101))
         accepted = []
-        with pytest.raises(Busy, match="try again after a pause"):
+        with pytest.raises(Busy, match="retry after a delay"):
             for _ in range(20):
                 accepted.append(node.propose_nowait(put("a", b"1")))
         assert len(accepted) == 10
@@ -320,7 +320,7 @@ async def test_before_there_is_a_cluster_nothing_is_accepted() -> None:
             await node.propose(put("a", b"1"))
         with pytest.raises(TimeoutError):
             await node.wait_for_leader(0.05)
-        assert node.status().waiting_for == ("b:1 (nobody is there)",)
+        assert node.status().waiting_for == ("b:1 (no node is listening there)",)
     with pytest.raises(ShuttingDown):
         await node.wait_for_leader(1)
 
@@ -533,7 +533,7 @@ async def test_a_cluster_of_one_given_peers_is_refused() -> None:
         storage=storage,
         transport=MemoryTransport(MemoryNetwork(), "a:1"),
     )
-    with pytest.raises(FormationError, match="cluster of one node, and peers are listed"):
+    with pytest.raises(FormationError, match="single-node cluster, but peers are configured"):
         await node.start()
 
 
@@ -541,5 +541,5 @@ async def test_peers_without_an_own_address_are_refused() -> None:
     """Nobody could reach this node."""
     with pytest.raises(FormationError, match="listen_address"):
         RaftNode(RaftConfig(node_id=1), KeyValueStateMachine(), ["b:1"])
-    with pytest.raises(FormationError, match="node id 2 is listed twice"):
+    with pytest.raises(FormationError, match="node ID 2 is listed twice"):
         RaftNode(RaftConfig(node_id=1), KeyValueStateMachine(), [(2, "b:1"), (2, "c:1")])

@@ -113,13 +113,13 @@ async def test_refusals_say_why() -> None:
         with pytest.raises(NotLeader) as refused:
             await follower.remove(1)
         assert refused.value.leader_id == leader.node_id
-        with pytest.raises(InvalidChange, match="no member"):
+        with pytest.raises(InvalidChange, match="not a member"):
             await leader.remove(9)
         stale = LogId(LogIndex(9), Term(9))
         with pytest.raises(ChangeRefused, match="not the expected"):
             change = MembershipChange(remove=(NodeId(1),), expected=stale)
             await leader.change_membership(change, timeout=5)
-        with pytest.raises(InvalidChange, match="'4' is no number"):
+        with pytest.raises(InvalidChange, match="'4' is not an integer"):
             await leader.add_learner("4", "d:1")  # type: ignore[arg-type]
         await leader.propose(put("a", b"c"))  # it leads on
     with pytest.raises(ShuttingDown):

@@ -156,7 +156,7 @@ async def test_a_taken_port_is_refused(make: Start, addresses: list[str]) -> Non
 async def test_a_locked_directory_is_refused(make: Start, addresses: list[str]) -> None:
     """Two processes on one directory would be one voter twice."""
     async with make(1):
-        with pytest.raises(Locked, match="in use by the process"):
+        with pytest.raises(Locked, match="in use by process"):
             await make(1, listen_address="127.0.0.1:0").start()
 
 
@@ -164,7 +164,7 @@ async def test_another_nodes_directory_is_refused(make: Start) -> None:
     """With the id that it belongs to."""
     async with running(*(make(n) for n in (1, 2, 3))):
         pass
-    with pytest.raises(WrongIdentity, match="belongs to node 1, and this is node 2"):
+    with pytest.raises(WrongIdentity, match="belongs to node 1, but this is node 2"):
         await make(2, directory="n1").start()
 
 
@@ -176,7 +176,7 @@ async def test_a_wiped_disk_is_refused(make: Start) -> None:
     async with running(*nodes):
         wiped = make(3, directory="new")
         await wiped.start()
-        with pytest.raises(NodeStopped, match="add it under a new id"):
+        with pytest.raises(NodeStopped, match="add it under a new ID"):
             async with asyncio.timeout(10):
                 await wiped.wait_stopped()
 
@@ -186,7 +186,7 @@ async def test_an_id_equal_to_a_peers_is_refused(make: Start, addresses: list[st
     nodes = [make(1), make(1, directory="other", listen_address=addresses[1])]
     async with nodes[0], nodes[1], asyncio.timeout(10):
         for node in nodes:
-            with pytest.raises(NodeStopped, match="has the node id 1 as well"):
+            with pytest.raises(NodeStopped, match="also has the node ID 1"):
                 await node.wait_stopped()
 
 
@@ -199,7 +199,7 @@ async def test_a_directory_of_a_cluster_of_one_given_peers_is_refused(
         await node.propose(put("a", b"1"))
     async with RaftNode(config, KeyValueStateMachine()) as node:
         assert await node.state() == {"a": b"1"}
-    with pytest.raises(FormationError, match="cluster of one"):
+    with pytest.raises(FormationError, match="single-node cluster"):
         await RaftNode(config, KeyValueStateMachine(), addresses).start()
     # Its own address alone is no peer.
     async with RaftNode(config, KeyValueStateMachine(), addresses[:1]) as node:

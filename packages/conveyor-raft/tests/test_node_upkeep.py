@@ -173,7 +173,7 @@ async def test_a_local_read_can_be_bounded_in_age() -> None:
         assert await follower.state(consistency="linearizable") == {"a": b"1"}
         network.cut_off(follower.address)
         async with asyncio.timeout(10):
-            with pytest.raises(TooStale, match=r"not heard of its leader for 0.2 s"):
+            with pytest.raises(TooStale, match=r"not heard from its leader in the last 0.2 s"):
                 while True:
                     await follower.state(max_staleness=0.2)
                     await asyncio.sleep(0.01)

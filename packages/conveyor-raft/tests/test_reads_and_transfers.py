@@ -45,7 +45,7 @@ async def test_every_node_reads_what_was_acknowledged() -> None:
             for node in nodes:
                 assert await node.read(value("a")) == b"%d" % number
         assert await leader.read(value("a"), consistency="local") == b"19"
-        with pytest.raises(ValueError, match="no consistency 'strong'"):
+        with pytest.raises(ValueError, match="unknown consistency 'strong'"):
             await leader.read(value("a"), consistency="strong")  # type: ignore[arg-type]
 
 
@@ -145,7 +145,7 @@ async def test_a_dead_target_is_given_up() -> None:
         assert caught.value.retry_safe
         with pytest.raises(TransferInProgress):
             await leader.transfer_leadership()
-        with pytest.raises(TransferFailed, match="leads on"):
+        with pytest.raises(TransferFailed, match="remains the leader"):
             await transfer
         await leader.propose(put("a", b"3"))
         with pytest.raises(InvalidChange, match="another voter"):

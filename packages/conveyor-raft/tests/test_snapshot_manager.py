@@ -69,7 +69,7 @@ async def test_a_state_machine_without_a_snapshot_is_told_what_to_return() -> No
     """The node stops, and its last words name the method."""
     async with RaftNode(RaftConfig(node_id=1), Texts()) as node:
         await node.propose(put("a", b"x"))
-        with pytest.raises(ShuttingDown, match=r"failed to give a snapshot at entry 3 .*bytes"):
+        with pytest.raises(ShuttingDown, match=r"failed to take a snapshot at index 3 .*bytes"):
             await node.snapshot()
 
 

@@ -29,10 +29,10 @@ class Half:
 @pytest.mark.parametrize(
     ("machine", "remedy"),
     [
-        (KeyValueStateMachine, r"give an object of it: KeyValueStateMachine\(\)"),
+        (KeyValueStateMachine, r"pass an instance: KeyValueStateMachine\(\)"),
         (AsyncApply(), "AsyncApply.apply is `async def`; make it `def`"),
-        (Half(), "Half is no state machine: it lacks snapshot, restore"),
-        (None, "NoneType is no state machine"),
+        (Half(), "Half is not a state machine: it lacks snapshot, restore"),
+        (None, "NoneType is not a state machine"),
     ],
 )
 def test_mistakes_that_can_be_seen_are_refused(machine: Any, remedy: str) -> None:
@@ -46,6 +46,6 @@ async def test_a_command_with_a_wrong_type_inside_is_shown() -> None:
     """The proposer reads which command it was; the node goes on."""
     async with RaftNode(RaftConfig(node_id=1), KeyValueStateMachine()) as node:
         wrong = KeyValueCommand(KeyValueOperation.PUT, "a", "text")  # type: ignore[arg-type]
-        with pytest.raises(TypeError, match=r"the command .*'a'.* cannot be encoded .*bytes"):
+        with pytest.raises(TypeError, match=r"cannot encode the command .*'a'.*bytes"):
             await node.propose(wrong)
         await node.propose(KeyValueCommand.put("a", b"text"))

@@ -66,7 +66,7 @@ async def test_three_methods_are_enough_in_memory() -> None:
         assert await leader.propose(5) == 5
         with pytest.raises(CommandRejected, match="only counts up"):
             await leader.propose(-1)
-        with pytest.raises(ValueError, match="no plain value"):
+        with pytest.raises(ValueError, match="not a plain value"):
             await leader.propose(object())  # type: ignore[arg-type]
         for node in nodes:
             await node.wait_applied(leader.commit_index, 10)

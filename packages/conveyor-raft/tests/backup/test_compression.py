@@ -38,7 +38,7 @@ def test_garbage_is_refused(compression: Any) -> None:
     """Not half believed."""
     if compression == pb.COMPRESSION_ZSTD:
         pytest.importorskip("zstandard", reason="needs the extra zstd")
-    with pytest.raises(BackupDamaged, match="cannot be read"):
+    with pytest.raises(BackupDamaged, match="cannot decompress"):
         list(Inflating(compression).feed(b"garbage" * 100))
 
 

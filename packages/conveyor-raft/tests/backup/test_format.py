@@ -65,7 +65,7 @@ def test_every_cut_is_told_from_a_change(backup: BackupFile) -> None:
         with pytest.raises(BackupDamaged):
             read_backup(backup.path)
     backup.path.write_bytes(data + b"x")
-    with pytest.raises(BackupDamaged, match="longer than it says"):
+    with pytest.raises(BackupDamaged, match="longer than its header says"):
         read_backup(backup.path)
 
 
@@ -85,7 +85,7 @@ def test_a_newer_format_is_refused_by_name(backup: BackupFile) -> None:
     data = bytearray(backup.path.read_bytes())
     data[8:10] = struct.pack("<H", 9)
     backup.path.write_bytes(data)
-    with pytest.raises(BackupUnsuitable, match="format 9, this release knows 1"):
+    with pytest.raises(BackupUnsuitable, match="format version 9, but this release supports 1"):
         read_header(backup.path)
 
 
@@ -102,7 +102,7 @@ def test_a_file_that_changes_while_it_is_read_is_noticed(backup: BackupFile) -> 
     data = bytearray(backup.path.read_bytes())
     data[backup.state_offset + 77] ^= 1
     backup.path.write_bytes(data)
-    with pytest.raises(BackupDamaged, match="has changed"):
+    with pytest.raises(BackupDamaged, match="changed while it was being read"):
         list(backup.state_pieces(1_000))
 
 

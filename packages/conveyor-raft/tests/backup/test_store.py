@@ -48,7 +48,7 @@ def test_the_newest_stands_first_and_damaged_ones_are_listed(store: BackupStore)
     listed = store.list()
     assert [one.header.state.index for one in listed if one.header] == [3, 2, 1]
     (broken,) = [one for one in listed if one.header is None]
-    assert "no backup of conveyor-raft" in broken.problem
+    assert "not a conveyor-raft backup" in broken.problem
     store.delete("broken")
     assert len(store.list()) == 3
 
@@ -123,9 +123,9 @@ def test_what_a_crash_left_is_swept(tmp_path: Path) -> None:
 def test_room_for_the_log_is_left(tmp_path: Path) -> None:
     """A backup is refused before it could fill the disk that the node needs."""
     store = BackupStore(tmp_path, spare_bytes=1 << 60)
-    with pytest.raises(BackupFailed, match="stay free for the log"):
+    with pytest.raises(BackupFailed, match="are reserved for the log"):
         store.write(header_of(), io.BytesIO(STATE))
-    with pytest.raises(BackupFailed, match="stay free for the log"):
+    with pytest.raises(BackupFailed, match="are reserved for the log"):
         store.spool(10, "1")
     assert list(tmp_path.iterdir()) == []
 
@@ -154,7 +154,7 @@ for attempt in ("write", "upload"):
             finally:
                 upload.close()
     except BackupFailed as error:
-        print(attempt, "nothing was kept" in str(error), list(Path(sys.argv[1]).iterdir()))
+        print(attempt, "nothing was stored" in str(error), list(Path(sys.argv[1]).iterdir()))
 """
 
 

@@ -33,7 +33,7 @@ def test_the_groups_help_names_commands_and_exit_codes() -> None:
     """A newcomer sees where to begin, a script's author which codes there are."""
     code, output = invoke("--help")
     assert code == 0
-    for word in (*COMMANDS, "Begin with:", "Exit codes:"):
+    for word in (*COMMANDS, "Getting started:", "Exit codes:"):
         assert word in output
 
 
@@ -48,12 +48,12 @@ def test_the_groups_help_names_commands_and_exit_codes() -> None:
         (["status", "-e", "http://host:7001"], "is not host:port"),
         (["members", "--add", "4"], "'4' is not ID=HOST:PORT"),
         (["transfer", "--to", "0"], "--to"),
-        (["backup"], "give FILE, --list or --delete"),
-        (["backup", "a", "--list"], "one of them"),
+        (["backup"], "give exactly one of FILE, --list and --delete"),
+        (["backup", "a", "--list"], "exactly one of"),
         (["restore"], "Missing argument 'FILE'"),
-        (["restore", __file__, "--node-id", "1"], "need --data-dir"),
-        (["restore", __file__, "--data-dir", "d"], "needs --node-id"),
-        (["restore", __file__, "--data-dir", "d", "--node-id", "1"], "needs --member"),
+        (["restore", __file__, "--node-id", "1"], "require --data-dir"),
+        (["restore", __file__, "--data-dir", "d"], "requires --node-id"),
+        (["restore", __file__, "--data-dir", "d", "--node-id", "1"], "requires --member"),
         (
             ["restore", __file__, "--data-dir", "d", "--node-id", "1", "--member", "one=a:1"],
             "not ID=HOST:PORT",
@@ -115,7 +115,7 @@ def test_without_click_the_command_says_what_to_install() -> None:
     """conveyor-raft alone installs lean; the command is there and says what it lacks."""
     done = python(WITHOUT)
     assert done.returncode == 2
-    assert 'pip install "conveyor-raft[cli]"' in done.stderr
+    assert "install conveyor-raft with the `cli` extra" in done.stderr
 
 
 @pytest.mark.processes
@@ -143,7 +143,7 @@ def test_nobody_answers(run: Any) -> None:
     """Exit code 4: where it was asked, why there is no answer, and what to check."""
     for words in (["status"], ["members"], ["transfer"], ["backup", "--list"]):
         result = run(*words, "-e", "127.0.0.1:1", "--timeout", "5", code=4)
-        assert "no answer from 127.0.0.1:1" in result.output
+        assert "no response from 127.0.0.1:1" in result.output
         assert "next: check that a node runs there" in result.output
 
 
@@ -156,4 +156,4 @@ def test_a_path_may_begin_with_the_home_folder(
     result = CliRunner().invoke(cli, ["status", "--tls-cert=~/node.pem"])
     assert "give --tls-cert, --tls-key and --tls-ca together" in result.output
     result = CliRunner().invoke(cli, ["inspect", "~nobody-here/data"])
-    assert "~nobody-here has no home folder" in result.output
+    assert "cannot expand ~nobody-here" in result.output

@@ -35,13 +35,13 @@ def cluster(*suspicions: str, leader: int = 0) -> Cluster:
 @pytest.mark.parametrize(
     ("suspicions", "said"),
     [
-        (("", "", ""), "3 of 3 voters answer, 1 more may fail"),
-        (("", "", COPIED), "3 of 3 voters answer, 2 of them vote, 0 more may fail"),
+        (("", "", ""), "3 of 3 voters respond, 1 more may fail"),
+        (("", "", COPIED), "3 of 3 voters respond, 2 of them can vote, 0 more may fail"),
         (
             ("", COPIED, COPIED),
-            "3 of 3 voters answer, 1 of them vote, too few to agree on anything",
+            "3 of 3 voters respond, 1 of them can vote, too few for a quorum",
         ),
-        (("", COPIED), "2 of 3 voters answer, 1 of them vote, too few to agree on anything"),
+        (("", COPIED), "2 of 3 voters respond, 1 of them can vote, too few for a quorum"),
     ],
 )
 def test_who_does_not_vote_does_not_count(suspicions: tuple[str, ...], said: str) -> None:
@@ -58,7 +58,7 @@ def test_a_clock_that_differs_is_named() -> None:
     three.clocks_ms = {"n1:1": 3_600_100, "n2:1": 90, "n3:1": 100}
     assert three.clock_differences_ms == {"n1:1": 3_600_000, "n2:1": -10, "n3:1": 0}
     assert [line for line in troubles(three) if "clock" in line] == [
-        "node 1 has a clock that is 3600 s ahead of the others': correct it"
+        "the clock of node 1 is 3600 s ahead of the others: synchronize it"
     ]
     del three.clocks_ms["n1:1"]
     assert not [line for line in troubles(three) if "clock" in line]
@@ -67,12 +67,12 @@ def test_a_clock_that_differs_is_named() -> None:
 def test_what_helps_a_cluster_without_a_leader() -> None:
     """Waiting does not, if a majority is suspect; starting the others may, if it is not."""
     assert next_move(cluster("", COPIED, COPIED)) == (
-        "waiting does not help: if so, do this; else stop all nodes, and `conveyor-raft recover`"
-        " the one that has the most"
+        "waiting will not help: if so, do this; otherwise, stop all nodes and run"
+        " `conveyor-raft recover` on the most up-to-date one"
     )
     assert next_move(cluster("", "a row is damaged", "a row is damaged")).startswith(
-        "waiting does not help: stop all nodes"
+        "waiting will not help: stop all nodes"
     )
     assert next_move(cluster("", COPIED)).startswith("start nodes until a majority")
     lost = Cluster({"n1:1": pb.GetStatusResponse(node_id=1, suspect=True, suspicion="no log")})
-    assert next_move(lost).startswith("name the other nodes, too, with --endpoint")
+    assert next_move(lost).startswith("give the other nodes with --endpoint")

@@ -54,7 +54,7 @@ def test_before_the_first_configuration_there_is_none():
     """Nobody may ask what was in force before anything was."""
     history = MembershipHistory()
     assert history.active is None
-    with pytest.raises(InvariantViolation, match="no configuration was in force at index 3"):
+    with pytest.raises(InvariantViolation, match="no configuration was active at index 3"):
         history.at(LogIndex(3))
 
 

@@ -60,5 +60,5 @@ def test_what_the_others_rely_on_does_not_change(harness, change):
     """It takes a restart, so that nobody is loyal or asks under two rules in one life."""
     plain = {"pre_vote": True, "check_quorum": True}
     one = harness(**plain)
-    with pytest.raises(ValueError, match="cannot change while the node runs"):
+    with pytest.raises(ValueError, match="cannot change while the node is running"):
         one.core.reconfigure(CoreOptions(**{**plain, **change}))

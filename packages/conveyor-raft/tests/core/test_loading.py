@@ -55,7 +55,7 @@ def test_contradictions_are_corrupt(frame, snapshot):
         (load(frame(1, 1), frame(3, 1)), "does not continue"),
         (load(frame(1, 2), frame(2, 1)), "does not continue"),
         (load(frame(5, 1), frame(6, 2), snapshot=snapshot(5, 2)), "at index 5"),
-        (load(frame(1, 3), term=2), "the vote knows only term 2"),
+        (load(frame(1, 3), term=2), "the stored term is only 2"),
     ):
         with pytest.raises(Corrupt, match=words):
             retained_log(bad)

@@ -46,7 +46,7 @@ def test_a_membership_can_decide(membership):
     assert three.get(2).raft_address == "node-2:1"
     assert three.get(4) is None
     for bad in ((), (Member(1, "a"), Member(1, "b"))):
-        with pytest.raises(ValueError, match="each id once"):
+        with pytest.raises(ValueError, match="unique IDs"):
             Membership(bad)
 
 

@@ -232,7 +232,7 @@ def test_apply_comes_range_by_range(harness):
     node.core.on_applied(2)
     node.core.on_applied(1)
     assert node.take().apply == (3, 3)
-    with pytest.raises(InvariantViolation, match="entry 4 was applied"):
+    with pytest.raises(InvariantViolation, match="entry 4 was reported as applied"):
         node.core.on_applied(4)
 
 

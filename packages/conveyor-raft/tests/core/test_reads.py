@@ -360,7 +360,7 @@ class TestLease:
     @pytest.mark.parametrize("missing", ["pre_vote", "check_quorum"])
     def test_it_needs_what_makes_it_safe(self, missing):
         """Otherwise the lease is a guess."""
-        with pytest.raises(ValueError, match="lease_reads needs"):
+        with pytest.raises(ValueError, match="lease_reads requires"):
             CoreOptions(lease_reads=True, **{missing: False})
         with pytest.raises(ValueError, match="lease_drift_ppm"):
             CoreOptions(lease_drift_ppm=1_000_000)

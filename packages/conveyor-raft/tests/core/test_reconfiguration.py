@@ -153,7 +153,7 @@ def test_a_slow_learner_gets_ten_rounds(leader):
         one.take()
     ((token, outcome),) = [end for end in finished(one) if end[0] == 7]
     assert token == 7
-    assert outcome == Withdrawn("node 4 does not catch up; it stays a learner")
+    assert outcome == Withdrawn("node 4 did not catch up and remains a learner")
     assert one.core.membership.learners == (4,)
     assert isinstance(change(one, remove=(4,)), Proposed)
 
@@ -168,7 +168,7 @@ def test_a_dead_learner_is_given_up(leader):
     for _ in range(25):
         one.tick(50)
     assert one.core.membership.learners == (4,)
-    assert (8, Withdrawn("node 4 does not catch up; it stays a learner")) in finished(one)
+    assert (8, Withdrawn("node 4 did not catch up and remains a learner")) in finished(one)
 
 
 def test_an_idle_learner_that_answers_is_promoted_at_once(leader):

@@ -64,7 +64,7 @@ def test_without_either_commands_are_plain_values(command: object) -> None:
 
 def test_what_is_no_plain_value_is_refused_with_the_remedy() -> None:
     """Before it is proposed; and bytes of something else are never guessed at."""
-    with pytest.raises(ValueError, match="give the state machine a command_type"):
+    with pytest.raises(ValueError, match="define command_type"):
         PlainCommands().encode_command(object())
     with pytest.raises(ValueError, match="upgrade this node"):
         PlainCommands().decode_command(b"\xff")

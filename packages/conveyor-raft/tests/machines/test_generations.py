@@ -90,7 +90,7 @@ def test_steps_survive_the_log(command: Any) -> None:
 def test_a_step_that_was_cut_is_refused(command: Any) -> None:
     """Never guessed at; a piece may have any data."""
     data = encode_generation_command(command)
-    with pytest.raises(ValueError, match="cannot be read"):
+    with pytest.raises(ValueError, match="cannot decode"):
         decode_generation_command(data[:8])
 
 
@@ -192,7 +192,7 @@ def test_what_is_wrong_is_refused_and_changes_nothing() -> None:
     assert refusal(log, begin._replace(size=RESTORE_BYTES_MAX + 1)) == "restore_too_large"
 
     foreign = data[:-3] + b"\xff\xff\xff"
-    with pytest.raises(CommandRejected, match="cannot take the state"):
+    with pytest.raises(CommandRejected, match="cannot restore the state"):
         log.restore(foreign[: len(foreign) // 2])
     assert (dict(log.layer.state), log.layer.generation) == ({"a": b"1"}, 1)
 

@@ -140,7 +140,7 @@ def test_a_part_of_a_snapshot_is_refused(cut: int) -> None:
     data = snapshot_bytes(machine)
     assert len(data) == 37
     other, _ = applied(put("kept", b""))
-    with pytest.raises(ValueError, match="cut short"):
+    with pytest.raises(ValueError, match="truncated"):
         other.restore(data[:cut])
     assert other.state == {"kept": b""}
 
@@ -155,10 +155,10 @@ def test_the_bytes_of_a_snapshot_are_fixed() -> None:
 @pytest.mark.parametrize(
     ("command", "words"),
     [
-        (put("k" * 70_000, b""), "at most 65535 bytes"),
+        (put("k" * 70_000, b""), "the limit is 65535"),
         (put("k", b"", ttl_ms=-1), "ttl_ms is -1"),
         (put("\ud800", b""), "surrogates"),
-        ("put k", "is no KeyValueCommand"),
+        ("put k", "is not a KeyValueCommand"),
     ],
 )
 def test_what_cannot_be_written_is_refused(command: object, words: str) -> None:
@@ -170,13 +170,13 @@ def test_what_cannot_be_written_is_refused(command: object, words: str) -> None:
 @pytest.mark.parametrize(
     ("make", "words"),
     [
-        (lambda: put("a", "text"), r"the value of 'a' is text; give its bytes"),
-        (lambda: put("a", 5), "is of the type int; values are bytes"),
-        (lambda: put(b"a", b"1"), "the key b'a' is no string"),
-        (lambda: put("a", b"1", ttl_ms=0.5), "give milliseconds as a whole number"),
-        (lambda: KeyValueCommand.compare_and_set("a", "old", b"new"), "is text"),
-        (lambda: KeyValueCommand.delete(None), "the key None is no string"),
-        (lambda: KeyValueCommand.delete_range("a", b"b"), "the key b'b' is no string"),
+        (lambda: put("a", "text"), r"the value of 'a' is a string; use value.encode"),
+        (lambda: put("a", 5), "has type int, but must be bytes"),
+        (lambda: put(b"a", b"1"), "the key b'a' is not a string"),
+        (lambda: put("a", b"1", ttl_ms=0.5), "must be an integer number of milliseconds"),
+        (lambda: KeyValueCommand.compare_and_set("a", "old", b"new"), "is a string"),
+        (lambda: KeyValueCommand.delete(None), "the key None is not a string"),
+        (lambda: KeyValueCommand.delete_range("a", b"b"), "the key b'b' is not a string"),
     ],
 )
 def test_a_wrong_type_is_refused_where_the_command_is_made(make, words) -> None:
@@ -190,7 +190,7 @@ def test_a_command_that_is_cut_short_is_refused(cut: int) -> None:
     """Wherever it is cut."""
     machine = KeyValueStateMachine()
     data = machine.encode_command(KeyValueCommand.compare_and_set("k", b"old", b"new"))
-    with pytest.raises(ValueError, match=r"cut short|that says"):
+    with pytest.raises(ValueError, match=r"truncated|but declares"):
         machine.decode_command(data[:cut])
 
 
@@ -378,7 +378,7 @@ async def test_a_watcher_that_is_too_slow_is_told_so(monkeypatch: pytest.MonkeyP
     watcher = machine.watch()
     for number in range(5):
         machine.apply(Entry(1, 1, 0, put(f"k{number}", b"")))
-    with pytest.raises(KeyValueWatchOverrun, match="watch again"):
+    with pytest.raises(KeyValueWatchOverrun, match="start a new watch"):
         await anext(watcher)
 
 

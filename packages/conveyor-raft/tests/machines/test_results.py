@@ -41,7 +41,7 @@ def test_a_plain_value_comes_back_with_its_types(value):
 @pytest.mark.parametrize("value", [object(), {1, 2}, KeyValueResult(True, None), [object()]])
 def test_what_is_not_plain_is_refused(value):
     """Nothing is guessed; a named tuple would come back as another type."""
-    with pytest.raises(TypeError, match="is no plain value"):
+    with pytest.raises(TypeError, match="is not a plain value"):
         PLAIN.encode_result(value)
 
 

@@ -143,7 +143,7 @@ def test_what_was_answered_is_forgotten_and_never_applied_again(log):
     log.apply(InSession(session, 1, 0, 5))
     log.apply(InSession(session, 2, 1, 6))
     for answered_through in (0, 1):
-        with pytest.raises(CommandRejected, match="was answered before") as refusal:
+        with pytest.raises(CommandRejected, match="has already acknowledged the result") as refusal:
             log.apply(InSession(session, 1, answered_through, 5))
         assert refusal.value.code == "session_answered"
     assert log.done == [5, 6]
@@ -194,7 +194,7 @@ def test_the_results_of_a_session_are_bounded():
     session = log.apply(OpenSession(1_000))
     for number in (1, 2):
         log.apply(InSession(session, number, 0, number))
-    with pytest.raises(CommandRejected, match="has 2 results") as refusal:
+    with pytest.raises(CommandRejected, match="has 2 unacknowledged results") as refusal:
         log.apply(InSession(session, 3, 0, 3))
     assert refusal.value.code == "session_full"
     assert log.apply(InSession(session, 3, 1, 3)) == 6
@@ -203,7 +203,7 @@ def test_the_results_of_a_session_are_bounded():
 @pytest.mark.parametrize("ttl_ms", [0, TTL_MAX_MS + 1])
 def test_a_session_has_a_life_within_bounds(log, ttl_ms):
     """Neither without one nor for ever."""
-    with pytest.raises(CommandRejected, match="are possible"):
+    with pytest.raises(CommandRejected, match="must be from 100 to"):
         log.apply(OpenSession(ttl_ms))
 
 
@@ -211,7 +211,7 @@ def test_a_result_that_cannot_be_kept_is_still_applied_once(log):
     """The second answer says so, and what to do."""
     session = log.apply(OpenSession(1_000))
     log.apply(InSession(session, 1, 0, 999))
-    with pytest.raises(CommandRejected, match="Give the state machine encode_result") as refusal:
+    with pytest.raises(CommandRejected, match="define encode_result") as refusal:
         log.apply(InSession(session, 1, 0, 999))
     assert refusal.value.code == "result_not_kept"
     assert log.done == [999]
@@ -255,7 +255,7 @@ def test_a_machine_with_a_codec_gives_its_own_results_again():
 @pytest.mark.parametrize("data", [b"", b"\x63abc"])
 def test_bytes_that_are_no_command_are_refused(log, data):
     """Never skipped."""
-    with pytest.raises(ValueError, match=r"unknown kind 99|empty command"):
+    with pytest.raises(ValueError, match=r"unknown command tag 99|command is empty"):
         log.layer.decode_command(data)
 
 
@@ -263,7 +263,7 @@ def test_bytes_that_are_no_command_are_refused(log, data):
 def test_bytes_that_are_no_snapshot_are_refused(log, data):
     """The state stays as it is."""
     log.apply(5)
-    with pytest.raises(ValueError, match="sessions of version"):
+    with pytest.raises(ValueError, match="session data has version"):
         log.layer.restore(data)
     assert log.done == [5]
 

@@ -83,16 +83,16 @@ def test_a_read_only_disk_can_be_read(left: Path) -> None:
     for name in ("inspect", "verify"):
         done = mounted(left, name, left, options="bind,ro")
         assert (done.returncode, done.stderr) == (0, "")
-        assert "no lock" not in done.stdout
+        assert "cannot be locked" not in done.stdout
     refused = mounted(left, "recover", left, options="bind,ro")
     assert refused.returncode == 1
-    assert "mount it for writing" in refused.stderr
+    assert "mount it read-write" in refused.stderr
     assert "last resort" not in refused.stderr
     (left / "LOCK").unlink()
     for name in ("inspect", "verify"):
         done = mounted(left, name, left, options="bind,ro")
         assert done.returncode == 0, done.stderr
-        assert "the disk is read-only and has no lock" in done.stdout + done.stderr
+        assert "the disk is read-only, so the directory cannot be locked" in done.stdout + done.stderr
     assert not (left / "LOCK").exists()
 
 
@@ -101,8 +101,8 @@ def test_what_is_missing_is_not_found(tmp_path: Path) -> None:
     for name in COMMANDS:
         done = command(name, tmp_path / "none")
         assert done.returncode == 3, done.stderr
-        assert f"there is no {tmp_path / 'none'}" in done.stderr
-        assert "next: correct the path" in done.stderr
+        assert f"{tmp_path / 'none'} does not exist" in done.stderr
+        assert "next: check the path" in done.stderr
 
 
 @pytest.mark.usefixtures("mounts")
@@ -110,7 +110,7 @@ def test_a_volume_is_recovered_where_it_is(left: Path) -> None:
     """A mount point can be neither renamed nor replaced; the old content is kept within."""
     done = mounted(left, "recover", "--yes-i-may-lose-data", left)
     assert done.returncode == 0, done.stderr
-    assert f"as it was: {left / 'before-recover-1'}" in done.stdout
+    assert f"original directory: {left / 'before-recover-1'}" in done.stdout
     assert [path.name for path in left.parent.iterdir()] == [left.name]
     for path in (left, left / "before-recover-1"):
         assert command("verify", path).returncode == 0

@@ -111,7 +111,7 @@ def test_a_survivor_goes_on_alone(tmp_path: Path, survivor: int) -> None:
         async with cluster(tmp_path, network, survivor, ()) as node:
             assert dict(await node.state()) == {**before["state"], "after": b"wards"}
         # With peers it would be two clusters.
-        with pytest.raises(FormationError, match="cluster of one node"):
+        with pytest.raises(FormationError, match="single-node cluster"):
             await cluster(tmp_path, network, survivor).start()
 
     asyncio.run(go_on())
@@ -145,7 +145,7 @@ def test_recovering_needs_a_node(tmp_path: Path) -> None:
         storage = SQLiteLogStorage(tmp_path / "n")
         await storage.open(1)
         await storage.close()
-        with pytest.raises(Failed, match="has no cluster in it"):
+        with pytest.raises(Failed, match="contains no cluster"):
             await recover(tmp_path / "n")
         with pytest.raises(Missing, match="there is no"):
             await recover(tmp_path / "none")

@@ -136,12 +136,12 @@ def test_a_running_node_keeps_its_directory(tmp_path: Path) -> None:
 
 def test_what_is_no_directory_of_a_node_is_said(left: Path) -> None:
     """A file, a folder of something else; the parent names its children. Nothing is missing."""
-    with pytest.raises(Missing, match="there is no"):
+    with pytest.raises(Missing, match="does not exist"):
         asyncio.run(verify_directory(left / "nothing"))
     for path, said in (
-        (left / "hard.0", "is no directory"),
+        (left / "hard.0", "is not a directory"),
         (left / "backups", "is not the data directory"),
-        (left.parent, "node in it are"),
+        (left.parent, "contains these data directories: node"),
     ):
         with pytest.raises(Failed, match=said):
             asyncio.run(verify_directory(path))

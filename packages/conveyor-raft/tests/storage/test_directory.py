@@ -26,7 +26,7 @@ def test_whoever_was_left_behind_is_not_taken_for_a_dead_process(tmp_path: Path)
         copy.write(ended.stdout)
         copy.flush()
         fcntl.flock(copy, fcntl.LOCK_EX)
-        with pytest.raises(Locked, match=r"the process \d+ has left behind \(`fuser .*LOCK` names"):
+        with pytest.raises(Locked, match=r"process \d+ left behind \(find it with `fuser .*LOCK`"):
             DirectoryLock(tmp_path).acquire()
     lock = DirectoryLock(tmp_path)
     lock.acquire()

@@ -138,7 +138,7 @@ def test_two_unreadable_slots_are_refused_with_the_remedy(tmp_path: Path) -> Non
         (tmp_path / name).write_bytes(b"\0" * 4096)
     assert reopen(tmp_path) is None  # without a log: a crash while the directory was made
     (tmp_path / "raft.db").write_bytes(b"")
-    with pytest.raises(Corrupt, match="add it under a new id"):
+    with pytest.raises(Corrupt, match="add it under a new ID"):
         reopen(tmp_path)
 
 

@@ -126,7 +126,7 @@ async def test_a_start_on_a_full_disk_that_copies_on_write(
             disk.full = True
         (tmp_path / "data" / RESERVE).rename(tmp_path / "gone")
         for _ in range(2):
-            with pytest.raises(DiskFull, match="free some on its disk, or raise the quota"):
+            with pytest.raises(DiskFull, match="free up disk space or raise the quota"):
                 await SQLiteLogStorage(tmp_path / "data").open(1)
         disk.full = False
         storage = SQLiteLogStorage(tmp_path / "data")
@@ -142,7 +142,7 @@ async def test_a_flush_that_finds_no_room_says_so(tmp_path: Path, frame: MakeFra
     with recording(tmp_path, disk):
         await storage.open(1)
         disk.no_flush, disk.flush_reason = "data", errno.EDQUOT
-        with pytest.raises(Failed, match="Make room on the disk and start it again"):
+        with pytest.raises(Failed, match="Free up space on the disk and restart the node"):
             await storage.write(Write(1, None, None, None, (frame(1),)))
         disk.no_flush = ""
         await storage.close()
@@ -189,7 +189,7 @@ async def test_an_unreadable_disk_is_no_damage(tmp_path: Path, frame: MakeFrame)
         await storage.write(Write(1, vote(1), None, None, (frame(1),)))
         await storage.close()
         disk.no_flush = "raft.db"
-        with pytest.raises(Failed, match=r"cannot be used|refused a write"):
+        with pytest.raises(Failed, match=r"cannot be used|cannot write to"):
             broken = SQLiteLogStorage(tmp_path / "data")
             await broken.open(1)
             await broken.write(Write(2, None, None, None, (frame(2),)))

@@ -208,7 +208,7 @@ async def test_missing_vote_files_are_refused(tmp_path: Path, frame: MakeFrame) 
     await filled(tmp_path, frame)
     (tmp_path / "hard.0").unlink()
     (tmp_path / "hard.1").unlink()
-    assert "the vote of this node is lost" in await reopen_error(tmp_path)
+    assert "this node has lost its vote" in await reopen_error(tmp_path)
 
 
 async def test_a_missing_log_is_a_loss(tmp_path: Path, frame: MakeFrame) -> None:
@@ -314,7 +314,7 @@ async def test_another_nodes_database_is_refused(tmp_path: Path, frame: MakeFram
     await filled(tmp_path / "a", frame)
     await filled(tmp_path / "b", frame)
     shutil.copy(tmp_path / "b" / "raft.db", tmp_path / "a" / "raft.db")
-    with pytest.raises(WrongIdentity, match="put the files back that belong together"):
+    with pytest.raises(WrongIdentity, match="restore the files that belong together"):
         await SQLiteLogStorage(tmp_path / "a").open(1)
 
 
@@ -393,7 +393,7 @@ async def test_the_first_failure_is_final(tmp_path: Path, frame: MakeFrame) -> N
     storage = SQLiteLogStorage(tmp_path)
     await storage.open(1)
     await storage.write(Write(1, None, None, None, (frame(1),)))
-    with pytest.raises(Failed, match="refused a write"):
+    with pytest.raises(Failed, match="cannot write to"):
         await storage.write(Write(2, None, None, None, (frame(1),)))  # the key exists
     with pytest.raises(Failed):
         await storage.write(Write(3, None, None, None, (frame(2),)))

@@ -84,5 +84,5 @@ async def test_a_write_that_fails_ends_the_lane(
             await storage._database.connection.call(storage._database.connection.connection.close)
             lane.submit(write_of(1, frame(1)))
             await asyncio.sleep(10)
-    assert "refused a write" in str(raised.value.exceptions[0])
+    assert "cannot write to" in str(raised.value.exceptions[0])
     assert not reported

@@ -81,9 +81,9 @@ def test_one_that_is_no_node_s_is_refused(change: dict[str, Any], match: str) ->
 
 def test_a_chain_has_a_bound() -> None:
     """And at least one certificate."""
-    with pytest.raises(ValueError, match="a chain of 9"):
+    with pytest.raises(ValueError, match="chain has 9"):
         parse(AUTHORITY.issue_node(7).certificate * 9)
-    with pytest.raises(ValueError, match="a chain of 0"):
+    with pytest.raises(ValueError, match="chain has 0"):
         NodeCertificate.parse([], "conveyor")
 
 
@@ -92,9 +92,9 @@ def test_trust_ends_with_time_and_with_the_authority() -> None:
     certificate = parse(AUTHORITY.issue_node(7, valid_for=1_000).certificate)
     trusted, now = authorities(AUTHORITY.pem), time.time()
     assert "expired" in certificate.distrusted(trusted, now + 1_000)
-    assert "not valid before 48 hours" in certificate.distrusted(trusted, now - 3 * 86_400)
-    assert "none of the authorities" in certificate.distrusted(authorities(Authority().pem), now)
-    assert "none of the authorities" in certificate.distrusted([], now)
+    assert "not be valid for another 48 hours" in certificate.distrusted(trusted, now - 3 * 86_400)
+    assert "not issued by a trusted CA" in certificate.distrusted(authorities(Authority().pem), now)
+    assert "not issued by a trusted CA" in certificate.distrusted([], now)
     both = authorities(Authority("other").pem, AUTHORITY.pem)
     assert certificate.distrusted(both, now) == ""
 

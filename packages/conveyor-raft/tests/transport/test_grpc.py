@@ -127,8 +127,8 @@ async def test_a_wiped_peer_is_not_the_peer(listener: Callable[..., Listener]) -
     [
         ({"cluster_id": b"s" * 32}, "refused_foreign", "of the cluster 636363"),
         ({"to": 9}, "refused_addressee", "this is node 2, not node 9"),
-        ({"sender": 2}, "refused_sender", "another has the same id"),
-        ({"protocol": 99}, "refused_protocol", "version 1 of the protocol, not 99"),
+        ({"sender": 2}, "refused_sender", "both have the node ID"),
+        ({"protocol": 99}, "refused_protocol", "protocol version 1, not 99"),
     ],
 )
 async def test_wrong_greetings_are_refused_with_the_reason(
@@ -259,7 +259,7 @@ async def test_a_silent_stream_does_not_hold_the_door(
     async with served(b) as (transport, stub):
         begun = stuck(pb.SnapshotChunk(header=header), pb.SnapshotChunk(data=b"abc"))
         for call in (stub.SendSnapshot(begun), stub.Exchange(stuck()).read()):
-            with pytest.raises(grpc.aio.AioRpcError, match="nothing has come for") as caught:
+            with pytest.raises(grpc.aio.AioRpcError, match="no data received for") as caught:
                 await call
             assert caught.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
         header.offset = (await stub.AskSnapshotOffset(header, timeout=5)).offset

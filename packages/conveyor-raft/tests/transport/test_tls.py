@@ -208,7 +208,7 @@ async def test_another_node_at_the_address_is_not_spoken_to(nodes: Nodes) -> Non
         await asyncio.sleep(0.01)
     assert not one.peers
     assert not impostor.messages
-    with pytest.raises(OSError, match="node 2 answers there with node 3's certificate"):
+    with pytest.raises(OSError, match="node 2 responds there with node 3's certificate"):
         await nodes.transports[1].hello(impostor.address, one.member())
 
 
@@ -217,7 +217,7 @@ async def test_hello_says_what_is_wrong_with_a_certificate(nodes: Nodes) -> None
     first = await nodes.start(1)
     await nodes.start(2, authority=Authority("foreign"))
     one, other = nodes.listeners[1], nodes.listeners[2]
-    with pytest.raises(OSError, match="the certificate there: unable to get local issuer"):
+    with pytest.raises(OSError, match="cannot verify the server's certificate: unable to get local issuer"):
         await first.hello(other.address, one.member())
     with pytest.raises(OSError):  # nobody is there
         await first.hello("127.0.0.1:1", one.member())
