@@ -52,8 +52,11 @@ REFUSED = [
     ({"headers": {3: "size"}}, "the name of a header: 3 is an int; give text"),
     ({"headers": {"a": "\ud800"}}, r"headers\['a'\]: '\\ud800' is not valid Unicode"),
     ({"event_time": datetime(2024, 5, 1)}, "event_time: 2024-05-01 00:00:00 has no time zone"),
-    ({"event_time": date(2024, 5, 1)}, r"event_time: .* is a date; give a datetime with a time"),
-    ({"event_time": "2024-05-01"}, "event_time: '2024-05-01' is a str; give a datetime"),
+    (
+        {"event_time": date(2024, 5, 1)},
+        r"event_time: .* is a date; expected a datetime with a time",
+    ),
+    ({"event_time": "2024-05-01"}, "event_time: '2024-05-01' is a str; expected a datetime"),
     ({"route": 1}, "route: 1 is an int; give text"),
 ]
 

@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from conveyor_sdk import Record, Server, sink, transform
-from conveyor_sdk._runtime.late_responses import LateAnswers, ThreadCall
+from conveyor_sdk._runtime.late_responses import LateResponses, ThreadCall
 from conveyor_sdk.wire import (
     record_pb2,
     sink_pb2,
@@ -135,7 +135,7 @@ def test_what_is_remembered_has_a_bound(monkeypatch):
     """The oldest are forgotten first, by number and by bytes."""
     monkeypatch.setattr("conveyor_sdk._runtime.late_responses.RECORDS_MAX", 3)
     monkeypatch.setattr("conveyor_sdk._runtime.late_responses.BYTES_MAX", 10)
-    late = LateAnswers()
+    late = LateResponses()
     late.remember({("s", bytes([n])): b"x" for n in range(5)})
     assert [key[1][0] for key in late.known] == [2, 3, 4]
     late.remember({("s", b"\x09"): b"y" * 9})

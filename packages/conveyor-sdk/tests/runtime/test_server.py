@@ -164,7 +164,7 @@ async def test_calls_that_make_no_sense_are_refused():
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.Process(request_of(1, service=service), timeout=5)
             assert caught.value.code() is grpc.StatusCode.UNIMPLEMENTED
-            assert "there is: doubled, tripled" in caught.value.details()
+            assert "it has: doubled, tripled" in caught.value.details()
         wrong = request_of(1, service="doubled")
         wrong.lineage = b"short"
         with pytest.raises(grpc.aio.AioRpcError) as caught:

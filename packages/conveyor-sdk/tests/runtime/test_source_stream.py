@@ -398,7 +398,7 @@ async def test_a_partition_that_does_not_exist_is_refused_by_name():
         await sidecar.open("7")
         failure = (await sidecar.answer()).failure
     assert failure.kind == record_pb2.FAILURE_KIND_REJECT
-    assert "no partition '7'; there is: 0" in failure.reason
+    assert "no partition '7'; it has: 0" in failure.reason
 
     def broken():
         raise OSError("no disk")

@@ -212,7 +212,7 @@ async def test_a_source_is_read_as_over_grpc(client: Client) -> None:
             PROCESS_METHOD,
             encode_call(record_pb2.Call(service="other")),
             "UNIMPLEMENTED",
-            "there is no transform 'other'",
+            "has no transform 'other'",
         ),
     ],
 )

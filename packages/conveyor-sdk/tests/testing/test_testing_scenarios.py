@@ -193,7 +193,9 @@ def test_a_count_in_a_global_is_caught(database: SqliteDatabase) -> None:
     assert run_pipeline(words, with_database, duplicate=True).written == [1, 2, 3]
     counts.clear()
     assert run_pipeline(words, with_database, crashes=0.2, fresh=True).written != [1, 2, 3]
-    with pytest.raises(NotRepeatable, match=r"numbered has made \d+ of tea, and \d+ when") as found:
+    with pytest.raises(
+        NotRepeatable, match=r"numbered returned \d+ for tea, but \d+ on redelivery"
+    ) as found:
         run_pipeline(words, transform(numbered), crashes=0.2, seed=11)
     assert found.value.__notes__ == ["run_pipeline(..., seed=11) repeats this run"]
 

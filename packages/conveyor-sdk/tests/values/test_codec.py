@@ -170,7 +170,7 @@ def test_opaque_positions_come_back_as_they_were(position):
     try:
         data = positions.encode(position)
     except CodecError as error:
-        assert "bytes; at most 1024" in str(error)
+        assert "bytes; the maximum is 1024" in str(error)
     else:
         assert 0 < len(data) <= 1024
         assert positions.decode(data) == position
@@ -181,7 +181,7 @@ def test_positions_have_bounds():
     positions = OpaquePositions()
     with pytest.raises(CodecError, match="None is not a valid position"):
         positions.encode(None)
-    with pytest.raises(CodecError, match="1025 bytes; at most 1024"):
+    with pytest.raises(CodecError, match="1025 bytes; the maximum is 1024"):
         positions.encode(bytes(1024))
     for foreign in (b"\x00\x00", b"j[1,2]", b"j1"):
         with pytest.raises(CodecError, match="not written by this SDK"):

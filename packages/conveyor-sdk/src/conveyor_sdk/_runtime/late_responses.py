@@ -26,7 +26,7 @@ _Key = tuple[Hashable, bytes]
 """The calling stage and a record's ID."""
 
 
-class LateAnswers:
+class LateResponses:
     """One server's cache of the records whose calls were cancelled."""
 
     def __init__(self) -> None:
@@ -68,7 +68,7 @@ class ThreadCall:
 
     def __init__(
         self,
-        late: LateAnswers,
+        late: LateResponses,
         caller: Hashable,
         request: Any,
         lineages: Callable[[], Sequence[bytes]],

@@ -18,7 +18,7 @@ import grpc
 
 from conveyor_sdk._runtime.blocked_calls import blockage, unless_blocked
 from conveyor_sdk._runtime.handler_slots import NoSlotInTime
-from conveyor_sdk._runtime.late_responses import LateAnswers, ThreadCall
+from conveyor_sdk._runtime.late_responses import LateResponses, ThreadCall
 from conveyor_sdk._runtime.sources.source_stream import SourceStream
 from conveyor_sdk._runtime.sources.stream_writer import StreamWriter
 from conveyor_sdk._runtime.streams.stream_calls import StreamedCall
@@ -85,7 +85,7 @@ class Handlers:
         self.services = services
         self.workers = workers
         self.stopping = asyncio.Event()
-        self._late = LateAnswers()
+        self._late = LateResponses()
 
     def find(self, kind: type[S], call: record_pb2.Call) -> S:
         """Return the service that a call addresses.

@@ -132,9 +132,7 @@ class StreamListener:
         self._server = await loop.create_unix_server(self._accept, _bindable(path), ssl=self._tls)
         return f"unix:{path}"
 
-    async def close(
-        self, reason: str = "the process is shutting down", within_s: float = 1.0
-    ) -> None:
+    async def close(self, reason: str = "the process ends", within_s: float = 1.0) -> None:
         """Stop accepting and close all connections, giving peers `within_s` to read the reason."""
         if self._server is not None:
             await stop_accepting(self._server)

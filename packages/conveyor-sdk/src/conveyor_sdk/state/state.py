@@ -20,7 +20,7 @@ from conveyor_sdk.state.joins import Join, JoinSide
 from conveyor_sdk.state.keyed.keyed_lists import KeyedLists
 from conveyor_sdk.state.keyed.keyed_maps import KeyedMaps
 from conveyor_sdk.state.keyed.keyed_values import KeyedValues
-from conveyor_sdk.state.keyed.persistent_dictionary import LastingDictionary
+from conveyor_sdk.state.keyed.persistent_dictionary import PersistentDictionary
 from conveyor_sdk.state.keyed.typed_dictionary import TypedDictionary
 from conveyor_sdk.state.lifetime import Lifetime
 from conveyor_sdk.state.name_kinds import SHARED_NAMES, NameKinds, stored_name
@@ -95,7 +95,7 @@ class State:
         self._values: dict[tuple[object, ...], KeyedValues] = {}
         self._lists: dict[tuple[object, ...], KeyedLists] = {}
         self._maps: dict[tuple[object, ...], KeyedMaps] = {}
-        self._lasting_ones: dict[str, LastingDictionary] = {}
+        self._lasting_ones: dict[str, PersistentDictionary] = {}
         now = None if watermark is None else moment_of(watermark)
         self._looked_at: list[tuple[str, EndedEntries]] = []
         self._windows: dict[tuple[object, ...], Windows] = {}
@@ -477,12 +477,12 @@ class State:
     def _record_moment(self) -> int | None:
         return self.record_times.moment()
 
-    def _lasting(self, name: str) -> LastingDictionary | None:
+    def _lasting(self, name: str) -> PersistentDictionary | None:
         place = self._stage, name
         states = self._transaction.states_of(place)
         if states is None or (known := states.values(place)) is None:
             return None
-        found = LastingDictionary(
+        found = PersistentDictionary(
             self._transaction,
             states,
             place,

@@ -208,7 +208,9 @@ def test_what_cannot_work_is_said_at_once(broker: str) -> None:
     """An unknown property and a transform are rejected. An unavailable cluster makes records
     wait.
     """
-    with pytest.raises(DefinitionError, match='KafkaDatabase: No such configuration property: "a"'):
+    with pytest.raises(
+        DefinitionError, match='KafkaDestination: No such configuration property: "a"'
+    ):
         KafkaDatabase(broker, config={"a": "b"})
     with pytest.raises(DefinitionError, match="KafkaDestination can only be used by sinks"):
 

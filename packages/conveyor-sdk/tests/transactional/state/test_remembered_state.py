@@ -2,7 +2,7 @@
 
 import pytest
 
-from conveyor_sdk.state.backends.state_cache import CHARACTERS_MAX, ENTRIES_MAX, RememberedState
+from conveyor_sdk.state.backends.state_cache import CHARACTERS_MAX, ENTRIES_MAX, StateCache
 from conveyor_sdk.state.backends.state_changes import EntryChanges
 from conveyor_sdk.state.backends.state_table import Changes, Entry, Spot
 
@@ -13,12 +13,12 @@ def entries(count: int, characters: int = 1, end: int = 9) -> dict[Spot, Entry]:
     return {(str(n), 0): Entry(str(n), 0, end, "7" * characters) for n in range(count)}
 
 
-def take_over(state: RememberedState, changes: Changes, *, late: bool = False) -> None:
+def take_over(state: StateCache, changes: Changes, *, late: bool = False) -> None:
     state.take_over(EntryChanges(PLACE, changes, {}), late=late)
 
 
 def test_what_was_taken_over_is_known_until_it_is_gone() -> None:
-    state = RememberedState()
+    state = StateCache()
     take_over(state, entries(3))
     take_over(state, {("1", 0): None})
     assert sorted(key for key, _ in state.of(PLACE).entries) == ["0", "2"]
@@ -28,7 +28,7 @@ def test_what_was_taken_over_is_known_until_it_is_gone() -> None:
 
 def test_what_the_table_lacks_is_known_with_its_ends_there() -> None:
     """Also that something is gone which the table still has."""
-    state = RememberedState()
+    state = StateCache()
     take_over(state, entries(2))
     take_over(state, {**entries(3, end=10), ("0", 0): None}, late=True)
     take_over(state, {("1", 0): Entry("1", 0, 11, "8")}, late=True)
@@ -45,7 +45,7 @@ def test_what_the_table_lacks_is_known_with_its_ends_there() -> None:
 )
 def test_it_says_when_it_has_too_much(count: int, characters: int) -> None:
     """Large values, too: windows often hold lists."""
-    state = RememberedState()
+    state = StateCache()
     take_over(state, entries(2, characters))
     assert not state.is_full
     take_over(state, entries(count, characters))

@@ -33,7 +33,7 @@ from conveyor_sdk.state.backends import versioned_states
 from conveyor_sdk.state.backends.change_tracking import MARKS
 from conveyor_sdk.state.backends.contention import Conflict, Fence
 from conveyor_sdk.state.backends.optimistic_states import OptimisticStates
-from conveyor_sdk.state.backends.state_cache import RememberedState
+from conveyor_sdk.state.backends.state_cache import StateCache
 from conveyor_sdk.state.backends.state_commits import COMMITS
 from conveyor_sdk.state.backends.state_table import STATE, Place
 from conveyor_sdk.state.backends.versioned_states import (
@@ -200,7 +200,7 @@ class PostgresTransaction(SqlTransaction):
         self._connection = connection
         self._memory: StageMemory | None = None
         self._states: VersionedStates | None = None
-        self._left: tuple[RememberedState, int] | None = None
+        self._left: tuple[StateCache, int] | None = None
         self._is_shared = False
         self._may_dare = False
         self._watermark: int | None = None

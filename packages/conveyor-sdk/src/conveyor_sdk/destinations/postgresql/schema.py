@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from conveyor_sdk.destinations.database import ANSWERS, CREATE_DECISIONS, DECISIONS, TABLE
-from conveyor_sdk.state.backends import change_tracking as noted_changes
-from conveyor_sdk.state.backends import state_commits, versioned_states
+from conveyor_sdk.state.backends import change_tracking, state_commits, versioned_states
 from conveyor_sdk.state.backends.change_tracking import CHANGES, MARKS
 from conveyor_sdk.state.backends.state_commits import COMMITS
 from conveyor_sdk.state.backends.state_table import STATE
@@ -31,7 +30,7 @@ CREATE = {
     ),
     VERSIONS: versioned_states.CREATE,
     COMMITS: state_commits.CREATE,
-    MARKS: noted_changes.IN_POSTGRESQL,
+    MARKS: change_tracking.IN_POSTGRESQL,
     DECISIONS: (CREATE_DECISIONS,),
 }
 """The statements to run if a table is missing. Even with IF NOT EXISTS they need privileges."""

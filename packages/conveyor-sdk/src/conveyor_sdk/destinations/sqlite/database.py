@@ -23,8 +23,7 @@ from conveyor_sdk.destinations.server_trouble import ServerTrouble, trouble_in
 from conveyor_sdk.destinations.server_waits import ServerWaits
 from conveyor_sdk.destinations.sqlite.connection import HandlerConnection, end_transaction, rejected
 from conveyor_sdk.errors import Busy
-from conveyor_sdk.state.backends import change_tracking as noted_changes
-from conveyor_sdk.state.backends import state_log
+from conveyor_sdk.state.backends import change_tracking, state_log
 from conveyor_sdk.state.backends.change_tracking import MARKS
 from conveyor_sdk.state.backends.state_log import LoggedState
 from conveyor_sdk.state.backends.state_table import STATE, Place
@@ -266,7 +265,7 @@ class SqliteTransaction(SqlTransaction):
     def note_changes(self) -> bool:
         """See `SqlTransaction`."""
         if not self.execute("SELECT 1 FROM sqlite_master WHERE name = ?", (MARKS,)):
-            for statement in noted_changes.IN_SQLITE:
+            for statement in change_tracking.IN_SQLITE:
                 self.connection.execute(statement)
         return True
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from conveyor_sdk.state.backends.contention import Conflict, Fence
 from conveyor_sdk.state.backends.persistent_values import FOREVER, Key, Value
-from conveyor_sdk.state.backends.state_cache import KnownState, RememberedState, forms_of
+from conveyor_sdk.state.backends.state_cache import KnownState, StateCache, forms_of
 from conveyor_sdk.state.backends.state_changes import latest
 from conveyor_sdk.state.backends.state_commits import Changed
 from conveyor_sdk.state.backends.state_table import (
@@ -111,7 +111,7 @@ class OptimisticStates(VersionedStates):
         self._in_table = False
         self.conflict: Conflict | None = None
         """The reason why the transaction cannot commit."""
-        self.left: tuple[RememberedState, int] | None = None
+        self.left: tuple[StateCache, int] | None = None
         """The cache that is still valid after a conflict, and its version."""
         self._now = watermark
         """The later of the call's watermark and the stage's."""

@@ -115,7 +115,7 @@ class KnownState:
         return ValueChanges(place, {key: self.values[key] for key in self.late_values})
 
 
-class RememberedState:
+class StateCache:
     """The cache of all states, as of the last committed transaction."""
 
     def __init__(self) -> None:

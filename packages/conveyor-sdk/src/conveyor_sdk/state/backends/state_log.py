@@ -18,7 +18,7 @@ from collections.abc import Sequence
 
 from conveyor_sdk.destinations.sqlite.connection import HandlerConnection
 from conveyor_sdk.state.backends.persistent_values import FOREVER
-from conveyor_sdk.state.backends.state_cache import RememberedState
+from conveyor_sdk.state.backends.state_cache import StateCache
 from conveyor_sdk.state.backends.state_changes import StateChanges, changes_of, latest
 from conveyor_sdk.state.backends.state_table import ENTRIES_WITH_END, STATE, Place
 from conveyor_sdk.state.backends.transaction_states import TransactionStates
@@ -50,7 +50,7 @@ class LoggedState(TransactionStates):
     """
 
     def __init__(self, connection: HandlerConnection) -> None:
-        super().__init__(RememberedState())
+        super().__init__(StateCache())
         self._connection = connection
         self._version: int | None = None
         """The file's data version at which the cache was valid, or None if it may be stale."""

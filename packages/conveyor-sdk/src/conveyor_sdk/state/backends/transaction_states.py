@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
 from conveyor_sdk.state.backends.persistent_values import Key, Value, Values
-from conveyor_sdk.state.backends.state_cache import KnownState, Read, RememberedState
+from conveyor_sdk.state.backends.state_cache import KnownState, Read, StateCache
 from conveyor_sdk.state.backends.state_changes import EntryChanges, StateChanges, ValueChanges
 from conveyor_sdk.state.backends.state_table import STATE, Changes, Place, Spot
 
@@ -23,7 +23,7 @@ class TransactionStates(ABC):
         remembered: The cache as of the start of the transaction.
     """
 
-    def __init__(self, remembered: RememberedState) -> None:
+    def __init__(self, remembered: StateCache) -> None:
         self._remembered = remembered
         self._changes: list[StateChanges] = []
         """This transaction's changes, in order."""

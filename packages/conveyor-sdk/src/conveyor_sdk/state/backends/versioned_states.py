@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from conveyor_sdk.state.backends import state_commits
 from conveyor_sdk.state.backends.contention import Contention, Fence
 from conveyor_sdk.state.backends.persistent_values import FOREVER, changes_from
-from conveyor_sdk.state.backends.state_cache import RememberedState
+from conveyor_sdk.state.backends.state_cache import StateCache
 from conveyor_sdk.state.backends.state_changes import EntryChanges, StateChanges
 from conveyor_sdk.state.backends.state_commits import Changed
 from conveyor_sdk.state.backends.state_table import (
@@ -91,7 +91,7 @@ class StageMemory:
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
-        self.remembered: RememberedState | None = None
+        self.remembered: StateCache | None = None
         self.version = 0
         self.contention = Contention()
 
@@ -118,7 +118,7 @@ class VersionedStates(TransactionStates):
         *,
         has_commits: bool,
     ) -> None:
-        super().__init__(memory.remembered or RememberedState())
+        super().__init__(memory.remembered or StateCache())
         self._connection = connection
         self.stage = stage
         self._turn = turn
@@ -183,7 +183,7 @@ class VersionedStates(TransactionStates):
     def _run(self, statement: str, values: Sequence[object]) -> Rows:
         return rows_of(self._connection, statement, values)
 
-    def finish(self) -> tuple[RememberedState, int]:
+    def finish(self) -> tuple[StateCache, int]:
         """Return the cache and version that will be valid if the transaction commits now."""
         self.settle()
         version = self._latest()

@@ -25,7 +25,7 @@ _UNKNOWN: Any = object()
 _COUNTED = frozenset({int, str})
 
 
-class LastingDictionary(KeyedValues):
+class PersistentDictionary(KeyedValues):
     """A `KeyedValues` that works directly on cached persistent values."""
 
     def __init__(
