@@ -236,7 +236,7 @@ async def test_routers_and_sidecars_find_each_other_and_get_ready(pods: Pods) ->
     (leader,) = (number for number in NUMBERS if leads(pods.hosts[number - 1]))
     assert await asyncio.to_thread(routers[leader - 1].stop) == 0
     # It knows who leads now, before it ends.
-    assert f"node {leader} follows node" in routers[leader - 1].log.read_text()
+    assert f"node {leader} is following node" in routers[leader - 1].log.read_text()
 
 
 @pytest.mark.long

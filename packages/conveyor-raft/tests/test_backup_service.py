@@ -269,7 +269,7 @@ async def test_what_cannot_become_the_state_is_refused(cluster: Cluster, tmp_pat
         error = await refused_by(node, broken)
         assert isinstance(error, BackupUnsuitable)
         assert "cannot restore the state" in str(error)
-        assert "nothing has changed" in str(error)
+        assert "nothing was changed" in str(error)
         no_state = rewritten(backup, tmp_path / "none", b"something else", index=6)
         error = await refused_by(node, no_state)
         assert isinstance(error, BackupUnsuitable)

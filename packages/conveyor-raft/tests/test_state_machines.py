@@ -90,7 +90,7 @@ async def test_a_snapshot_that_is_not_restored_is_named_with_what_to_do(tmp_path
         index = await node.snapshot()
     picky = Counter()
     picky.restore = lambda data: [].index(data)  # type: ignore[method-assign, arg-type]
-    with pytest.raises(InvariantViolation, match=rf"entry {index} \(ValueError.*correct `restore`"):
+    with pytest.raises(InvariantViolation, match=rf"entry {index} \(ValueError.*fix `restore`"):
         await RaftNode(config, picky).start()
     async with RaftNode(config, Counter()) as node:
         assert await node.state() == 1

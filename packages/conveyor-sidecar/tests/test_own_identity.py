@@ -254,7 +254,7 @@ async def test_lanes_end_with_their_authority(
         down = await events.get()
         assert isinstance(down, LinkDown)
         assert down.link == "late"
-        assert "none of the authorities has issued it" in down.reason
+        assert "it was not issued by a trusted CA" in down.reason
         routers["late"].open(OpenLink("late again", "b", endpoint))
         down = await events.get()
         while isinstance(down, LinkUp):  # a call is refused once it has begun

@@ -156,7 +156,7 @@ async def test_who_proves_nothing_does_not_connect(served, tmp_path: Path) -> No
 
 
 ODD: dict[str, tuple[str, Callable[[AnyAuthority], dict[str, object]]]] = {
-    "an authority's": ("is an authority's", lambda _: {"uris": [GOOD], "authority": True}),
+    "an authority's": ("is a CA certificate", lambda _: {"uris": [GOOD], "authority": True}),
     "two names": ("exactly one", lambda _: {"uris": [GOOD, GOOD + "2"]}),
     "no name": ("exactly one", lambda _: {}),
     "not a principal's": (
@@ -214,7 +214,7 @@ async def test_a_join_token_lets_its_holder_connect_and_do_nothing_else(
     forged, key = Authority(root, token._key()), new_key()
     chain = forged.issue(ANN, key.public_key(), "conveyor", time.time())
     presented = Presented(authority.pem, key_pem(key), chain)
-    with pytest.raises(UnauthenticatedError, match="none of the authorities has issued it"):
+    with pytest.raises(UnauthenticatedError, match="it was not issued by a trusted CA"):
         await ask(address, CallSecurity(router_name("conveyor"), lambda: presented))
 
 
@@ -324,7 +324,7 @@ async def test_a_stream_ends_with_the_authority_that_it_was_opened_by(
         assert await of_bob.get() == "operator bob"
         identity(tmp_path / "router", newer, ROUTER)
         async with asyncio.timeout(5):
-            assert "none of the authorities has issued it" in await refused
+            assert "it was not issued by a trusted CA" in await refused
         for _ in range(of_bob.qsize() + 3):
             await of_bob.get()
         staying.cancel()

@@ -154,7 +154,9 @@ def test_two_leaders_of_one_term_stop_the_node(harness):
     """Election safety is broken somewhere; nobody may go on counting on it."""
     node = harness()
     node.hear(2, 1, Heartbeat(1, 0))
-    with pytest.raises(InvariantViolation, match="node 3 claims to lead term 1, but its leader is 2"):
+    with pytest.raises(
+        InvariantViolation, match="node 3 claims to lead term 1, but its leader is 2"
+    ):
         node.hear(3, 1, Heartbeat(1, 0))
 
 

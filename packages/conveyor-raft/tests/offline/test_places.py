@@ -92,7 +92,9 @@ def test_a_read_only_disk_can_be_read(left: Path) -> None:
     for name in ("inspect", "verify"):
         done = mounted(left, name, left, options="bind,ro")
         assert done.returncode == 0, done.stderr
-        assert "the disk is read-only, so the directory cannot be locked" in done.stdout + done.stderr
+        assert (
+            "the disk is read-only, so the directory cannot be locked" in done.stdout + done.stderr
+        )
     assert not (left / "LOCK").exists()
 
 

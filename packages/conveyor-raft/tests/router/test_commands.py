@@ -185,7 +185,7 @@ def test_a_slot_of_what_is_recorded_is_like_any_other(index):
         (b"", "not an envelope"),
         (b"\xff\xfe", "not an envelope"),
         (b"[1]", "not an envelope"),
-        (b'{"version":2,"command":{"kind":"noop"}}', "version 2, this release knows 1"),
+        (b'{"version":2,"command":{"kind":"noop"}}', "version 2, but this release supports 1"),
         (b'{"version":1,"command":{"kind":"teleport"}}', "cannot read the command 'teleport'"),
         (b'{"version":1,"command":{"kind":"noop","x":1}}', "cannot read the command 'noop'"),
         (b'{"version":1,"command":{}}', "not an envelope"),

@@ -24,7 +24,7 @@ def test_only_commands_are_encoded():
     """What is no command never reaches the log."""
     machine = RouterStateMachine()
     for wrong in ("noop", RouterCommand()):
-        with pytest.raises(ValueError, match="no router command"):
+        with pytest.raises(ValueError, match="not a router command"):
             machine.encode_command(wrong)
     with pytest.raises(UnknownCommand):
         machine.decode_command(b"{}")

@@ -88,8 +88,8 @@ def test_there_are_golden_bytes_for_every_refusal():
         (b'{"outcome":{},"version":2}', "version 2"),
         (b'{"outcome":{"revision":"many"},"version":1}', "not the result"),
         (b'{"outcome":{"refused":[{"code":"bored"}]},"version":1}', "not the result"),
-        (b'{"outcome":{"mood":"good"},"version":1}', "says more"),
-        (b'{"outcome":{"changed":false},"version":1}', "says more"),
+        (b'{"outcome":{"mood":"good"},"version":1}', "has fields that"),
+        (b'{"outcome":{"changed":false},"version":1}', "has fields that"),
     ],
 )
 def test_other_bytes_are_refused(data, words):
@@ -100,7 +100,7 @@ def test_other_bytes_are_refused(data, words):
 
 def test_only_outcomes_are_encoded():
     """Anything else is not kept, and so says the session."""
-    with pytest.raises(TypeError, match="no outcome"):
+    with pytest.raises(TypeError, match="is not the outcome"):
         encode_outcome("done")
 
 

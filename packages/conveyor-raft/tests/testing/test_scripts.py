@@ -87,7 +87,9 @@ def test_a_forged_message_meets_what_a_real_one_would():
     script.run("expect 1 leader=2 foreign=1")
     script.run("forge 2->1 AppendEntries term=2 session=1 prev=1/1 frames=2/2:x,y")
     script.run("expect 1 last=3/2")
-    assert script.run("forge 3->1 Heartbeat term=2")[-1].startswith("  node 1 stops: node 3 leads")
+    assert script.run("forge 3->1 Heartbeat term=2")[-1].startswith(
+        "  node 1 stops: node 3 claims to lead"
+    )
 
 
 def test_a_failed_write_ends_the_node():

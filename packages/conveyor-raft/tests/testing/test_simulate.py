@@ -127,7 +127,7 @@ def test_results_may_be_any_plain_values():
 
 def test_a_class_is_no_workload():
     """Its object is."""
-    with pytest.raises(TypeError, match="give an object"):
+    with pytest.raises(TypeError, match="pass an instance"):
         simulate(Counting)
 
 

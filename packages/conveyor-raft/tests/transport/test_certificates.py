@@ -68,7 +68,7 @@ def test_a_name_of_another_form_is_refused(uri: str) -> None:
         ({"uris": [GOOD, "spiffe://conveyor/raft/node/8"]}, "2 URIs"),
         ({"dns_names": []}, "lacks the DNS name node-7.raft.conveyor"),
         ({"dns_names": ["node-8.raft.conveyor", "*.raft.conveyor"]}, "lacks the DNS name"),
-        ({"authority": True}, "authority's"),
+        ({"authority": True}, "CA certificate"),
         ({"purposes": [ExtendedKeyUsageOID.SERVER_AUTH]}, "clientAuth and serverAuth"),
     ],
 )
@@ -105,10 +105,12 @@ def test_intermediates_lead_to_the_authority() -> None:
     leaf = middle.issue_node(7).certificate
     trusted, now = authorities(AUTHORITY.pem), time.time()
     assert parse(leaf + middle.pem).distrusted(trusted, now) == ""
-    assert "none of" in parse(leaf).distrusted(trusted, now)
-    assert "none of" in parse(leaf + Authority("middle").pem).distrusted(trusted, now)
+    assert "not issued by a trusted CA" in parse(leaf).distrusted(trusted, now)
+    assert "not issued by a trusted CA" in parse(leaf + Authority("middle").pem).distrusted(
+        trusted, now
+    )
     another = AUTHORITY.issue_node(8).certificate
-    assert "none of" in parse(leaf + another).distrusted(trusted, now)
+    assert "not issued by a trusted CA" in parse(leaf + another).distrusted(trusted, now)
 
 
 def test_names_are_stable() -> None:

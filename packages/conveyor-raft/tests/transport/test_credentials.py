@@ -70,7 +70,7 @@ def nobody(tls: TlsConfig) -> None:
         (no_authorities, r"authorities.pem contains no PEM certificates"),
         (other_key, r"node.key does not belong to the certificate .*node.pem"),
         (locked_key, r"node.key cannot be read: .*it must be a PEM key without a password"),
-        (expired, r"node.pem cannot be used .*: it has expired 6. seconds ago; renew it"),
+        (expired, r"node.pem cannot be used .*: it expired 6. seconds ago; renew it"),
         (other_authority, r"it was not issued by a trusted CA; renew it, or correct"),
         (other_node, r"node.pem is node 2's, but this is node 1"),
         (nobody, r"with the URI spiffe://conveyor/raft/node/1 and the DNS name node-1.raft.conv"),
@@ -121,7 +121,10 @@ async def test_unusable_new_files_change_nothing(
     assert not await credentials.reload()
     assert credentials.expires_at == before
     assert credentials.counters == {"tls_reloads_failed": 2}
-    assert len([record for record in caplog.records if "keeps its current certificate" in record.msg]) == 1
+    assert (
+        len([record for record in caplog.records if "keeps its current certificate" in record.msg])
+        == 1
+    )
     write(tmp_path, issued, AUTHORITY.pem)
     assert await credentials.reload()
 
@@ -151,7 +154,10 @@ TLS = {"transport_security_type": [b"ssl"]}
         ({**TLS, "ssl_tls_version": [b"TLSv1.2"]}, "uses TLSv1.2"),
         (TLS, "is not a node certificate"),
         ({**TLS, "x509_pem_cert": [b"hello"]}, "is not a node certificate"),
-        ({**TLS, "ssl_tls_version": [b"TLSv1.3"], "x509_pem_cert": [AUTHORITY.pem]}, "authority's"),
+        (
+            {**TLS, "ssl_tls_version": [b"TLSv1.3"], "x509_pem_cert": [AUTHORITY.pem]},
+            "CA certificate",
+        ),
     ],
 )
 async def test_who_is_no_node_is_not_believed(

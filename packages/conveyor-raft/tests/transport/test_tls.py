@@ -217,7 +217,9 @@ async def test_hello_says_what_is_wrong_with_a_certificate(nodes: Nodes) -> None
     first = await nodes.start(1)
     await nodes.start(2, authority=Authority("foreign"))
     one, other = nodes.listeners[1], nodes.listeners[2]
-    with pytest.raises(OSError, match="cannot verify the server's certificate: unable to get local issuer"):
+    with pytest.raises(
+        OSError, match="cannot verify the server's certificate: unable to get local issuer"
+    ):
         await first.hello(other.address, one.member())
     with pytest.raises(OSError):  # nobody is there
         await first.hello("127.0.0.1:1", one.member())
