@@ -287,7 +287,7 @@ async def test_a_service_that_comes_back_is_looked_up_anew(
     first, second = Shop("it takes nothing"), Shop()
     network.names["shop.test"] = ["127.0.0.1"]
     async with AsyncExitStack() as later, pipeline.to(sidecar, endpoint=f"shop.test:{free_port}"):
-        await pipeline.tells("no connection")
+        await pipeline.tells("cannot connect")
         async with first.served(port=free_port):
             await pipeline.tells("who is that")
             network.names["shop.test"] = ["169.254.7.7"]
@@ -348,7 +348,7 @@ async def test_a_name_is_followed_but_not_from_another_machine_to_loopback(
         del network.names["shop.test"]
         asked = network.questions
         await until(lambda: network.questions > asked)
-        assert problem().startswith("no connection")
+        assert problem().startswith("cannot connect")
         network.names["shop.test"] = ["192.0.2.8"]
         await until(lambda: len(network.targets) == 2)
         network.names["shop.test"] = ["127.0.0.1"]

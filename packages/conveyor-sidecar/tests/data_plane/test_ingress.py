@@ -239,7 +239,7 @@ async def test_streams_are_bounded_and_must_make_sense(
             async with stream_to(free_port, "other") as other:
                 await other.push(1, 8)
                 code, text = await other.refusal()
-                assert (code, "1 applications" in text) == (
+                assert (code, "1 push streams" in text) == (
                     grpc.StatusCode.RESOURCE_EXHAUSTED,
                     True,
                 )

@@ -304,7 +304,7 @@ async def test_describe_that_answers_garbage_is_refused(serve, caplog) -> None:
 
     port = await serve([INFO, TRANSFORM], add=add)
     assert await scanner_of(port).scan() == ()
-    assert any("garbage" in line for line in caplog.messages)
+    assert any("invalid Describe response" in line for line in caplog.messages)
 
 
 def test_an_impossible_range_is_refused() -> None:

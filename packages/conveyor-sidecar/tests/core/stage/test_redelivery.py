@@ -70,7 +70,7 @@ def test_a_sidecar_that_drains_takes_none() -> None:
     bench, _ = transform()
     bench.do(Drain())
     bench.do(again("t", "a"))
-    assert "drains" in bench.one(Redelivered).reason
+    assert "is draining" in bench.one(Redelivered).reason
 
 
 def test_a_sink_knows_a_letter_that_is_sent_twice() -> None:

@@ -74,9 +74,7 @@ class Redeliveries:
                 del self._open[request_id]
                 redelivery.abandoned = True
                 self._context.budget.records -= redelivery.records
-                self._context.emit(
-                    Redelivered(request_id, "the stage has moved to another instance")
-                )
+                self._context.emit(Redelivered(request_id, "the stage has been reassigned"))
 
 
 class _Redelivery(PendingAck):
