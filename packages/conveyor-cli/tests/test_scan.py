@@ -1,4 +1,4 @@
-"""`conveyor scan` without sidecars: what is refused, what is empty, how rows are written."""
+"""`conveyor scan` without sidecars: invalid arguments, empty tables and output formats."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_rows_are_written_in_every_form() -> None:
             "there is no column 'nothing'; there are pipeline",
         ),
         (["positions", "--columns", "stage,nothing"], "there is no column 'nothing'"),
-        (["positions", "--sql", "SELECT 1", "--columns", "stage"], "leave --columns away"),
+        (["positions", "--sql", "SELECT 1", "--columns", "stage"], "--columns cannot be combined with --sql"),
         (["positions", "--sql", "SELEC"], "--sql: Parser Error"),
     ],
 )

@@ -15,7 +15,13 @@ from conveyor_operations.overview.cluster import (
     uncommitted,
 )
 from conveyor_operations.overview.data import rate_of
-from conveyor_operations.overview.figures import age, age_of, count, dead_letters_command
+from conveyor_operations.overview.figures import (
+    age,
+    age_of,
+    count,
+    dead_letters_command,
+    stored_dead_letters,
+)
 from conveyor_operations.overview.silence import silence_sentence, unknown_stages
 from conveyor_operations.overview.watermarks import behind
 from conveyor_operations.overview.why import (
@@ -183,7 +189,7 @@ def _dead_letter_lines(status: wire.PipelineStatusResponse) -> list[Text]:
     """Report stored dead letters, however old they are."""
     if not status.dead_letters_kept:
         return []
-    kept = f"{count(status.dead_letters_kept)} dead letters are stored"
+    kept = stored_dead_letters(status.dead_letters_kept)
     return [Text(shown(f"{kept}: `{dead_letters_command(status.pipeline)}`"), style="yellow")]
 
 

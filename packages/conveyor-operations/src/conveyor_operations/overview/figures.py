@@ -32,6 +32,11 @@ def dead_letters_command(pipeline: str) -> str:
     return f"conveyor dlq ls {typed_name(pipeline)}"
 
 
+def stored_dead_letters(number: int) -> str:
+    """Say how many dead letters a pipeline has."""
+    return "1 dead letter is stored" if number == 1 else f"{count(number)} dead letters are stored"
+
+
 def count(number: float) -> str:
     """Format a number with thousands separators."""
     if 0 < number < 0.1:  # Never round a nonzero rate to zero.

@@ -23,7 +23,12 @@ from conveyor_operations.overview.cluster import (
     told_tables,
     uncommitted,
 )
-from conveyor_operations.overview.figures import age, count, dead_letters_command
+from conveyor_operations.overview.figures import (
+    age,
+    count,
+    dead_letters_command,
+    stored_dead_letters,
+)
 from conveyor_operations.overview.silence import silence_sentence, unknown_stages
 from conveyor_operations.overview.watermarks import holder
 
@@ -573,7 +578,7 @@ def _flowing(status: PipelineStatusResponse) -> Explanation:
     )
     said = f"{status.pipeline} has no bottleneck: its sources set the pace"
     if status.dead_letters_kept:
-        said += f", but {count(status.dead_letters_kept)} dead letters are stored"
+        said += f", but {stored_dead_letters(status.dead_letters_kept)}"
     return Explanation(said, (*evidence, *_not_delivered(status)))
 
 
@@ -587,6 +592,6 @@ def _not_delivered(status: PipelineStatusResponse) -> tuple[str, ...]:
     if dead := sum(stage.total.dead_lettered for stage in status.stages):
         evidence = (*evidence, f"{count(dead)} records were dead-lettered{known}")
     if status.dead_letters_kept:
-        kept = f"{count(status.dead_letters_kept)} dead letters are stored"
+        kept = stored_dead_letters(status.dead_letters_kept)
         evidence = (*evidence, f"{kept}; `{dead_letters_command(status.pipeline)}` shows them")
     return evidence
