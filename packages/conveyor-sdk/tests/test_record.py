@@ -43,13 +43,13 @@ REFUSED = [
     ({"key": 17}, "key: 17 is an int; expected a string or bytes"),
     ({"key": 0}, "key: 0 is an int; expected a string or bytes"),
     ({"key": "\ud800"}, r"key: '\\ud800' is not valid Unicode"),
-    ({"type": 3}, "type: 3 is an int; give text"),
+    ({"type": 3}, "type: 3 is an int; expected a string"),
     ({"headers": ["a"]}, r"headers: \['a'\] is a list; expected a mapping"),
     (
         {"headers": {"size": 3}},
         r"headers\['size'\]: 3 is an int; expected a string, for example str",
     ),
-    ({"headers": {3: "size"}}, "the name of a header: 3 is an int; give text"),
+    ({"headers": {3: "size"}}, "the name of a header: 3 is an int; expected a string"),
     ({"headers": {"a": "\ud800"}}, r"headers\['a'\]: '\\ud800' is not valid Unicode"),
     ({"event_time": datetime(2024, 5, 1)}, "event_time: 2024-05-01 00:00:00 has no time zone"),
     (
@@ -57,7 +57,7 @@ REFUSED = [
         r"event_time: .* is a date; expected a datetime with a time",
     ),
     ({"event_time": "2024-05-01"}, "event_time: '2024-05-01' is a str; expected a datetime"),
-    ({"route": 1}, "route: 1 is an int; give text"),
+    ({"route": 1}, "route: 1 is an int; expected a string"),
 ]
 
 

@@ -224,7 +224,7 @@ def test_functions_that_cannot_be_called_are_refused(tmp_path: Path) -> None:
     @transform(database=SqliteDatabase(tmp_path / "state.sqlite"))
     def remembers(record: dict[str, int], state: State) -> None: ...
 
-    with pytest.raises(DefinitionError, match="a transform with a database"):
+    with pytest.raises(DefinitionError, match="a transform with state or a database"):
         forgets.at_end(lambda state: None)
     with pytest.raises(
         DefinitionError, match=r"a function of state and optionally db, but .* \(record"
