@@ -59,7 +59,7 @@ def test_it_has_not_ended_when_its_stage_goes_elsewhere() -> None:
     bench, _ = transform()
     bench.do(again("t", "a"))
     bench.table("src>t>k", {**RUNS, "t": "other"}, revision=2, terms={"t": 2})
-    assert "another instance" in bench.one(Redelivered).reason
+    assert "has been reassigned" in bench.one(Redelivered).reason
     assert bench.engine.statistics().records == 0
     bench.do(again("t", "a", number=8))
     assert "does not run the stage" in bench.one(Redelivered).reason
